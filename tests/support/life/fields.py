@@ -143,6 +143,10 @@ def schedule(d):
         *[f"0 {hour} * * *"] * 2,
         f"the {d.pick('1st', '3rd', '10th', 'last')} working day of the month at {hour}:00",
         f"every working day at {hour}:00",
+        f"every 6 hours from {hour}:00 to 20:00",
+        f"0 {hour} * * 1; 0 {hour} * * 4",
+        f"0 {hour} 30L * *",
+        f"every 3 days at {hour}:00",
     )
 
 

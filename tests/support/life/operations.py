@@ -28,6 +28,9 @@ def _values(step):
 
 def _whole(step, name):
     body = {"schedule": schedule(step), **_values(step)}
+    counts_days = "days at" in f"{body['schedule']} {body.get('override')}"
+    if counts_days and not body.get("start_at"):
+        body["start_at"] = iso(step.now)
     body["action"] = step.action(["command", "script"] if body.get("run_on") else None)
     return {key: value for key, value in body.items() if value is not None} | {
         "name": name,

@@ -15,6 +15,9 @@ from support.life.checker.record import DAY, Body, is_each, seconds
 _INTERVAL = re.compile(r"\*(?:/(\d+))? \* \* \* \*( \*)?")
 _RANK = re.compile(r"the (\d+|last)\w* working day of the month at (\d+):(\d+)")
 _WORKING_DAYS = re.compile(r"every working day at (\d+):(\d+)")
+_RANGE = re.compile(r"every (\d+) hours from (\d+):00 to (\d+):00")
+_PARTS = re.compile(r"0 (\d+) \* \* (\d); 0 \1 \* \* (\d)")
+_COUNTED = re.compile(r"every (\d+) days at (\d+):(\d+)")
 
 
 class Calendar(NamedTuple):
@@ -59,6 +62,17 @@ def calendar_of(body: Body) -> Calendar | None:
     elif found := _WORKING_DAYS.fullmatch(text):
         days = ("working days",)
         times = [found.groups()]
+    elif found := _RANGE.fullmatch(text):
+        step, first, last = map(int, found.groups())
+        days = ("cron", "*", "*", "*")
+        times = [(hour, 0) for hour in range(first, last + 1, step)]
+    elif found := _PARTS.fullmatch(text):
+        days = ("cron", "*", "*", f"{found[2]},{found[3]}")
+        times = [(found[1], 0)]
+    elif found := _COUNTED.fullmatch(text):
+        start = datetime.fromtimestamp(seconds(body["start_at"]), ZoneInfo(body["timezone"]))
+        days = ("counted", int(found[1]), start.date())
+        times = [found.groups()[1:]]
     else:
         minute, hours, *rest = text.split()
         days = ("cron", *rest)
@@ -98,7 +112,12 @@ def _of_month(calendar: Calendar, month: int) -> list[tuple[Any, float]]:
     rule = _cron(*calendar.days[1:]) if calendar.days[0] == "cron" else {}
     dates = rrule.rrule(rrule.DAILY, first, until=first + timedelta(30), **rule)
     days = [day.date() for day in dates if day.month == first.month]
-    if calendar.days[0] == "cron":
+    if calendar.days[0] == "counted":
+        _, step, start = calendar.days
+        days = [day for day in days if day >= start and (day - start).days % step == 0]
+    elif calendar.days[:2] == ("cron", "30L"):
+        days = days[:1]  # of the 30th and the last day, the earlier one
+    if calendar.days[0] in {"cron", "counted"}:
         named = {day: _moved(calendar, day) for day in days}
     else:
         named = {day: day for day in days if calendar.is_working_day(day)}
@@ -115,7 +134,7 @@ def _of_month(calendar: Calendar, month: int) -> list[tuple[Any, float]]:
 
 def _cron(days: str, months: str, weekdays: str) -> dict[str, list[int] | None]:
     def numbers(text: str, shift: int = 0) -> list[int] | None:
-        words = text.replace("L", "-1").split(",")
+        words = text.replace("30L", "30,L").replace("L", "-1").split(",")
         return None if text == "*" else [int(word) + shift for word in words]
 
     return {

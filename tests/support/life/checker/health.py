@@ -179,6 +179,8 @@ class Health:
                     row.closed,
                     is_skipped_slot=row.last.state == "skipped",
                 )
+            elif row.last.reason == "queue_full":  # a release has asked for each slot, in vain
+                yield Cause(row.slot, row.seen, row.seen)
             elif not (covers(joined(self.paused), row.slot, row.until) and is_caught_up):
                 yield Cause(row.slot, row.seen, row.seen)
         for row in self.rows:
