@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import Future
+from functools import partial
 from types import SimpleNamespace
 
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from everbell.ports.executor import ProgramMail
 from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
+from everbell.usecases.runs.owed.counts import count_of_job
 from support.engine_bench import passes
 from support.small_cluster import DONE
 
@@ -49,7 +51,10 @@ class Receivers:
         http = SimpleNamespace(check=self.check, run=self.request)
         mail = ProgramMail(self.mail) if can_mail else None
         settings = Notifications(recipients=recipients)
-        executor = NotifyExecutor(settings, self.small.clock, http, self.small.store, mail)
+        count = partial(count_of_job, self.small.services)
+        executor = NotifyExecutor(
+            settings, self.small.clock, http, self.small.store, mail, count_undone=count
+        )
         executor._threads = SimpleNamespace(submit=at_once)
         life.engine.dependencies.executors["notify"] = executor
 

@@ -15,6 +15,7 @@ from everbell.bootstrap.containers import check_container_settings
 from everbell.bootstrap.identity import identity_provider
 from everbell.bootstrap.own_problems import own_problems
 from everbell.bootstrap.own_python import OwnPython
+from everbell.bootstrap.reading import undone_counter
 from everbell.config.addresses import is_shared
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
@@ -170,6 +171,7 @@ def _real_machine(
     redis: RedisParts | None,
     program: Program | None,
 ) -> Machine:
+    offload = RequestThreads(thread_cpu_s).request
     executors = build_executors(
         settings,
         clock,
@@ -178,8 +180,8 @@ def _real_machine(
         queues=redis.messages if redis is not None else None,
         store=store,
         mail=program.mail if program is not None else None,
+        count_undone=undone_counter(store, clock, settings, lambda: offload("alerts")),
     )
-    offload = RequestThreads(thread_cpu_s).request
     return Machine(clock, SystemEntropy(), SystemLoad(), executors, offload)
 
 

@@ -17,9 +17,10 @@ from everbell.domain.runs.waiting import Wait
 from everbell.engine.node import NodeEngine
 from everbell.ports.store import JobFilter, Page
 from everbell.telemetry.metrics import MAX_JOBS, JobReading, Metrics, Reading
-from everbell.usecases.context import Services
+from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
+from everbell.usecases.runs.owed import counts
 from everbell.web.app import routes as dashboard_routes
 
 if TYPE_CHECKING:
@@ -93,6 +94,7 @@ async def _job_reading(engine: NodeEngine, services: Services, metrics: Metrics)
         problems=attention.problems,
         failures={job.id: job.failures for job in failing},
         successes_us=successes_us,
+        undone=await counts.recent_count(services, LOCAL),
     )
 
 

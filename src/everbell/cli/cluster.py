@@ -239,9 +239,33 @@ def status() -> None:
     _show_parked(api, data, problems_by_job)
     _show_failing(api, data, problems_by_job)
     _show_failed_work(data["failed_work"])
-    _show_section("holds", [hold_text(hold) for hold in data["holds"]], always=True)
+    if "undone_slots" in data:
+        _show_undone_slots(data["undone_slots"])
+    _show_section("holds", [_hold_with_age(hold) for hold in data["holds"]], always=True)
     _show_section("planned holds", [hold_text(plan) for plan in data["planned_holds"]])
     _show_expiring_keys(data["expiring_keys"])
+
+
+def _hold_with_age(hold: dict[str, Any]) -> str:
+    from everbell.domain.times import duration_text
+    from everbell.telemetry.clock import SystemClock
+
+    now_s = SystemClock().now_us() / 1e6
+    age_s = now_s - datetime.fromisoformat(hold["created_at"]).timestamp()
+    minutes = int(age_s // 60)
+    age = duration_text(minutes * 60) if minutes > 0 else "under a minute"
+    return f"{hold_text(hold)} ({age} old)"
+
+
+def _show_undone_slots(counted: dict[str, Any] | None) -> None:
+    from everbell.domain.runs.undone import LIST_COMMAND, NOT_COUNTED, UndoneSlots
+
+    text = NOT_COUNTED
+    if counted is not None:
+        text = UndoneSlots(counted["failed"], counted["skipped"], counted["is_cut"]).text
+    if text:
+        click.echo(text)
+        click.echo(as_typed(f"  see `{LIST_COMMAND}`"))
 
 
 def _show_expiring_keys(keys: list[dict[str, Any]]) -> None:
@@ -353,9 +377,7 @@ def _show_failing(
 def _show_failed_work(summary: dict[str, Any]) -> None:
     if lines := summary_lines(summary, SHOWN):
         total = summary["failed"] + summary["retrying"] + summary["expired"]
-        pointer = as_typed(
-            "`everbell failed list --include scheduled` shows them, and any owed slots"
-        )
+        pointer = as_typed("`everbell failed list --include scheduled` shows them")
         _show_section("failed work", [*lines, pointer], total)
 
 
@@ -464,6 +486,8 @@ def _read_status(api: Api) -> dict[str, Any]:
     except NotFound:
         data = _read_older_status(api)
     sections = {name: data.get(name) or [] for name in SECTIONS}
+    if "undone_slots" in data:  # a server before 1.9 doesn't count them
+        sections["undone_slots"] = data["undone_slots"]
     return sections | {
         "future_runs": data.get("future_runs", 0),
         "failed_work": data.get("failed_work", {}),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from everbell.config.schema import Settings
 from everbell.core.attempts.functions import Functions
+from everbell.domain.runs.undone import CountUndone
 from everbell.executors.container.executor import ContainerExecutor
 from everbell.executors.external import ExternalExecutor
 from everbell.executors.http.executor import HttpExecutor
@@ -26,12 +27,13 @@ def build_executors(
     queues: MessageQueues | None = None,
     store: Store | None = None,
     mail: ProgramMail | None = None,
+    count_undone: CountUndone | None = None,
 ) -> dict[str, Executor]:
     """Return one executor for each kind of action. Raises ConfigError for an invalid network.
 
     ``functions`` can be called by ``python`` jobs; ``queues`` are read by other programs;
     ``store`` has the pings of jobs that run elsewhere, and the events that messages report.
-    ``mail`` replaces the mail server in the settings.
+    ``mail`` replaces the mail server in the settings. ``count_undone`` is for recovery messages.
     """
     commands = CommandExecutor(settings.execution)
     http = HttpExecutor(settings.callbacks, clock, f"everbell/{version}")
@@ -44,6 +46,12 @@ def build_executors(
         "queue": QueueExecutor(settings, clock, queues),
         "external": ExternalExecutor(clock, store),
         "notify": NotifyExecutor(
-            settings.notifications, clock, http, store, mail, public_url=settings.server.public_url
+            settings.notifications,
+            clock,
+            http,
+            store,
+            mail,
+            public_url=settings.server.public_url,
+            count_undone=count_undone,
         ),
     }

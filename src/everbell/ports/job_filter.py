@@ -89,3 +89,10 @@ class JobFilter(Record, frozen=True):
     with_parent: bool = False
     retired: bool = False
     without_held: bool = False
+    up_to: int | None = None
+    """Only jobs with this id or a lower one."""
+    may_owe_each_slot: bool = False
+    """Only jobs with ``runs.owed.owes_each_slot`` that recur or have followers.
+
+    Jobs whose definition has a similar text may match too.
+    """

@@ -41,6 +41,17 @@ class ServerProblemOut(Out, frozen=True, kw_only=True):
     detail: str
 
 
+class UndoneSlotsOut(Out, frozen=True, kw_only=True):
+    """The slots that are not done, dismissed or being retried, of jobs that owe each slot.
+
+    ``failed`` includes missed slots. ``is_cut``: the count stopped early, so there may be more.
+    """
+
+    failed: int
+    skipped: int
+    is_cut: bool
+
+
 class StatusOut(Out, frozen=True, kw_only=True):
     """What is going on, with up to 200 runs and 50 jobs in each list.
 
@@ -54,7 +65,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     1,000 jobs were checked for overdue work, so more may be stalled and failing.
     ``server_problems``: those of the node that answers, and offline machines that jobs need.
     ``expiring_keys``: API keys that were made for over 30 days and expire within 14, if the caller
-    may list them.
+    may list them. ``undone_slots`` is null if they weren't counted within half a second.
     """
 
     nodes: tuple[NodeOut, ...]
@@ -76,6 +87,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     server_problems: tuple[ServerProblemOut, ...] = ()
     planned_holds: tuple[HoldOut, ...] = ()
     expiring_keys: tuple[CredentialOut, ...] = ()
+    undone_slots: UndoneSlotsOut | None = None
 
 
 class DiagnosisOut(Out, frozen=True, kw_only=True):

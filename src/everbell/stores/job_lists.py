@@ -49,6 +49,7 @@ def job_terms(where: JobFilter, parameters: Parameters) -> list[str]:
     for term, value in (
         ("enabled = {}", where.enabled),
         ("id > {}", where.after or None),
+        ("id <= {}", where.up_to),
         # The second part allows the partial index of copies.
         ("copy_of = {} AND copy_of <> 0", where.copy_of or None),
         ("run_on = {}", where.run_on),
@@ -57,7 +58,30 @@ def job_terms(where: JobFilter, parameters: Parameters) -> list[str]:
     ):
         if value is not None:
             terms.append(term.format(parameters.add(value)))
+    if where.may_owe_each_slot:
+        terms.append(_may_owe_each_slot())
     return terms + _indexed_terms(where)
+
+
+def _may_owe_each_slot() -> str:
+    """Return the condition of ``JobFilter.may_owe_each_slot``, as a search in the stored text."""
+    has_periods = """d.definition LIKE '%"policy":"all"%' OR d.definition LIKE '%{run.%'"""
+    has_followers = """d.definition LIKE '%"then":[{%'"""
+    # The same keys in a recurring job's action, data or check must not hide it.
+    has_single_time = """d.definition LIKE '%"schedule":"@at %'
+        AND d.definition NOT LIKE '%"schedule":%"schedule":%'
+        AND d.definition NOT LIKE '%"override":"%'"""
+    never_repeats = """d.definition LIKE '%"schedule":"%"repeat":false%'
+        AND d.definition NOT LIKE '%"repeat":false%"schedule":%'
+        AND d.definition NOT LIKE '%"data":%"repeat":false%'
+        AND d.definition NOT LIKE '%"check":%"repeat":false%'"""
+    # Unlike IN or EXISTS, this form never reads the definitions outside a range of ids.
+    return f"""(
+        SELECT TRUE FROM definitions d
+        WHERE d.job_id = jobs.id
+            AND ({has_periods})
+            AND ({has_followers} OR NOT ({has_single_time} OR {never_repeats}))
+    )"""
 
 
 def _has_text(field: str) -> str:

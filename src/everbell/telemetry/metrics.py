@@ -22,6 +22,7 @@ from everbell.domain.job import US, Action, HttpAction, Record
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.run import FINAL, Outcome, Run, Trigger
 from everbell.domain.runs.destinations import BreakerState
+from everbell.domain.runs.undone import UndoneSlots
 from everbell.ports.store import Decided, Finish, Finished
 
 if TYPE_CHECKING:
@@ -96,6 +97,8 @@ class JobReading(Record, frozen=True):
     problems: Sequence[Problem] = ()
     failures: Mapping[int, int] = {}
     successes_us: Mapping[int, int] = {}
+    undone: UndoneSlots | None = None
+    """None = the slots aren't counted yet."""
 
 
 class Metrics:
@@ -286,6 +289,13 @@ class Exposition:
             }
 
         yield _gauge("jobs_need_attention", "Jobs that need attention.", (), {(): jobs.attention})
+        undone = {}
+        if jobs.undone is not None:
+            undone = {("failed",): jobs.undone.failed, ("skipped",): jobs.undone.skipped}
+            if jobs.undone.is_cut:  # a zero would claim that there are none
+                undone = {kind: number for kind, number in undone.items() if number}
+        text = "Scheduled runs that are not done, of jobs that owe each slot."
+        yield _gauge("undone_slots", text, ("kind",), undone)
         causes = {}
         failures = dict(jobs.failures)
         stalls = {}

@@ -27,6 +27,8 @@ WAIT_S = 0.1
 """Callers wait for a new result until this long after its start, unless it is known to be slow."""
 EXPIRED_WAIT_S = 2.0
 """The same, if the last result is too old to be returned."""
+QUICK_PART = 0.2
+"""The part of a caller's own wait below which a result isn't worth keeping."""
 FULL_SPEED_S = 0.5
 """A computation pauses only after it has worked for this long."""
 FIRST_PAUSES = 3
@@ -65,10 +67,13 @@ class Recent:
         compute: Callable[[Pause], Awaitable[T]],
         *,
         max_age_s: float = float("inf"),
+        wait_s: float | None = None,
     ) -> T | None:
         """Return the latest result; None = none is ready. Raises as ``compute``.
 
-        A result that is older than ``max_age_s`` is never returned.
+        A result that is older than ``max_age_s`` is never returned. ``wait_s`` replaces the usual
+        waits. A result that takes only a small part of it is computed for each caller, and
+        therefore shows the changes of other processes too.
         """
         now_s = clock.monotonic()
         entry = self._entries.setdefault(key, _Entry(now_s))
@@ -80,6 +85,10 @@ class Recent:
                 oldest.task.cancel()
         is_expired = entry.value is not None and now_s - entry.ended_s > max_age_s
         is_outdated = entry.has_changed_since_start and entry.cost_s <= WAIT_S
+        if wait_s is None:
+            wait_s = EXPIRED_WAIT_S if is_expired else WAIT_S
+        elif entry.cost_s <= QUICK_PART * wait_s:
+            is_outdated = True
         if entry.task is None and (is_expired or is_outdated or now_s >= entry.fresh_until_s):
             entry.started_s = now_s
             entry.fresh_until_s = float("-inf")  # so that a failed computation is repeated
@@ -88,7 +97,6 @@ class Recent:
                 self._refresh(entry, clock, compute)
             )
             entry.task.add_done_callback(_log_failure)
-        wait_s = EXPIRED_WAIT_S if is_expired else WAIT_S
         left_s = entry.started_s + wait_s - now_s
         task = entry.task
         if task is not None and left_s > 0 and entry.cost_s <= wait_s:

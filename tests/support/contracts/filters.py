@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry, AuditFilter
-from everbell.domain.job import HttpAction, NotifyAction, PythonAction
+from everbell.domain.job import HttpAction, Misfire, NotifyAction, PythonAction
 from everbell.domain.jobs.order import JobOrder, sort_key
 from everbell.domain.ledger.sums import RunSums
 from everbell.domain.run import RunKey
@@ -102,6 +102,21 @@ class FiltersContract:
         assert await names(store, of="a") == "b"
         assert await names(store, of="") == "ac"
         assert await names(store, on_each=True) == "bc"
+
+    async def test_jobs_that_may_owe_each_slot_are_found(self, store):
+        each = Misfire(policy="all")
+        template = HttpAction(url="http://127.0.0.1/${run.slot}", template=True)
+        once = "@at 2030-01-01T00:00:00Z"
+        await add_job(store, "a", schedule="@daily")
+        await add_job(store, "b", schedule="@daily", action=template)
+        await add_job(store, "c", schedule=once, misfire=each)
+        await add_job(store, "d", schedule="@daily", repeat=False, misfire=each)
+        await add_job(store, "e", schedule=once, override="@daily", misfire=each)
+        like_once = {"schedule": once, "repeat": False}
+        await add_job(store, "f", schedule="@daily", misfire=each, data=like_once)
+
+        assert await names(store, may_owe_each_slot=True) == "bef"
+        assert await names(store, may_owe_each_slot=True, up_to=5) == "be"
 
     async def test_jobs_with_exclusions_are_found(self, store):
         await add_job(store, "a", description='"exclude":["')

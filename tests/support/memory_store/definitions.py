@@ -29,6 +29,7 @@ from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
 from everbell.domain.run import FINAL
+from everbell.domain.runs.owed import owes_each_slot
 from everbell.domain.runs.work import never_ran
 from everbell.ports.audit import PURGE_MAX
 from everbell.ports.store import JobFilter, NewJob, Page
@@ -495,6 +496,9 @@ def _matches(job: Job, where: JobFilter) -> bool:
         and (where.tag is None or where.tag in job.definition.tags)
         and (where.without_tag is None or where.without_tag not in job.definition.tags)
         and (not where.with_exclusions or bool(job.definition.exclude))
+        and (where.up_to is None or job.id <= where.up_to)
+        and (not where.may_owe_each_slot or owes_each_slot(job.definition))
+        and not (where.may_owe_each_slot and job.definition.is_one_time and not job.definition.then)
         and (not where.with_followers or bool(job.definition.then))
         and (not where.bound or bool(job.definition.run_on))
         and (not where.copy_of or job.copy_of == where.copy_of)

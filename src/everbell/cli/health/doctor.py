@@ -65,6 +65,7 @@ from everbell.usecases.health.doctor import (
     check_keys,
     check_nodes,
     check_publications,
+    check_undone_slots,
     check_work,
     is_alive,
 )
@@ -530,12 +531,14 @@ async def _named_users(loaded: Loaded) -> set[str]:
 
 
 async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
+    from everbell.bootstrap.reading import reading_services
     from everbell.bootstrap.storage import open_read_only
 
     async with open_read_only(loaded) as store:
         settings = loaded.settings
         misread = await misread_commands(store, state().host())
         work = await check_work(store, now_us, settings.sign_in.access)
+        work += await check_undone_slots(reading_services(store, SystemClock(), settings), LOCAL)
         keys = await check_keys(store, LOCAL, now_us)
         publications = await check_publications(store)
         return misread + work + keys + publications + await check_alerts(store, settings)

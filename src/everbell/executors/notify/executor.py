@@ -26,6 +26,7 @@ from everbell.domain.job import US, Action, HttpAction, NotifyAction
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Outcome, Run
 from everbell.domain.runs.keys import is_retry
+from everbell.domain.runs.undone import CountUndone
 from everbell.executors.deadline import Deadline
 from everbell.executors.http import callback
 from everbell.executors.http.executor import HttpExecutor
@@ -86,7 +87,8 @@ class NotifyExecutor:
 
     Implements ``ports.executor.Executor``. ``store`` None = it can only check actions. Mail goes
     through the ``program``, the mail server in the settings, or the local sendmail. With a
-    ``public_url``, messages link to the dashboard.
+    ``public_url``, messages link to the dashboard. With ``count_undone``, a recovery says what is
+    left to repair.
     """
 
     def __init__(
@@ -98,6 +100,7 @@ class NotifyExecutor:
         program: ProgramMail | None = None,
         *,
         public_url: str = "",
+        count_undone: CountUndone | None = None,
     ) -> None:
         smtp = settings.smtp
         self._send_mail: SendMail | None = partial(mail.send, smtp) if smtp.host else None
@@ -114,6 +117,7 @@ class NotifyExecutor:
         self._pages = f"{public_url.rstrip('/')}/ui/" if public_url else ""
         self._clock = clock
         self._http = http
+        self._count_undone = count_undone
         self._store = store
         self._threads = ThreadPoolExecutor(THREADS, "mail")
 
@@ -127,7 +131,7 @@ class NotifyExecutor:
         """Send the message to all addresses that haven't received it in an earlier attempt."""
         assert self._store is not None
         try:
-            reader = AlertReader(self._store, work)
+            reader = AlertReader(self._store, work, self._count_undone)
             message = await reader.message(self._clock.now_us())
             if message is None:
                 return Outcome(state="skipped", reason="nothing_else")
@@ -219,7 +223,7 @@ class NotifyExecutor:
         assert self._store is not None
         message_key = await work_key(self._store, run)
         work = replace(sending.work, run=run, work_id=message_key.id, counted_slot_us=None)
-        reader = AlertReader(self._store, work)
+        reader = AlertReader(self._store, work, self._count_undone)
         message = await reader.message(self._clock.now_us())
         if message is None:
             return _SENT

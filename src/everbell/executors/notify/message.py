@@ -19,7 +19,8 @@ from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
 from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.repair_advice import Selection, SlotRetry
+from everbell.domain.runs.repair_advice import Selection, SlotRetry, list_command
+from everbell.domain.runs.undone import UndoneSlots
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
 from everbell.executors.notify.action_text import action_text
@@ -111,6 +112,8 @@ class Report(NamedTuple):
     comparison: Comparison | None = None
     usual_s: float | None = None
     undone: FailedCount = FailedCount()
+    undone_slots: UndoneSlots = UndoneSlots()
+    """What is left of the earlier slots of a job that works again."""
 
     @property
     def kind(self) -> str:
@@ -371,9 +374,19 @@ def _repairs(
     if selection is not None:
         label = "Other slots" if any(latest_by_job.values()) else "Retry"
         commands.append((label, selection.command(project, zone)))
+        # The start of a summary's command would cut off the requests that failed before it.
+        parts = [report.repair.selection for report in reports if report.repair.selection]
+        if selection.job is None and any(part.since_us is None for part in parts):
+            commands.append(("Retry requests", f"everbell failed retry{project_flag(project)}"))
+        if selection.may_miss_older:
+            commands.append(("Not done", list_command(project, selection.job)))
     commands += [
         ("The cause", f"everbell why {repair.obstacle}") for repair in repairs if repair.obstacle
     ]
+    owing = {report.event.job for report in reports if report.undone_slots.text}
+    if owing:
+        only_job = owing.pop() if len(owing) == 1 else None
+        commands.append(("Not done", list_command(project, only_job)))
     return list(dict.fromkeys(commands))
 
 
@@ -381,8 +394,7 @@ def _about(report: Report) -> list[tuple[str, str]]:
     """Return where a job ran, its description, what it runs, and where its limit is set."""
     facts = [("Why", report.no_machine) if report.no_machine else ("Machine", report.machine)]
     facts.append(("Failed work", report.undone.text))
-    if report.may_owe_slots:
-        facts.append(("Earlier slots", "this success doesn't make up for failed or missed ones"))
+    facts.append(("Earlier runs", report.undone_slots.text))
     if report.was_taken_over:
         facts.append(("Earlier attempt", MAY_STILL_RUN))
     if report.definition is not None:
@@ -414,6 +426,8 @@ def _title(report: Report) -> str:
         return f"{event.job} missed {count} runs"
     if report.undone.total:
         return f"{event.job} works again, but {report.undone.text}"
+    if report.undone_slots.failed:
+        return f"{event.job} works again, but {report.undone_slots.problem}"
     if report.kind == "late" and run is not None and run.started_us:
         return f"{event.job} started late"
     return f"{event.job} {_SINGULAR_VERBS[report.kind]}"

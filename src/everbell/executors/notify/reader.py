@@ -38,6 +38,7 @@ from everbell.domain.reasons import NO_CONTACT
 from everbell.domain.records import Node
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
+from everbell.domain.runs.undone import CountUndone
 from everbell.domain.runs.work import FailedCount
 from everbell.executors.notify.message import LISTED, Message, Report, one_event, several_events
 from everbell.executors.notify.repairs import Adviser, summary_selection
@@ -83,8 +84,11 @@ def _events_of(key: RunKey, period: Sequence[AlertEvent], first: Run | None) -> 
 class AlertReader:
     """Reads what a message reports. Only runs of the message's project are read."""
 
-    def __init__(self, store: Store, work: AttemptRequest) -> None:
+    def __init__(
+        self, store: Store, work: AttemptRequest, count_undone: CountUndone | None = None
+    ) -> None:
         self._store = store
+        self._count_undone = count_undone
         self._work = work
         # A retry by hand has its own key. The key of the first run says which message it is.
         self._key = RunKey.parse(work.work_id) if work.work_id else work.run.key
@@ -235,7 +239,20 @@ class AlertReader:
             spell = await read_spell(self._store, event, report.run)
         if event.failures > 1 or event.on == "recovered":
             report = report._replace(since_us=spell.failing_since_us)
-        return await self._adviser.with_repair(report, job, spell)
+        report = await self._adviser.with_repair(report, job, spell)
+        return await self._with_undone_slots(report, job)
+
+    async def _with_undone_slots(self, report: Report, job: Job) -> Report:
+        """Return a recovery with what is left, and without a repair that would run nothing."""
+        selection = report.repair.selection
+        if not report.may_owe_slots or selection is None or self._count_undone is None:
+            return report
+        slots = await self._count_undone(job)
+        report = report._replace(undone_slots=slots)
+        selects_slots = bool(slots.text) and slots.latest_us >= (selection.since_us or 0)
+        if selects_slots or slots.is_cut or report.undone.failed:
+            return report
+        return report._replace(repair=report.repair._replace(selection=None))
 
     async def _run(self, run_id: str) -> Run | None:
         try:

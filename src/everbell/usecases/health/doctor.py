@@ -24,6 +24,7 @@ from everbell.domain.machines.machines import has_containers
 from everbell.domain.machines.takers import missing_roles
 from everbell.domain.records import Node
 from everbell.domain.rights.key_expiry import replace_hint
+from everbell.domain.runs.undone import LIST_COMMAND, NOT_COUNTED
 from everbell.domain.times import DAY_US
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.alerts import coverage
@@ -37,6 +38,7 @@ from everbell.usecases.jobs.referrers import broken_references, dormant_links
 from everbell.usecases.machines import container_labels
 from everbell.usecases.machines.machines import other_user, without_machine
 from everbell.usecases.rights import control, credentials
+from everbell.usecases.runs.owed import counts
 from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 
 OK = "ok"
@@ -45,6 +47,8 @@ BAD = "bad"
 NAMED = 5
 """How many names a finding lists."""
 _FINISHING_US = DAY_US
+_COUNT_WAIT_S = 2.0
+"""A check-up may take longer than `status`."""
 
 
 class Finding(NamedTuple):
@@ -66,6 +70,7 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     nodes = await store.list_nodes()  # before the time, or a new heartbeat would seem to be ahead
     node_findings = check_nodes(nodes, services.clock.now_us(), services.own_problems())
     findings = [*node_findings, *await _stopped(store), *work_findings]
+    findings += await check_undone_slots(services, actor)
     findings += await check_alerts(store, services.settings)
     findings += await check_publications(store)
     findings += await check_keys(store, actor, now_us)
@@ -74,6 +79,16 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     if problem := await missing_key(store, services.keys_of_values):
         findings.append(Finding(BAD, "secrets", problem, MISSING_KEY_HINT))
     return findings
+
+
+async def check_undone_slots(services: Services, actor: Actor) -> list[Finding]:
+    """Count the scheduled runs that are not done. Only failed and missed ones are a warning."""
+    undone = await counts.recent_count(services, actor, _COUNT_WAIT_S)
+    hint = f"`{LIST_COMMAND}`"
+    if undone is None:
+        return [Finding(OK, "runs", NOT_COUNTED, hint)]
+    level = WARN if undone.failed else OK
+    return [Finding(level, "runs", undone.text, hint)] if undone.text else []
 
 
 async def check_alerts(store: Store, settings: Settings) -> list[Finding]:

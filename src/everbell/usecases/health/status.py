@@ -13,7 +13,7 @@ from everbell.domain.run import Run, State
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job import JobOut
-from everbell.shapes.overview import ServerProblemOut, StatusOut
+from everbell.shapes.overview import ServerProblemOut, StatusOut, UndoneSlotsOut
 from everbell.shapes.records import RunOut
 from everbell.usecases import holds, planned_holds, views
 from everbell.usecases.cluster import nodes
@@ -24,6 +24,7 @@ from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
 from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.rights import credentials
 from everbell.usecases.runs import failed_work, future_runs, lingering
+from everbell.usecases.runs.owed import counts
 from everbell.usecases.runs.work_requests import WorkSelection
 
 UNSTARTED_US = 300 * US
@@ -34,6 +35,8 @@ EXPLAINED = 10
 """The most runs and jobs in a list, and how many runs that aren't due are explained fully."""
 SEARCHED = 1000
 """How many waiting runs, and jobs with the oldest next slot, are searched for overdue ones."""
+COUNT_WAIT_S = 0.5
+"""How long the status waits for the count of undone slots. People type it in an emergency."""
 
 
 async def status(services: Services, actor: Actor) -> StatusOut:
@@ -95,7 +98,15 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         ),
         expiring_keys=tuple(map(views.credential, await expiring_keys(services, actor))),
         has_uncounted=attention.is_cut or len(late) >= SEARCHED,
+        undone_slots=await _undone_slots(services, actor),
     )
+
+
+async def _undone_slots(services: Services, actor: Actor) -> UndoneSlotsOut | None:
+    undone = await counts.recent_count(services, actor, COUNT_WAIT_S)
+    if undone is None:
+        return None
+    return UndoneSlotsOut(failed=undone.failed, skipped=undone.skipped, is_cut=undone.is_cut)
 
 
 async def expiring_keys(services: Services, actor: Actor) -> list[Credential]:

@@ -49,6 +49,7 @@ from everbell.domain.runs.keys import is_later, is_replacement, slot_in_key
 from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.repair_advice import Advice, advise
 from everbell.domain.runs.run_rules import awaits_retry, waits
+from everbell.domain.runs.undone import LIST_COMMAND
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.runs.work import deciding_run
 from everbell.domain.schedule import Schedule
@@ -64,6 +65,7 @@ from everbell.usecases.ledger.run_state import Explanation, explain_state, is_un
 from everbell.usecases.machines.machines import without_machine
 from everbell.usecases.pipelines.slot_graph import repair_hint
 from everbell.usecases.rights.control import stopped_links
+from everbell.usecases.runs.owed import counts
 from everbell.usecases.urls.refusals import last_refusal
 
 BESIDE_MAX = 50
@@ -473,6 +475,9 @@ class _Explainer:
         failed_work = await self._store.count_failed(WorkFilter(job_ids=(job.id,)))
         if failed_work.text:
             facts.append(f"{failed_work.text}; see `everbell failed list --job {job.id}`")
+        undone = await counts.count_of_job(self._services, job)
+        if undone.text:
+            facts.append(f"{undone.text}; see `{LIST_COMMAND} --job {job.id}`")
         if refusal := await last_refusal(self._services, job):
             facts.append(refusal)
         return facts

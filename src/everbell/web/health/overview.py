@@ -13,6 +13,7 @@ from starlette.responses import Response
 
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
+from everbell.domain.runs.undone import UndoneSlots
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases import audit, holds, planned_holds
 from everbell.usecases.health import job_health, overview, server, status
@@ -22,6 +23,7 @@ from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.ledger.totals import PERIODS_S, Period, Steps, Totals
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import failed_work
+from everbell.usecases.runs.owed import counts
 from everbell.usecases.schedule import rhythms
 from everbell.web import strips
 from everbell.web.alerts.alerts import failing as failing_alerts
@@ -79,8 +81,10 @@ async def show_overview(visit: Visit) -> Response:
     if not total:
         return await page(visit, "empty.html", axis=axis)
     undone = await failed_work.recent_count(services, actor)
+    undone_slots = await counts.recent_count(services, actor)
     sizes = await overview.group_sizes(services, actor, JobFilter(), ("all", "disabled"))
-    visit.is_pending = None in sums or sizes is None or needy is None or undone is None
+    is_examined = None not in (needy, undone, undone_slots, sizes)
+    visit.is_pending = None in sums or not is_examined
     lost = sums.check.unaccounted if sums.check else Counter[int]()
     unsent = await failing_alerts(visit) if alerts else []
     problem_by_job = {problem.job.id: problem for problem in needy.problems} if needy else {}
@@ -118,11 +122,12 @@ async def show_overview(visit: Visit) -> Response:
         problems=problems,
         is_cut=bool(needy and needy.is_cut),
         failing=max(failing, len(problems)),
-        is_examined=None not in (needy, undone, sizes),
+        is_examined=is_examined,
         sizes=sizes,
         server_problems=await server.problems(services, actor),
         expiring_keys=await status.expiring_keys(services, actor),
         undone=undone.text if undone else "",
+        undone_slots=undone_slots or UndoneSlots(),
         needy_rows=jobs_with_rows[: len(problems)],
         coming=jobs_with_rows[len(problems) :],
         rest=await _rest(visit, axis, sums, rows, total, plans=plans),

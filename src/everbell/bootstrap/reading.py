@@ -1,0 +1,36 @@
+"""Builds services for callers that have a store, but neither a node nor its secrets."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from everbell.config.schema import Settings
+from everbell.domain.runs.undone import CountUndone
+from everbell.ports.clock import Clock
+from everbell.ports.store import Store
+from everbell.telemetry.clock import SystemEntropy
+from everbell.usecases.context import Services
+from everbell.usecases.offload import InPlace, Offload
+from everbell.usecases.runs.owed.counts import count_of_job
+
+
+def reading_services(
+    store: Store, clock: Clock, settings: Settings, background: Callable[[], Offload] = InPlace
+) -> Services:
+    """Return services that only read the ledger. They have no key for credentials or secrets."""
+    return Services(
+        store=store,
+        clock=clock,
+        entropy=SystemEntropy(),
+        settings=settings,
+        secret_key=b"",
+        background=background,
+    )
+
+
+def undone_counter(
+    store: Store, clock: Clock, settings: Settings, background: Callable[[], Offload] = InPlace
+) -> CountUndone:
+    """Return the count for messages, whose executor is built before the node's services."""
+    return partial(count_of_job, reading_services(store, clock, settings, background))

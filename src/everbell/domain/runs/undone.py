@@ -1,0 +1,75 @@
+"""How many slots are not done, of the jobs that owe each slot. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from everbell.domain.job import Job, Record
+from everbell.domain.runs.owed import OwedSlot
+
+LIST_COMMAND = "everbell failed list --include scheduled"
+NOT_COUNTED = "scheduled runs that are not done weren't counted in time"
+
+
+class UndoneSlots(Record, frozen=True):
+    """A count of slots that are neither done, dismissed nor being retried."""
+
+    failed: int = 0
+    """Slots that failed or were missed."""
+    skipped: int = 0
+    """Slots that a hold or another run kept from running, which may be intended."""
+    is_cut: bool = False
+    """Whether the count stopped at its bound, so that there may be more."""
+    latest_us: int = 0
+    """The time of the latest counted slot."""
+
+    @classmethod
+    def of(cls, slots: Sequence[OwedSlot]) -> UndoneSlots:
+        """Count the open slots that aren't under way."""
+        undone = [slot for slot in slots if not slot.is_under_way]
+        skipped = sum(slot.run.state == "skipped" for slot in undone)
+        latest_us = max((slot.key.slot_us for slot in undone), default=0)
+        return cls(failed=len(undone) - skipped, skipped=skipped, latest_us=latest_us)
+
+    def __add__(self, other: UndoneSlots) -> UndoneSlots:
+        """Return the count of both."""
+        return UndoneSlots(
+            failed=self.failed + other.failed,
+            skipped=self.skipped + other.skipped,
+            is_cut=self.is_cut or other.is_cut,
+            latest_us=max(self.latest_us, other.latest_us),
+        )
+
+    @property
+    def problem(self) -> str:
+        """The failed and missed slots in words; "" = none was found."""
+        return self._counted(
+            self.failed, "scheduled run is not done", "scheduled runs are not done"
+        )
+
+    @property
+    def remark(self) -> str:
+        """What is no problem, in words: skipped slots, or that the count is incomplete."""
+        # The list gives the sum of both numbers.
+        kind = "more" if self.failed else "scheduled"
+        parts = [
+            self._counted(self.skipped, f"{kind} run was skipped", f"{kind} runs were skipped")
+        ]
+        if self.is_cut and not self.failed:
+            parts.append("there are too many scheduled runs to check them all")
+        return ", and ".join(filter(None, parts))
+
+    @property
+    def text(self) -> str:
+        """The whole count in words; "" = all slots are done."""
+        return ", and ".join(filter(None, (self.problem, self.remark)))
+
+    def _counted(self, number: int, singular: str, plural: str) -> str:
+        if not number:
+            return ""
+        prefix = "at least " if self.is_cut else ""
+        return f"{prefix}{number:,} {singular if number == 1 else plural}"
+
+
+CountUndone = Callable[[Job], Awaitable[UndoneSlots]]
+"""Counts the undone slots of one job. Raises StoreError."""

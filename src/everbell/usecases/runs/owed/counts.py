@@ -1,0 +1,148 @@
+"""Counts the undone slots of the jobs that owe each slot, with the readers of the list.
+
+Any other job owes only its latest slot, which its health shows. All functions raise StoreError.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from everbell.core.lookup import find_job
+from everbell.core.owed import Debtors
+from everbell.domain.errors import LimitError
+from everbell.domain.job import Job
+from everbell.domain.pipelines.chain import followers
+from everbell.domain.runs.undone import UndoneSlots
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.recent import WAIT_S, Pause
+from everbell.usecases.runs.owed.candidates import read_candidates
+from everbell.usecases.runs.owed.states import open_slots, without_dismissed
+
+JOBS_MAX = 100_000
+SLOTS_MAX = 200_000
+"""How many jobs that may owe each slot, and how many unsuccessful slots, one count reads."""
+JOB_SLOTS_MAX = 10_000
+"""The same for one job, so that it hides no others. It is about a week of slots each minute."""
+PAGE = 500
+"""How many jobs or slots are read between two pauses."""
+SEARCHED = 10_000
+"""How many definitions the database searches between two pauses."""
+MAX_AGE_S = 3600.0
+"""With its pauses, the largest count takes so long that a lower age would leave gaps in a gauge."""
+
+
+async def recent_count(
+    services: Services, actor: Actor, wait_s: float = WAIT_S
+) -> UndoneSlots | None:
+    """Count in the actor's projects. Callers share the result; None = none is ready in time."""
+    actor.require("read")
+    return await services.recent.get(
+        services.clock,
+        ("undone slots", actor.project_ids),
+        partial(_count_projects, services, actor.project_ids),
+        max_age_s=MAX_AGE_S,
+        wait_s=wait_s,
+    )
+
+
+async def count_of_job(services: Services, job: Job) -> UndoneSlots:
+    """Count the slots of one job, without the cache."""
+    counter = _Counter(services, _no_pause)
+    await counter.add([job])
+    return counter.total
+
+
+async def _no_pause() -> None:
+    """Continue at once, because a caller is waiting."""
+
+
+async def _count_projects(
+    services: Services, project_ids: tuple[int, ...] | None, pause: Pause
+) -> UndoneSlots:
+    counter = _Counter(services, pause)
+    seen_ids: set[int] = set()
+    async for page in _possible_debtors(services.store, project_ids, pause):
+        if len(seen_ids) >= JOBS_MAX or counter.slots_left <= 0:
+            return replace(counter.total, is_cut=True)
+        jobs = page
+        while unseen := {job.id: job for job in jobs if job.id not in seen_ids}:
+            seen_ids.update(unseen)
+            leaders = list(unseen.values())
+            await counter.add(leaders)
+            jobs = await _followers_of(services.store, leaders)
+    return counter.total
+
+
+async def _possible_debtors(
+    store: Store, project_ids: tuple[int, ...] | None, pause: Pause
+) -> AsyncIterator[list[Job]]:
+    """Yield pages of jobs that may owe each slot. The others aren't read, and use up no bound."""
+    remaining = JobFilter(project_ids=project_ids)
+    page = Page(limit=PAGE, max_bytes=PAGE_BYTES, most_counted=1)
+    while True:
+        last, _ = await store.list_jobs(remaining, Page(limit=1, offset=SEARCHED, most_counted=1))
+        where = replace(remaining, may_owe_each_slot=True, up_to=last[0].id if last else None)
+        while True:
+            jobs, _ = await store.list_jobs(where, page)
+            await pause()
+            if not jobs:
+                break
+            yield jobs
+            where = replace(where, after=jobs[-1].id)
+        if not last:
+            return
+        remaining = replace(remaining, after=last[0].id)
+
+
+async def _followers_of(store: Store, leaders: Sequence[Job]) -> list[Job]:
+    """Return the jobs that a success of these starts, because they inherit what is owed."""
+    found = []
+    for leader in leaders:
+        for link in followers(leader.definition, "succeeded"):
+            follower = await find_job(store, leader.project_id, link.job)
+            if follower is not None:
+                found.append(follower)
+    return found
+
+
+class _Counter:
+    """Adds up the slots of jobs, within the bounds."""
+
+    def __init__(self, services: Services, pause: Pause) -> None:
+        self.total = UndoneSlots()
+        self.slots_left = SLOTS_MAX
+        self._services = services
+        self._pause = pause
+
+    async def add(self, jobs: Sequence[Job]) -> None:
+        """Count the slots of those jobs that owe each slot."""
+        debtors = await Debtors.read(self._services.store, jobs)
+        for job in jobs:
+            if debtors.can_owe(job) and debtors.owes_each_slot(job):
+                self.total += await self._count(job)
+
+    async def _count(self, job: Job) -> UndoneSlots:
+        # A count can outlast its request, so each job gets the CPU time of a request.
+        services = dataclasses.replace(self._services, offload=self._services.background())
+        store = services.store
+        now_us = services.clock.now_us()
+        counted = UndoneSlots()
+        from_us = 0
+        for _ in range(0, min(JOB_SLOTS_MAX, self.slots_left), PAGE):
+            try:
+                candidates = await read_candidates(services, [job], from_us, now_us, PAGE)
+            except LimitError:  # one costly schedule must not break the views of all jobs
+                break
+            self.slots_left -= len(candidates.slots)
+            slots = await open_slots(store, candidates.slots)
+            counted += UndoneSlots.of(await without_dismissed(store, slots))
+            await self._pause()
+            if candidates.next is None:
+                return counted
+            from_us = candidates.next.slot_us
+        return replace(counted, is_cut=True)
