@@ -44,10 +44,11 @@ from everbell.domain.fields import MAX_TEXT
 from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
-from everbell.integrations.declare import default_name, first_paragraph, function_name
+from everbell.integrations.declare import default_name, first_paragraph, function_name, policies
 from everbell.integrations.problems import Problem
 from everbell.integrations.sync import Report, StoredJobs
 from everbell.shapes.forms import public_name
+from everbell.shapes.job import to_draft
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import find_cycle
 
@@ -69,6 +70,7 @@ ATTRIBUTES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "trigger_next_jobs": (lambda value: _has_only(str, value), "a string or a list of strings"),
     "needs": (lambda value: _has_only(str, value), "a string or a list of strings"),
     "expect": (lambda _: True, "anything, see `_expect`"),
+    "misfire": (lambda _: True, "anything, see `_misfire`"),
     "default_notify_on_success": (lambda value: isinstance(value, int), "True or False"),
     "timeout": (lambda value: isinstance(value, int | float), "a number of minutes"),
 }
@@ -426,7 +428,29 @@ def _add_command(app: str, name: str, project: ProjectJobs) -> None:
         needs=_job_names(declared, "needs"),
         expect=_expect(declared, f"{app}.{name}", project),
         tags=[OUTPUT_TAG] if getattr(declared, "default_notify_on_success", False) else [],
+        **_misfire(declared, f"{app}.{name}", project),
     )
+
+
+def _misfire(declared: Any, source: str, project: ProjectJobs) -> dict[str, Any]:
+    """Return the option ``misfire``; no option unless the attribute is a valid policy.
+
+    Before 1.9, the name had no meaning, so the attribute may be the project's own. A string or a
+    dict is reported, because it may be meant as a policy.
+    """
+    value = getattr(declared, "misfire", None)
+    if not value or not isinstance(value, str | dict):
+        return {}
+    option = {"misfire": value}
+    any_job = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
+    try:
+        to_draft(any_job | policies(option))
+    except ValidationError:
+        message = f"ScheduledJob.misfire is ignored, because {value!r:.80} is not a valid policy"
+        hint = 'write "all", "latest" or "skip", or rename the attribute'
+        project.problems.append(Problem(source=source, message=message, hint=hint))
+        return {}
+    return option
 
 
 def _expect(declared: Any, source: str, project: ProjectJobs) -> dict[str, Any] | None:

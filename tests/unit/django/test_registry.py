@@ -335,3 +335,25 @@ def test_a_lost_connection_is_replaced(monkeypatch, caller):
         calls[caller]()
     finally:
         connection.close()
+
+
+@pytest.mark.parametrize(
+    ("value", "policy", "is_reported"),
+    [
+        ("all", "all", False),
+        ({"policy": "all", "window": timedelta(days=30)}, "all", False),
+        ("every", "latest", True),
+        ({"policy": "page", 1: object()}, "latest", True),
+        (True, "latest", False),
+        (print, "latest", False),
+    ],
+)
+def test_misfire_is_a_policy_or_else_leaves_the_job_as_it_was(
+    monkeypatch, value, policy, is_reported
+):
+    monkeypatch.setattr("everbell.django.registry.load_command_class", command_with(misfire=value))
+
+    jobs = declared()
+
+    assert definition(jobs, "report").misfire.policy == policy
+    assert any("misfire" in problem.message for problem in jobs.problems) == is_reported

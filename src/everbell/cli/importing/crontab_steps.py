@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 misfire_option = click.option(
     "--misfire",
     type=field_type(Misfire, "policy"),
-    help="Runs missed while no node was up: run none, the latest, or all.",
+    help="Runs missed while no node was up: run none, the latest, or all."
+    " Choose all if each run covers its own period.",
 )
 overlap_option = click.option(
     "--overlap", type=field_type(Definition, "overlap"), help="If the previous run is still active."

@@ -200,7 +200,8 @@ _POLICIES = (
         "--misfire",
         type=field_type(Misfire, "policy"),
         help="Runs missed while no node was up: run none, the latest, or all"
-        f" {default_help(Misfire, 'policy')}.",
+        f" {default_help(Misfire, 'policy')}. Choose all if each run covers its own period, such"
+        " as one day's export: a later success then doesn't make up for a failed run.",
     ),
     click.option(
         "--misfire-window",

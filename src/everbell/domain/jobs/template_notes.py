@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from everbell.domain.job import Definition, HttpAction
+from everbell.domain.job import CommandAction, ContainerAction, Definition, HttpAction, ScriptAction
 from everbell.domain.jobs.edits import reschedules
 from everbell.domain.jobs.run_values import has_periods, names_a_time, names_in
 
@@ -34,3 +34,22 @@ def _remarks(job: Definition) -> Iterator[str]:
             "leaves out the period of a missed or skipped run; to run those too, set"
             " `--misfire all --overlap queue`"
         )
+    # A job without a schedule has no slots to miss, or follows the policy of its leader.
+    is_recurring = bool(job.active_schedule) and not job.is_one_time
+    if is_recurring and job.misfire.policy != "all" and _names_slot_variable(job):
+        yield (
+            "uses EVERBELL_SLOT, but a later success makes up for its failed and missed runs; if"
+            " each run covers its own period, set `--misfire all`"
+        )
+
+
+def _names_slot_variable(job: Definition) -> bool:
+    action = job.action
+    texts: tuple[str, ...]
+    if isinstance(action, ScriptAction):
+        texts = (action.text, *action.args)
+    elif isinstance(action, CommandAction | ContainerAction):
+        texts = action.argv
+    else:
+        return False
+    return any("EVERBELL_SLOT" in text for text in texts)
