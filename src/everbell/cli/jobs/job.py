@@ -348,7 +348,7 @@ def disable(key: tuple[str, ...], project: str | None) -> None:
 @job_argument
 @project_option
 def resolve(key: str, project: str | None) -> None:
-    """Let a parked job run again; accept failed and missed runs."""
+    """Let a parked job run again; clear its problems, but retry nothing."""
     _call("jobs_resolve", (key,), project, "resolved")
 
 

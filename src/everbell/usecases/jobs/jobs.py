@@ -19,6 +19,7 @@ from everbell.domain.errors import (
     LimitError,
     NotFoundError,
     StoreConflict,
+    StoreError,
 )
 from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.edits import (
@@ -38,7 +39,7 @@ from everbell.usecases.cluster.formats import refuse_new_parts
 from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
-from everbell.usecases.jobs import deletions, histories, kept_definitions, referrers
+from everbell.usecases.jobs import deletions, histories, kept_definitions, left_undone, referrers
 from everbell.usecases.jobs.change_account import account_for, warn_of
 from everbell.usecases.jobs.drafts import check_drafts, checked_new, settled_draft
 from everbell.usecases.jobs.renames import follow_rename
@@ -377,6 +378,7 @@ async def resolve(
     """Let a parked or quarantined job run again, and end the failures and misses of any job.
 
     A parked job keeps its cursor: its misfire policy decides on the slots that passed.
+    ``services.warn`` receives the scheduled runs that stay undone.
     """
     actor.require("write")
     stored_job = await find(services, actor, key)
@@ -395,6 +397,9 @@ async def resolve(
         await services.store.end_lingering(threads)
     if resolved is not stored_job:
         await note_resolved(services.store, stored_job.id, resolved.updated_us)
+    if actor.has("read"):
+        with contextlib.suppress(StoreError):  # the change is stored, so advice must not fail it
+            await left_undone.warn_after_resolve(services, resolved)
     return resolved
 
 

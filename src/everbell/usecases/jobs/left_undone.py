@@ -1,0 +1,83 @@
+"""The warning about the scheduled runs that `job resolve` leaves undone."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from everbell.core.owed import Debtors
+from everbell.core.projects import read_hint_project
+from everbell.domain.job import US, Job
+from everbell.domain.jobs.edits import first_slot
+from everbell.domain.projects.hints import project_flag
+from everbell.domain.runs.work import OBSTACLES, obstacles
+from everbell.usecases.context import Services
+from everbell.usecases.runs.owed.candidates import Position
+from everbell.usecases.runs.owed.pages import OwedPage, read_page
+from everbell.usecases.runs.owed.scope import Scope
+
+# These limit the cost of a warning. Its commands cover all slots anyway.
+_SLOTS_MAX = 100
+_PAGES_MAX = 10
+
+
+async def warn_after_resolve(services: Services, job: Job) -> None:
+    """Pass a resolved job's undone slots, if any, to ``services.warn``. Raises StoreError."""
+    now_us = services.clock.now_us()
+    if _catches_up_latest(job, now_us):
+        debtors = await Debtors.read(services.store, [job])
+        if not debtors.owes_each_slot(job):
+            return  # that run does the work, so a retry would do it twice
+    undone = await _read_undone(services, job, now_us)
+    if not undone.slots:
+        return
+
+    risks = {
+        risk for slot in undone.slots for risk in obstacles(slot.run, job, has_old_input=False)
+    }
+    if job.next_slot_us is not None and job.next_slot_us <= now_us:
+        risks.add("never_ran")  # a node may yet record the slots of a parked job as missed
+    project = await read_hint_project(services.store, job.project_id)
+    selection = f"--job {quote(job.name)}{project_flag(project)} --include scheduled"
+    accepted = "".join(f" --include {risk}" for risk in sorted(risks - {"cannot_run"}))
+    count = len(undone.slots)
+    at_least = "at least " if undone.next else ""
+    subject = "1 scheduled run is" if count == 1 else f"{count:,} scheduled runs are"
+    caution = f" ({OBSTACLES['at_most_once']})" if "at_most_once" in risks else ""
+    services.warn(
+        f"{at_least}{subject} not done{caution}; retry with"
+        f" `everbell failed retry {selection}{accepted}`, or dismiss with"
+        f" `everbell failed dismiss {selection}`"
+    )
+
+
+def _catches_up_latest(job: Job, now_us: int) -> bool:
+    """Return whether the policy ``latest`` will start a slot that passed while a job was parked."""
+    misfire = job.definition.misfire
+    slot_us = job.next_slot_us
+    if misfire.policy != "latest" or slot_us is None:
+        return False
+    window_start_us = now_us - int(misfire.window_s * US)
+    if slot_us < window_start_us:
+        slot_us = first_slot(job, window_start_us)
+    return slot_us is not None and slot_us <= now_us
+
+
+async def _read_undone(services: Services, job: Job, now_us: int) -> OwedPage:
+    """Return the job's first undone slots; with ``next``, it may have more."""
+    scope = Scope(
+        project_ids=(job.project_id,),
+        job_ids=frozenset({job.id}),
+        keys=None,
+        from_us=0,
+        to_us=now_us,
+        began_us=now_us,
+    )
+    start = Position(job.id)
+    slots = []
+    for _ in range(_PAGES_MAX):
+        page = await read_page(services, scope, start, _SLOTS_MAX, ())
+        slots += [slot for slot in page.slots if slot.job.id == job.id and not slot.is_under_way]
+        if page.next is None or page.next.job_id != job.id:
+            return OwedPage(slots, None)
+        start = page.next
+    return OwedPage(slots, start)
