@@ -18,8 +18,10 @@ from everbell.domain.cluster.primaries import WritableServer
 from everbell.domain.errors import DiskFull, StoreCorrupt, StoreUnavailable
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import NotifyAction
+from everbell.domain.records import Hold
+from everbell.domain.times import DAY_US, US
 from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
-from everbell.usecases import secrets
+from everbell.usecases import holds, secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects, signing
 from support.receivers import HEALTHY, call, with_receivers
@@ -428,7 +430,8 @@ async def test_the_default_project_hears_of_a_lost_machine_after_five_minutes_an
 
 
 @with_receivers()
-async def test_only_the_oldest_node_reports_a_lost_machine(world):
+async def test_only_the_oldest_node_reports_a_lost_machine_or_a_hold(world):
+    await add_old_hold(world)
     await add_alert(world, "ops", "alert")
     [own] = await world.store.current_nodes()
     older = replace(own, id="older", name="older", pid=2, started_us=1)
@@ -437,5 +440,57 @@ async def test_only_the_oldest_node_reports_a_lost_machine(world):
 
     async with watched(world):
         await world.clock.sleep(360)
+
+    assert heard(world, "alert") == []
+
+
+HELD = "Everbell has held all jobs for more than a day"
+RELEASED = "Everbell's global hold was released"
+
+
+async def add_old_hold(world, scope="all", target_id=0, until_us=None):
+    """Add a hold that is a day old in 90 seconds."""
+    created_us = world.clock.now_us() - DAY_US + 90 * US
+    return await world.store.add_hold(
+        Hold(0, scope, target_id, "move", "ada", created_us, until_us)
+    )
+
+
+async def restart_and_watch(world, seconds):
+    async with watched(world):
+        await world.clock.sleep(seconds)
+
+
+@with_receivers()
+async def test_each_forgotten_hold_and_its_release_are_reported_once_across_restarts(world):
+    shop = await projects.create(world.services, LOCAL, "shop")
+    await add_alert(world, "ops", "alert")
+    await add_alert(world, "broken", "fails")
+    await add_alert(world, "tenant", "tenant", shop.id)
+    hold = await add_old_hold(world)
+
+    await restart_and_watch(world, 70)
+    assert heard(world, "alert") == []
+
+    await restart_and_watch(world, 130)
+    await restart_and_watch(world, 70)
+    assert heard(world, "alert") == [HELD]
+
+    await holds.release(world.services, LOCAL, hold.id, "once")
+    await add_old_hold(world)
+    await restart_and_watch(world, 190)
+    assert heard(world, "alert") == [HELD, RELEASED, HELD]
+    assert len(set(world.arrived["alert"])) == 3
+    assert heard(world, "tenant") == []
+
+
+@with_receivers()
+async def test_a_hold_with_an_end_or_of_one_project_is_not_reported(world):
+    await add_alert(world, "ops", "alert")
+    project = await world.store.get_project("default")
+    await add_old_hold(world, "project", project.id)
+    await add_old_hold(world, until_us=world.clock.now_us() + DAY_US)
+
+    await restart_and_watch(world, 190)
 
     assert heard(world, "alert") == []

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.bootstrap.forgotten_hold import report_forgotten_hold
 from everbell.bootstrap.own_python import OwnPython
 from everbell.core.alerts.alerts import read_alerts
 from everbell.core.clones import second_instances
@@ -28,7 +29,7 @@ from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.base.service import Wakeup
 from everbell.engine.node import NodeEngine
 from everbell.executors.notify.executor import NotifyExecutor
-from everbell.executors.notify.message import about_node
+from everbell.executors.notify.message import Message, about_node
 from everbell.ports.executor import AttemptRequest
 from everbell.telemetry.disk import DatabaseDisk, Reserve
 from everbell.usecases.context import Services
@@ -133,6 +134,7 @@ class OwnAlerts:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_recipients())  # apart, because a read may hang
             tasks.create_task(self._keep_cluster_problems())
+            tasks.create_task(self._watch_global_hold())
             if self._reserve is not None:
                 tasks.create_task(self._keep_reserve(self._reserve))
             while True:
@@ -198,12 +200,33 @@ class OwnAlerts:
                     self._cluster_problems = problems
             await self._clock.sleep(CHECK_S)
 
+    async def _watch_global_hold(self) -> None:
+        heartbeat = self._engine.heartbeat
+        while True:
+            await self._clock.sleep(RETRY_S)
+            addresses = [
+                address
+                for address, recipient in self._recipients.items()
+                if recipient.project.name == DEFAULT_PROJECT
+            ]
+            # A node that can't write couldn't record its message, and would repeat it.
+            is_reliable = heartbeat.outage is None and heartbeat.lease_checks_reliable()
+            if addresses and heartbeat.last_sent is not None and is_reliable:
+                with contextlib.suppress(StoreError):
+                    if await self._reports_for_cluster(heartbeat.last_sent):
+                        await report_forgotten_hold(self._services, addresses, self._deliver)
+
+    async def _reports_for_cluster(self, own_node: Node) -> bool:
+        """Return whether this is the one node that reports what all nodes can see."""
+        nodes = await self._engine.dependencies.store.current_nodes()
+        oldest = reporter(nodes, self._clock.now_us())
+        # Of several processes that were started together, only one watches.
+        return oldest is not None and group_of(oldest) == group_of(own_node)
+
     async def _lost_machines(self, own_node: Node, now_us: int) -> list[ServerProblem]:
         """Return the lost machines that this node has to report."""
         store = self._engine.dependencies.store
-        oldest = reporter(await store.current_nodes(), now_us)
-        # Of several processes that were started together, only one watches.
-        if oldest is not None and group_of(oldest) == group_of(own_node):
+        if await self._reports_for_cluster(own_node):
             await store.check_members(now_us)
             return await lost_machine_problems(store, now_us)
         # If another node has become the oldest, a problem that this one has reported isn't over.
@@ -267,12 +290,22 @@ class OwnAlerts:
     async def _send(
         self, address: str, problem: ServerProblem, message_us: int, *, is_over: bool
     ) -> bool:
+        """Send the message about a problem; return False if it is to be tried again."""
+        if address not in self._recipients:
+            return True
+        project = self._recipients[address].project
+        if problem.code == "lost_machine" and project.name != DEFAULT_PROJECT:
+            return True  # the jobs of other projects continue
+        if project.name != DEFAULT_PROJECT:  # its people may not know the server's files and hosts
+            is_about_agent = problem.code == "second_instance"
+            problem = ServerProblem(problem.code, "" if is_about_agent else self._public_name)
+        return await self._deliver(address, about_node(problem, is_over=is_over), message_us)
+
+    async def _deliver(self, address: str, message: Message, message_us: int) -> bool:
         """Send a message; return False if it is to be tried again."""
         if address not in self._recipients:
             return True
         alert, project, quiet = self._recipients[address]
-        if problem.code == "lost_machine" and project.name != DEFAULT_PROJECT:
-            return True  # the jobs of other projects continue
         now_us = self._clock.now_us()
         if quiet_at(quiet, alert.definition.timezone, now_us):
             return False
@@ -290,11 +323,8 @@ class OwnAlerts:
             webhook_secret=secret,
             old_webhook_secret=old_secret,
         )
-        if project.name != DEFAULT_PROJECT:  # its people may not know the server's files and hosts
-            is_about_agent = problem.code == "second_instance"
-            problem = ServerProblem(problem.code, "" if is_about_agent else self._public_name)
         async with self._turns:
-            outcome = await self._notify.send_now(request, about_node(problem, is_over=is_over))
+            outcome = await self._notify.send_now(request, message)
         if outcome.state != "succeeded":  # the error may contain a secret address
-            log.warning("alert %s could not send a message about: %s", alert.name, problem.title)
+            log.warning("alert %s could not send a message about: %s", alert.name, message.title)
         return outcome.state == "succeeded" or not outcome.retryable

@@ -26,6 +26,9 @@ BACKUP_JOB = MetaKey("backup_job")
 """In a backup: the id of the job whose run made it."""
 DJANGO_GUEST_JOBS = MetaKey("django_guest_jobs")
 """A JSON list with the names of the jobs of other Django projects; see ``django.sharing``."""
+HOLD_REPORTS = MetaKey("hold_reports")
+"""A JSON object: for the digest of each address, the start (us) of the global hold that it was
+notified of; see ``bootstrap.forgotten_hold``."""
 
 # --- what earlier releases left behind ---
 

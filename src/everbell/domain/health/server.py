@@ -17,6 +17,7 @@ ServerCode = Literal[
     "two_primaries",
     "no_scheduler",
     "no_worker",
+    "forgotten_hold",  # only in messages: a hold is never a ``ServerProblem``
 ]
 NO_ROLE: dict[str, ServerCode] = {"scheduler": "no_scheduler", "worker": "no_worker"}
 """The roles that jobs need, and the problem if no node has one."""

@@ -1,0 +1,78 @@
+"""Reports a global hold without an end when it is a day old, and later its release.
+
+A hold outlasts processes, so the database records which addresses were notified.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import json
+from collections.abc import Awaitable, Callable, Iterable
+
+from everbell.domain import meta_keys
+from everbell.domain.records import Hold
+from everbell.domain.secrets.secrets import derive_cluster_secret
+from everbell.domain.times import DAY_US, iso
+from everbell.executors.notify.message import Message, NodeNews
+from everbell.usecases.context import Services
+
+FORGOTTEN_US = DAY_US
+"""Maintenance rarely takes longer, and by then each daily job has lost a run."""
+
+Send = Callable[[str, Message, int], Awaitable[bool]]
+"""Takes an address, a message and the time that identifies it. False = try again later."""
+
+# The name is the same on all nodes, so that any of them can resolve a pager's incident.
+_NEWS = NodeNews(name="all", problem="forgotten_hold", is_over=False)
+_RELEASED = Message(
+    "Everbell's global hold was released",
+    commands=[("More", "everbell status")],
+    node=_NEWS._replace(is_over=True),
+)
+
+
+async def report_forgotten_hold(services: Services, addresses: Iterable[str], send: Send) -> None:
+    """Send each address the message that it still lacks, if any. Raises StoreError."""
+    store = services.store
+    hold = next((hold for hold in await store.list_holds() if hold.scope == "all"), None)
+    stored: dict[str, int] = json.loads(
+        await store.read_current_meta(meta_keys.HOLD_REPORTS) or "{}"
+    )
+    reported = dict(stored)
+    key = derive_cluster_secret(services.secret_key, "hold reports")
+
+    async def notify(address: str) -> None:
+        # An address can contain a password.
+        digest = hmac.new(key, address.encode(), "sha256").hexdigest()
+        # A message's time comes from its hold, so that a repeat after a crash has the same id.
+        if digest in reported:
+            is_released = hold is None or hold.created_us != reported[digest]
+            if is_released and await send(address, _RELEASED, reported[digest] + FORGOTTEN_US + 1):
+                del reported[digest]
+        elif hold is not None and hold.until_us is None:
+            due_us = hold.created_us + FORGOTTEN_US
+            if due_us <= services.clock.now_us() and await send(address, _about(hold), due_us):
+                reported[digest] = hold.created_us
+
+    await asyncio.gather(*map(notify, addresses))
+    if reported != stored:
+        await store.overwrite_meta(meta_keys.HOLD_REPORTS, json.dumps(reported))
+
+
+def _about(hold: Hold) -> Message:
+    facts = [
+        ("Since", iso(hold.created_us)),
+        ("By", hold.who),
+        ("Reason", hold.reason),
+        ("Effect", "no job starts until you release the hold"),
+    ]
+    return Message(
+        "Everbell has held all jobs for more than a day",
+        [(name, text) for name, text in facts if text],
+        commands=[
+            ("Release, and run each job once", f"everbell hold release {hold.id} --missed once"),
+            ("Or start each missed run", f"everbell hold release {hold.id} --missed each"),
+        ],
+        node=_NEWS,
+    )
