@@ -82,6 +82,7 @@ MORE = {
                 retrying=self.retrying + earlier.retrying,
                 left_out=dict(Counter(self.left_out) + Counter(earlier.left_out)),
                 scheduled=tuple(groups.values()),
+                earlier=(*earlier.earlier, *self.earlier),
             )
     ''',
     "OwedSlots": '''

@@ -710,6 +710,7 @@ class FailedWork extends Group {
       const leftOut = { ...total.left_out }
       for (const why in page.left_out) leftOut[why] = (leftOut[why] ?? 0) + page.left_out[why]
       if (page.scheduled) page.scheduled = mergedSlots([...(total.scheduled ?? []), ...page.scheduled])
+      if (total.earlier) page.earlier = [...total.earlier, ...(page.earlier ?? [])]
       total = { ...page, count: total.count + page.count, retrying: total.retrying + page.retrying, left_out: leftOut }
       onProgress?.(total)
     } while (total.next)

@@ -312,7 +312,7 @@ export interface Dst {
   overlap?: "both" | "first" | "second"
 }
 
-/** What to do with slots that no node started in time. `skip` runs none of them, `latest` the latest within the window, `all` the latest `max_catch_up` within the window, oldest first. The others are recorded as `missed`. */
+/** What to do with slots that no node started in time. `skip` runs none of them, `latest` the latest within the window, `all` the latest `max_catch_up` within the window, oldest first. The others are recorded as `missed`. Choose `all` if each run covers its own period: a later success then doesn't make up for a failed or missed run. */
 export interface MisfireIn<Duration = number | string> {
   policy?: "all" | "latest" | "skip"
   /** Seconds, or a string such as 5m or 1h30m */
@@ -727,7 +727,7 @@ export interface ExpiredWorkOut {
   count: number
 }
 
-/** The failed work to retry; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds runs of `at_most_once` jobs that had started, runs of `stopped` (disabled or parked) jobs, `old_input` from before the job needed more rights, and work that `never_ran`. `scheduled` adds the slots that jobs owe, for which the times limit the slot. */
+/** The failed work to retry; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds runs of `at_most_once` jobs that had started, runs of `stopped` (disabled or parked) jobs, `old_input` from before the job needed more rights, and work that `never_ran`. `scheduled` adds the slots that jobs owe, for which the times limit the slot. `earlier` needs `from`, and adds each undone slot, even of jobs that owe only their latest. */
 export interface FailedRetryIn {
   project?: number | string | null
   job?: number | string | null
@@ -736,10 +736,10 @@ export interface FailedRetryIn {
   cursor?: string | null
   ids?: Array<string> | null
   dry_run?: boolean
-  include?: Array<"at_most_once" | "never_ran" | "old_input" | "scheduled" | "stopped">
+  include?: Array<"at_most_once" | "earlier" | "never_ran" | "old_input" | "scheduled" | "stopped">
 }
 
-/** `count`: how much work was retried, dismissed or added; after a dry run, how much would be. If `next` is set, repeat the request with it as `cursor`. With `first_cursor`, a request covers the same time as its dry run. `retrying`: work that already has a retry. `left_out`: work that wasn't retried, by the value of `include` that it needs, or as `cannot_run`, `unmet_need` or `overlap_replace`. `scheduled`: the slots in these counts, by job, if the request includes them. */
+/** `count`: how much work was retried, dismissed or added; after a dry run, how much would be. If `next` is set, repeat the request with it as `cursor`. With `first_cursor`, a request covers the same time as its dry run. `retrying`: work that already has a retry. `left_out`: work that wasn't retried, by the value of `include` that it needs, or as `cannot_run`, `unmet_need` or `overlap_replace`. `scheduled`: the slots in these counts, by job, if the request includes them. `earlier`: the slots that a retry passes over, if there are any. */
 export interface FailedChangeOut {
   count: number
   retrying: number
@@ -747,6 +747,7 @@ export interface FailedChangeOut {
   first_cursor: string
   next: string | null
   scheduled?: Array<OwedSlotsOut>
+  earlier?: Array<EarlierSlotsOut>
 }
 
 /** How many slots of a job a request has handled, or left out for the reason `left_out`. */
@@ -760,6 +761,18 @@ export interface OwedSlotsOut {
   /** ISO 8601, UTC, ends with Z */
   last_slot: string
   left_out: string | null
+}
+
+/** The undone slots that a retry passes over, because their job owes only its latest. To run them, retry the job from `first_slot`, and include `earlier`, and also `never_ran` if that is true. Without `is_whole`, there may be more than `count`. */
+export interface EarlierSlotsOut {
+  job_id: number
+  job: string
+  project_id: number
+  count: number
+  is_whole: boolean
+  /** ISO 8601, UTC, ends with Z */
+  first_slot: string
+  never_ran: boolean
 }
 
 /** The failed work to dismiss; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds the `scheduled` slots that jobs owe, for which the times limit the slot. */
@@ -1199,7 +1212,7 @@ export interface InsteadIn {
   reason?: string
 }
 
-/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `waiting`: the runs that wait for a limit, a node or their retry, in the queue or on a node. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `lingering`: work that still runs, although its run has timed out or its job was deleted. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. `server_problems`: those of the node that answers, and offline machines that jobs need. `expiring_keys`: API keys that were made for over 30 days and expire within 14, if the caller may list them. */
+/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `waiting`: the runs that wait for a limit, a node or their retry, in the queue or on a node. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `lingering`: work that still runs, although its run has timed out or its job was deleted. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. `server_problems`: those of the node that answers, and offline machines that jobs need. `expiring_keys`: API keys that were made for over 30 days and expire within 14, if the caller may list them. `undone_slots` is null if they weren't counted within half a second. */
 export interface StatusOut {
   nodes: Array<NodeOut>
   holds: Array<HoldOut>
@@ -1220,6 +1233,7 @@ export interface StatusOut {
   server_problems?: Array<ServerProblemOut>
   planned_holds?: Array<HoldOut>
   expiring_keys?: Array<CredentialOut>
+  undone_slots?: UndoneSlotsOut | null
 }
 
 /** A problem of a node, an agent or the cluster. `code`: `cannot_write`, `low_disk`, `cannot_start_python`, `cannot_delete_history`, `offline`, `lost_machine`, `second_instance` (of an agent), `two_primaries`, `no_scheduler` or `no_worker`. `node` is empty for the last three, and for a credential of one project. */
@@ -1228,6 +1242,13 @@ export interface ServerProblemOut {
   node: string
   title: string
   detail: string
+}
+
+/** The slots that are not done, dismissed or being retried, of jobs that owe each slot. `failed` includes missed slots. `is_cut`: the count stopped early, so there may be more. */
+export interface UndoneSlotsOut {
+  failed: number
+  skipped: number
+  is_cut: boolean
 }
 
 /** The result of a check: its subject, what was found, and how to fix it. */
@@ -1511,7 +1532,7 @@ export interface DstPatch {
   overlap?: "both" | "first" | "second" | null
 }
 
-/** What to do with slots that no node started in time. `skip` runs none of them, `latest` the latest within the window, `all` the latest `max_catch_up` within the window, oldest first. The others are recorded as `missed`. */
+/** What to do with slots that no node started in time. `skip` runs none of them, `latest` the latest within the window, `all` the latest `max_catch_up` within the window, oldest first. The others are recorded as `missed`. Choose `all` if each run covers its own period: a later success then doesn't make up for a failed or missed run. */
 export interface MisfirePatch<Duration = number | string> {
   policy?: "all" | "latest" | "skip" | null
   /** Seconds, or a string such as 5m or 1h30m */

@@ -482,7 +482,7 @@ def test_the_changes_of_the_demo_are_in_the_order_of_their_times(visit):
 def test_a_refresh_of_failed_work_keeps_the_owed_slots_and_their_buttons(visit):
     page = visit("failed?name=nightly-report")
     before = page.get_by_role("main").inner_text()
-    assert "Jobs owe 1 slot" in before
+    assert "1 scheduled run is not done" in before
 
     page.evaluate("everbell.refresh('now')")
 

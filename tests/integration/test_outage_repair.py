@@ -36,6 +36,21 @@ def type_twice(installation, checker, command):
     return left_out
 
 
+def check_earlier_slots(installation, checker, story):
+    """Each undone slot of a command or function is named, and the named command runs it once."""
+    named = installation.earlier(f"{RETRY} --since {installation.time_of(0)}")
+    for job in story.jobs:
+        if job.kind == "http":
+            continue
+        if undone := checker.undone(job):
+            assert named[job.name].amount == len(undone)
+            checker.request_earlier(job)
+            type_twice(installation, checker, named[job.name].command)
+            assert checker.undone(job) == []
+        else:
+            assert job.name not in named
+
+
 def check_repair(store, story):
     with Installation(store, story) as installation:
         installation.play()
@@ -44,6 +59,7 @@ def check_repair(store, story):
         checker = Checker(story, calls)
 
         advice = installation.advice()
+        assert all("--since" in command for command in advice)
         left_out = []
         for command in advice:
             left_out += type_twice(installation, checker, command)
@@ -55,6 +71,7 @@ def check_repair(store, story):
         assert all(slots.reason != "never_ran" for slots in left_out)
         for work in sorted(checker.owed()):
             assert checker.is_excused(work, left_out), f"{work} is still owed"
+        check_earlier_slots(installation, checker, story)
 
         for command in advice:  # someone reads the alerts later
             installation.type(command)

@@ -22,6 +22,7 @@ async def record_slots(store, job_id, now_us, *states):
         [answer] = await store.decide("n1", [decided], slot_us)
         if state != "missed":
             result = {"failures": "count", "error": "HTTP 503"} if state == "failed" else {}
+            result["park_after"] = job.definition.on_failure.park_after
             times = {"started_us": slot_us, "finished_us": slot_us + 1}
             await store.finish([end(answer.runs[0], state=state, **times, **result)], slot_us)
     return slots_us

@@ -8,9 +8,10 @@ from starlette.responses import Response
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.runs.expiry import expiry_us
-from everbell.domain.runs.owed import SCHEDULED, OwedSlot
+from everbell.domain.runs.owed import SCHEDULED, OwedSlot, includes_slots
 from everbell.domain.times import DAY_US
 from everbell.shapes.failed_work import (
+    EarlierSlotsOut,
     FailedChangeOut,
     FailedCountOut,
     FailedDismissIn,
@@ -196,6 +197,18 @@ def _answer(
         )
         for group in handled.slots
     )
+    earlier = tuple(
+        EarlierSlotsOut(
+            job_id=group.job.id,
+            job=group.job.name,
+            project_id=group.job.project_id,
+            count=group.count,
+            is_whole=group.is_whole,
+            first_slot=iso(group.first_us),
+            never_ran=group.never_ran,
+        )
+        for group in handled.earlier
+    )
     return answer(
         FailedChangeOut(
             count=handled.amount,
@@ -203,7 +216,8 @@ def _answer(
             left_out=dict(handled.left_out.items()),
             first_cursor=Cursor(cursor.until_us).text,
             next=handled.next.text if handled.next else None,
-            scheduled=slots if SCHEDULED in include else UNSET,
+            scheduled=slots if includes_slots(include) else UNSET,
+            earlier=earlier or UNSET,
         ),
         **call.notes,
     )

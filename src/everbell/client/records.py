@@ -344,6 +344,8 @@ class Misfire(Record, frozen=True):
 
     ``skip`` runs none of them, ``latest`` the latest within the window, ``all`` the latest
     ``max_catch_up`` within the window, oldest first. The others are recorded as ``missed``.
+    Choose ``all`` if each run covers its own period: a later success then doesn't make up for a
+    failed or missed run.
     """
 
     policy: str = "latest"
@@ -824,7 +826,8 @@ class FailedChange(Record, frozen=True, kw_only=True):
     request covers the same time as its dry run. ``retrying``: work that already has a retry.
     ``left_out``: work that wasn't retried, by the value of ``include`` that it needs, or as
     ``cannot_run``, ``unmet_need`` or ``overlap_replace``. ``scheduled``: the slots in these
-    counts, by job, if the request includes them.
+    counts, by job, if the request includes them. ``earlier``: the slots that a retry passes
+    over, if there are any.
     """
 
     count: int = 0
@@ -833,6 +836,7 @@ class FailedChange(Record, frozen=True, kw_only=True):
     first_cursor: str = ""
     next: str | None = None
     scheduled: tuple[OwedSlots, ...] = ()
+    earlier: tuple[EarlierSlots, ...] = ()
 
     def added_to(self, earlier: FailedChange | None) -> FailedChange:
         """Return this page with the numbers of the earlier pages added."""
@@ -848,6 +852,7 @@ class FailedChange(Record, frozen=True, kw_only=True):
             retrying=self.retrying + earlier.retrying,
             left_out=dict(Counter(self.left_out) + Counter(earlier.left_out)),
             scheduled=tuple(groups.values()),
+            earlier=(*earlier.earlier, *self.earlier),
         )
 
 
@@ -872,6 +877,22 @@ class OwedSlots(Record, frozen=True, kw_only=True):
             first_slot=min(self.first_slot, earlier.first_slot),
             last_slot=max(self.last_slot, earlier.last_slot),
         )
+
+
+class EarlierSlots(Record, frozen=True, kw_only=True):
+    """The undone slots that a retry passes over, because their job owes only its latest.
+
+    To run them, retry the job from ``first_slot``, and include ``earlier``, and also
+    ``never_ran`` if that is true. Without ``is_whole``, there may be more than ``count``.
+    """
+
+    job_id: int = 0
+    job: str = ""
+    project_id: int = 0
+    count: int = 0
+    is_whole: bool = False
+    first_slot: datetime
+    never_ran: bool = False
 
 
 class Limit(Record, frozen=True, kw_only=True):
@@ -1285,7 +1306,8 @@ class Status(Record, frozen=True, kw_only=True):
     ``has_uncounted``: only 1,000 jobs were checked for overdue work, so more may be stalled and
     failing. ``server_problems``: those of the node that answers, and offline machines that jobs
     need. ``expiring_keys``: API keys that were made for over 30 days and expire within 14, if
-    the caller may list them.
+    the caller may list them. ``undone_slots`` is null if they weren't counted within half a
+    second.
     """
 
     nodes: tuple[Node, ...] = ()
@@ -1307,6 +1329,7 @@ class Status(Record, frozen=True, kw_only=True):
     server_problems: tuple[ServerProblem, ...] = ()
     planned_holds: tuple[Hold, ...] = ()
     expiring_keys: tuple[Credential, ...] = ()
+    undone_slots: UndoneSlots | None = None
 
 
 class ServerProblem(Record, frozen=True, kw_only=True):
@@ -1322,6 +1345,17 @@ class ServerProblem(Record, frozen=True, kw_only=True):
     node: str = ""
     title: str = ""
     detail: str = ""
+
+
+class UndoneSlots(Record, frozen=True, kw_only=True):
+    """The slots that are not done, dismissed or being retried, of jobs that owe each slot.
+
+    ``failed`` includes missed slots. ``is_cut``: the count stopped early, so there may be more.
+    """
+
+    failed: int = 0
+    skipped: int = 0
+    is_cut: bool = False
 
 
 class Diagnosis(Record, frozen=True, kw_only=True):

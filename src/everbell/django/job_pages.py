@@ -306,7 +306,9 @@ class JobPages(admin.ModelAdmin):
 
     def _report_retry(self, request: HttpRequest, jobs: JobList, retried: Retried) -> None:
         if not retried.shares:
-            text = "The selected jobs owe no work. “Run selected jobs now” starts a new run."
+            text = (
+                "The selected jobs have no work to retry. “Run selected jobs now” starts a new run."
+            )
             if retried.has_active_retries:
                 text = "The failed work is already being retried."
             self.message_user(request, text, messages.INFO)

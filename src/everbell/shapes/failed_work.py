@@ -82,6 +82,7 @@ class FailedRetryIn(_FailedChangeIn, frozen=True, kw_only=True):
     ``include`` adds runs of ``at_most_once`` jobs that had started, runs of ``stopped`` (disabled
     or parked) jobs, ``old_input`` from before the job needed more rights, and work that
     ``never_ran``. ``scheduled`` adds the slots that jobs owe, for which the times limit the slot.
+    ``earlier`` needs ``from``, and adds each undone slot, even of jobs that owe only their latest.
     """
 
     include: Annotated[tuple[Included, ...], Meta(max_length=len(get_args(Included)))] = ()
@@ -99,6 +100,22 @@ class OwedSlotsOut(Out, frozen=True, kw_only=True):
     left_out: str | None
 
 
+class EarlierSlotsOut(Out, frozen=True, kw_only=True):
+    """The undone slots that a retry passes over, because their job owes only its latest.
+
+    To run them, retry the job from ``first_slot``, and include ``earlier``, and also ``never_ran``
+    if that is true. Without ``is_whole``, there may be more than ``count``.
+    """
+
+    job_id: int
+    job: str
+    project_id: int
+    count: int
+    is_whole: bool
+    first_slot: Time
+    never_ran: bool
+
+
 class FailedChangeOut(Out, frozen=True, kw_only=True):
     """``count``: how much work was retried, dismissed or added; after a dry run, how much would be.
 
@@ -106,7 +123,7 @@ class FailedChangeOut(Out, frozen=True, kw_only=True):
     covers the same time as its dry run. ``retrying``: work that already has a retry. ``left_out``:
     work that wasn't retried, by the value of ``include`` that it needs, or as ``cannot_run``,
     ``unmet_need`` or ``overlap_replace``. ``scheduled``: the slots in these counts, by job, if the
-    request includes them.
+    request includes them. ``earlier``: the slots that a retry passes over, if there are any.
     """
 
     count: int
@@ -115,3 +132,4 @@ class FailedChangeOut(Out, frozen=True, kw_only=True):
     first_cursor: str
     next: str | None
     scheduled: tuple[OwedSlotsOut, ...] | UnsetType = UNSET
+    earlier: tuple[EarlierSlotsOut, ...] | UnsetType = UNSET

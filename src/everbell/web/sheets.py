@@ -27,6 +27,14 @@ class Field(NamedTuple):
     options: Mapping[str, str] | None = None
 
 
+class Offer(NamedTuple):
+    """A sentence with a link to another form."""
+
+    text: str
+    label: str
+    url: str
+
+
 class Sheet(NamedTuple):
     """A form. ``button`` says what it does; ``cancel`` is the link that leaves it."""
 
@@ -37,6 +45,8 @@ class Sheet(NamedTuple):
     fields: Sequence[Field] = ()
     details: Sequence[str] = ()
     """A list below the text."""
+    offers: Sequence[Offer] = ()
+    """The end of that list."""
 
 
 async def submit(

@@ -13,6 +13,7 @@ class Checker:
     def __init__(self, story, calls):
         """``calls`` are those from before the repair."""
         self._story = story
+        self._requested = set()
         self._jobs = {caller: job for job in story.jobs for caller in job.callers}
         self._first_calls = {Work(call.caller, call.slot): call for call in reversed(calls)}
         self._done = {Work(call.caller, call.slot) for call in calls if call.is_accepted}
@@ -35,6 +36,14 @@ class Checker:
                 slots = slots[-1:]
             owed |= {Work(caller, slot) for slot in slots}
         return owed - self._done
+
+    def undone(self, job):
+        """Return each slot of a job without a leader that isn't done, whether owed or not."""
+        return sorted({Work(job.name, slot) for slot in self._story.slots(job)} - self._done)
+
+    def request_earlier(self, job):
+        """Note that a person has asked for each undone slot of a job."""
+        self._requested.update(self.undone(job))
 
     def _stand_ins(self, work):
         """Return the later slots that misfire `latest` may have chosen in place of a missed one."""
@@ -75,7 +84,7 @@ class Checker:
 
     def _may_run(self):
         allowed = set()
-        pending = self.owed()
+        pending = self.owed() | (self._requested - self._done)
         while pending:
             work = pending.pop()
             allowed.add(work)

@@ -27,7 +27,8 @@ from everbell.client.sync.transport import Transport
 from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
 from everbell.domain.job import US
-from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US
+from everbell.domain.run import Outcome
+from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US, iso
 from everbell.engine.cluster.placement import Placement
 from everbell.engine.running.change_watcher import ChangeWatcher
 from everbell.executors.registry import build_executors
@@ -62,6 +63,11 @@ class LeftOut(NamedTuple):
     first_slot: float
     last_slot: float
     reason: str
+
+
+class Earlier(NamedTuple):
+    amount: int
+    command: str
 
 
 class BlockingStore:
@@ -117,6 +123,24 @@ class _Transport(Transport):
         self.send = send
 
 
+class _Programs:
+    """Stands in for processes and threads, which don't follow virtual time."""
+
+    def __init__(self, call):
+        self._call = call
+
+    async def run(self, work, cancel, sink):
+        if await self._call(work.job_name, iso(work.slot_us)):
+            return Outcome(state="succeeded", code=0)
+        return Outcome(state="failed", code=1, error="exit code 1")
+
+    def check(self, action):
+        """Accept every action."""
+
+    async def close(self):
+        """Leave nothing open."""
+
+
 class Installation(contextlib.ExitStack):
     """Time passes only inside its methods, which aren't async because the command line isn't."""
 
@@ -169,6 +193,20 @@ class Installation(contextlib.ExitStack):
             if slots["left_out"]
         ]
 
+    def earlier(self, command):
+        """Return the earlier slots that a command names, by job: their number and their command."""
+        output = io.StringIO()
+        with (
+            mock.patch("everbell.cli.api.open_api", return_value=Api(_Transport(self._send))),
+            contextlib.redirect_stderr(output),
+        ):
+            assert run_command([*shlex.split(command)[1:], "--dry-run"]) == 0, command
+        lines = re.findall(r"`(\S+)`, (\d+) earlier runs?: `(.+)`", output.getvalue())
+        return {job: Earlier(int(amount), advice) for job, amount, advice in lines}
+
+    def time_of(self, slot):
+        return iso(self._start_us + slot * MINUTE_US)
+
     def take_calls(self):
         """Wait until no more calls arrive, and return those since the last time."""
         count = None
@@ -194,12 +232,17 @@ class Installation(contextlib.ExitStack):
             self.alerts.append(body["job"]["data"]["text"])
             return web.Response()
         caller = body["job"]["name"]
-        slot = self._slot(request.query.get("to", body["run"]["slot"]))
+        slot_time = request.query.get("to", body["run"]["slot"])
         previous_slot = self._slot(request.query["from"]) if "from" in request.query else None
+        is_accepted = await self._call(caller, slot_time, previous_slot)
+        return web.Response(status=200 if is_accepted else 500)
+
+    async def _call(self, caller, slot_time, previous_slot=None):
+        slot = self._slot(slot_time)
         is_accepted = self._minute not in self._story.broken.get(caller, ())
         self.calls.append(Call(caller, slot, previous_slot, is_accepted))
         await self._clock.sleep(CALL_S)
-        return web.Response(status=200 if is_accepted else 500)
+        return is_accepted
 
     async def _open(self):
         self._clock = SimClock(self._start_us - 40 * US)
@@ -217,6 +260,7 @@ class Installation(contextlib.ExitStack):
             sections = {"node": {"host": host, "heartbeat": 8, "lease": 24}, "engine": {"poll": 4}}
             settings = msgspec.convert(sections, Settings)
             executors = build_executors(settings, self._clock, "test", None, store=self._store)
+            executors |= dict.fromkeys(("command", "python"), _Programs(self._call))
             machine = Machine(self._clock, self._entropy, SimLoad(), executors, lambda _: InPlace())
             storage = (self._store, None)
             node = assemble(settings, Secrets("k" * 64), storage, "", None, pid=1, machine=machine)
@@ -289,9 +333,14 @@ def _definition(job):
         url += "?to=${run.slot}"
         if not job.follows and not job.is_on_each:  # these have no schedule of their own
             url += "&from=${run.previous_slot}"
+    actions = {
+        "http": {"url": url, "template": job.has_template},
+        "command": {"argv": ["sh", "-c", "send $EVERBELL_SLOT"]},
+        "python": {"function": "reports:send"},
+    }
     return {
         "name": job.name,
-        "action": {"kind": "http", "url": url, "template": job.has_template},
+        "action": {"kind": job.kind, **actions[job.kind]},
         "schedule": None if job.follows else _schedule(job.step),
         "timezone": "UTC",
         "misfire": {"policy": job.misfire},

@@ -23,6 +23,7 @@ class Job:
     follows: str = ""
     """The job that starts this one. A follower has no schedule."""
     on: str = "success"
+    kind: str = "http"
 
     @property
     def callers(self):
@@ -122,4 +123,8 @@ def random_story(seed):
     for job in story.jobs:
         if job.name in needed and story.skipped_by_edit(job):
             del story.edited[job.name]
+    for kind in ("command", "python"):  # with default policies, as most people create them
+        job = Job(f"job{len(story.jobs)}", kind=kind)
+        story.jobs.append(job)
+        story.broken[job.name] = {*shared_outage, *_minutes(dice)}
     return story

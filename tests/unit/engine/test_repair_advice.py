@@ -112,9 +112,9 @@ async def test_a_job_that_catches_up_gets_no_advice(small):
     assert re.findall(r"everbell \w+", text) == ["everbell why"]
 
 
-@pytest.mark.parametrize("listed", [2, 20])
+@pytest.mark.parametrize(("listed", "of_last"), [(2, [2]), (20, [1, 2])])
 @on_small_cluster()
-async def test_a_summary_has_one_command_for_all_events(small, monkeypatch, listed):
+async def test_a_summary_has_one_command_for_all_events(small, monkeypatch, listed, of_last):
     monkeypatch.setattr(reader, "LISTED", listed)
     receivers = await alerted(small, quiet="07:00-08:04", on=("recovered",))
     for name in "abc":
@@ -124,7 +124,9 @@ async def test_a_summary_has_one_command_for_all_events(small, monkeypatch, list
     await fail_until(small, 4)
 
     [text] = receivers.texts(A)
-    assert await type_twice(small, text) == {"a": [2], "b": [2], "c": [1, 2]}
+    assert await type_twice(small, text) == {"a": [2], "b": [2], "c": of_last}
+    # The spell of an unlisted event isn't read, so only the list has its older slots.
+    assert "everbell failed list --include scheduled" in text
 
 
 @on_small_cluster()

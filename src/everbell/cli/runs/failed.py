@@ -28,7 +28,7 @@ from everbell.cli.runs.owed_slots import (
     state_text,
 )
 from everbell.cli.values import CUTOFF, PERIOD_END, PERIOD_START, Time
-from everbell.domain.runs.owed import SCHEDULED
+from everbell.domain.runs.owed import SCHEDULED, includes_slots
 from everbell.domain.runs.work import OBSTACLES, FailedCount, Included, Risk
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ _include_scheduled = click.option(
     "--include",
     type=click.Choice([SCHEDULED]),
     multiple=True,
-    help="Also the slots that recurring jobs owe. For them, --since and --until compare the slot.",
+    help="Also undone scheduled runs. For them, --since and --until compare the slot.",
 )
 
 
@@ -97,7 +97,7 @@ def failed() -> None:
 
     This list has the failed runs that no later run replaces: runs that were given input or a start
     time, and runs of one-time jobs. Each stays until a retry succeeds, or until you dismiss it.
-    `--include scheduled` adds the failed and missed slots that recurring jobs still owe.
+    `--include scheduled` adds the failed and missed slots of recurring jobs.
     """
 
 
@@ -128,7 +128,7 @@ def list_(limit: int, **options: Any) -> None:
     lines = summary_lines(api.call("failed_count", query=query | {"include": None})["data"])
     if has_slots:
         lines += slot_summary(works, options, is_complete=is_complete)
-        lines = lines or ["no failed work, and no job owes a slot"]
+        lines = lines or ["no failed work, and no scheduled run to retry"]
     else:
         lines = lines or ["no failed requests or one-time jobs"]
         lines.append(_pointer_to_slots("list", options))
@@ -197,8 +197,9 @@ def summary_lines(counts: dict[str, Any], most_jobs: int | None = None) -> list[
     "--include",
     type=click.Choice(get_args(Included)),
     multiple=True,
-    help="Also retry work that is left out for this reason. `scheduled` adds the slots that"
-    " recurring jobs owe; for them, --since and --until compare the slot. Repeatable.",
+    help="Also retry work that is left out for this reason. `scheduled` adds undone"
+    " scheduled runs; for them, --since and --until compare the slot. `earlier` needs --since, and"
+    " also adds those that a later run has replaced. Repeatable.",
 )
 @_dry_run
 @yes_option
@@ -246,7 +247,7 @@ def _change(
             _show(api, preview, options, f"to {verb}")
             _point_to_slots(verb, preview, options)
             return
-        report = SlotReport(api, preview.scheduled, options)
+        report = SlotReport(api, preview, options)
         _show_left_out(preview, report)
         if lines := report.handled_lines(preview.count):
             say("\n".join([f"to {verb}:", *lines]))
@@ -259,7 +260,7 @@ def _change(
 
 def _point_to_slots(verb: str, change: FailedChange, options: dict[str, Any]) -> None:
     """Name the command for slots, if its user may believe that they were included."""
-    if wants_document() or SCHEDULED in options["include"]:
+    if wants_document() or includes_slots(options["include"]):
         return
     is_retry_of_all = verb == "retry" and not options["ids"]
     if is_retry_of_all or not change.count:
@@ -301,12 +302,14 @@ def _send(
 def _show(api: Api, change: FailedChange, options: dict[str, Any], outcome: str) -> None:
     if wants_document():
         data = msgspec.to_builtins(change)
-        if SCHEDULED not in options.get("include", ()):
+        if not includes_slots(options.get("include", ())):
             del data["scheduled"]  # as in the API
+        if not change.earlier:
+            del data["earlier"]
         print_document({"data": data})
         return
     click.echo(f"{count(change.count, 'failed run')} {outcome}")
-    report = SlotReport(api, change.scheduled, options)
+    report = SlotReport(api, change, options)
     for line in report.handled_lines(change.count):
         click.echo(line)
     _show_left_out(change, report)
@@ -320,5 +323,5 @@ def _show_left_out(change: FailedChange, report: SlotReport) -> None:
         if amount := change.left_out.get(obstacle, 0) - slots:
             advice = f"; add --include {obstacle}" if obstacle in get_args(Risk) else ""
             say(f"{amount:,} left out: {why}{advice}")
-    for line in report.left_out_lines():
+    for line in (*report.left_out_lines(), *report.earlier_lines()):
         say(line)

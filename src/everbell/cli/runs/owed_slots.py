@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 from everbell.cli.messages import UsageError, plain
 from everbell.cli.output import count, local_time
-from everbell.domain.runs.owed import SCHEDULED
+from everbell.domain.runs.owed import EARLIER, SCHEDULED, earlier_text, includes_slots
 from everbell.domain.runs.work import OBSTACLES, Risk
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.client.records import OwedSlots
+    from everbell.client.records import EarlierSlots, FailedChange, OwedSlots
 
 NEVER_RAN = "never ran"
 SINGLE_READS = 20
@@ -36,7 +36,7 @@ def scheduled_command(verb: str, options: Mapping[str, Any], *risks: str) -> str
 
 @contextmanager
 def explaining_older_servers(include: Sequence[str]) -> Iterator[None]:
-    """Raise UsageError in place of the error of a server that doesn't know ``scheduled``."""
+    """Raise UsageError in place of the error of a server that doesn't know slots."""
     from everbell.client.errors import ApiError
 
     try:
@@ -44,8 +44,11 @@ def explaining_older_servers(include: Sequence[str]) -> Iterator[None]:
     except ApiError as error:
         is_in_body = any(field.pointer.startswith("/include") for field in error.fields)
         is_in_query = error.problem.code == "unknown_parameter"
-        if SCHEDULED not in include or not (is_in_body or is_in_query):
+        if not includes_slots(include) or not (is_in_body or is_in_query):
             raise
+        if EARLIER in include:
+            message = "this server is too old for --include earlier"
+            raise UsageError(message, hint="upgrade it to Everbell 1.9 or later") from None
         message = "this server is too old for --include scheduled"
         raise UsageError(message, hint="upgrade it to Everbell 1.8 or later") from None
 
@@ -62,10 +65,11 @@ def slot_summary(
     """Return lines that count the slots of a list, and say how to run them."""
     states = Counter(state_text(work) for work in works if "slot" in work)
     if not states:
-        return [] if is_complete else ["the slots that jobs owe come after these, uncounted"]
-    amount = ("" if is_complete else "at least ") + count(states.total(), "slot")
+        return [] if is_complete else ["scheduled runs come after these, uncounted"]
+    amount = ("" if is_complete else "at least ") + count(states.total(), "scheduled run")
+    verb = "is" if states.total() == 1 else "are"
     details = ", ".join(f"{number} {state}" for state, number in sorted(states.items()))
-    lines = [f"jobs owe {amount} ({details})"]
+    lines = [f"{amount} {verb} not done ({details})"]
     if states["failed"]:
         lines.append(f"to retry what has failed: `{scheduled_command('retry', options)}`")
     if states[NEVER_RAN]:
@@ -75,17 +79,20 @@ def slot_summary(
 
 
 class _Place(NamedTuple):
-    """The project and the time zone of a job."""
+    """The project and the time zone of a job, and whether only parking stops it."""
 
     project: str
     zone: str
+    is_parked: bool = False
 
 
 class SlotReport:
     """The slots of a retry or dismissal in words, by job. ``options``: as they were typed."""
 
-    def __init__(self, api: Api, groups: Sequence[OwedSlots], options: Mapping[str, Any]) -> None:
-        self._groups = sorted(groups, key=lambda group: (group.project_id, group.job))
+    def __init__(self, api: Api, change: FailedChange, options: Mapping[str, Any]) -> None:
+        self._groups = sorted(change.scheduled, key=lambda group: (group.project_id, group.job))
+        self._earlier = sorted(change.earlier, key=lambda group: (group.project_id, group.job))
+        groups: list[OwedSlots | EarlierSlots] = [*change.scheduled, *change.earlier]
         self._options = options
         self._places = _read_places(api, groups)
         self._has_several_projects = len({group.project_id for group in groups}) > 1
@@ -111,6 +118,26 @@ class SlotReport:
                 lines.append(f"    {self._advice(group, obstacle)}")
         return lines
 
+    def earlier_lines(self) -> list[str]:
+        """Return the jobs whose earlier slots aren't retried, each with the command for them."""
+        if not self._earlier:
+            return []
+        lines = ["earlier runs aren't retried; if each run of a job covers its own period, type:"]
+        for group in self._earlier:
+            # Other risks were accepted for the latest slot only, so none is inherited.
+            options = {
+                "include": [EARLIER, "never_ran"] if group.never_ran else [EARLIER],
+                "job_key": group.job,
+                "from": group.first_slot.isoformat(timespec="seconds"),
+                "to": self._options["to"],
+                "project": self._places[group.job_id].project,
+            }
+            amount = earlier_text(group.count, is_whole=group.is_whole)
+            lines.append(
+                plain(f"  `{group.job}`, {amount}: `{scheduled_command('retry', options)}`")
+            )
+        return lines
+
     def _text(self, group: OwedSlots) -> str:
         place = self._places[group.job_id]
         first = local_time(group.first_slot.isoformat(), place.zone)
@@ -126,6 +153,10 @@ class SlotReport:
         if options["job_key"] is None and not options["ids"]:
             options |= {"job_key": group.job, "project": project}
         job = plain(shlex.join([group.job, "--project", project]))
+        if obstacle == "stopped" and self._places[group.job_id].is_parked:
+            # After `--include stopped`, the job would stay parked, and catch up again later.
+            retry = scheduled_command("retry", options)
+            return f"first `everbell job resolve {job}`, then `{retry}`"
         if obstacle in get_args(Risk):
             return f"to run anyway: `{scheduled_command('retry', options, obstacle)}`"
         if obstacle == "overlap_replace":
@@ -136,7 +167,7 @@ class SlotReport:
         return f"see `everbell job get {job}`"
 
 
-def _read_places(api: Api, groups: Sequence[OwedSlots]) -> dict[int, _Place]:
+def _read_places(api: Api, groups: Sequence[OwedSlots | EarlierSlots]) -> dict[int, _Place]:
     from everbell.client.errors import Forbidden, NotFound
 
     places = {group.job_id: _Place(str(group.project_id), "UTC") for group in groups}
@@ -145,5 +176,7 @@ def _read_places(api: Api, groups: Sequence[OwedSlots]) -> dict[int, _Place]:
             jobs = api.pages("jobs_list", {})["data"]
         else:
             jobs = [api.call("jobs_get", job_id)["data"] for job_id in places]
-        places |= {job["id"]: _Place(job["project"], job["timezone"]) for job in jobs}
+        for job in jobs:
+            is_parked = bool(job["parked"]) and job["enabled"]
+            places[job["id"]] = _Place(job["project"], job["timezone"], is_parked)
     return places

@@ -82,7 +82,8 @@ class AsyncFailedWorkList:
         """Retry failed work. Work that is done or under way isn't sent again.
 
         ``include``: ``at_most_once``, ``stopped``, ``old_input`` or ``never_ran``, which are left
-        out otherwise. ``scheduled`` adds the slots that jobs owe.
+        out otherwise. ``scheduled`` adds the slots that jobs owe. ``earlier`` needs a start time,
+        and adds each undone slot, even of jobs that owe only their latest.
         """
         body = _fields(**selection) | {"ids": ids, "include": include, "dry_run": dry_run}
         return await self._change("failed_retry", body, cursor, progress)

@@ -7,7 +7,7 @@ reads them from the ledger.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from everbell.domain.job import Definition, Job, Record
@@ -18,6 +18,8 @@ from everbell.domain.runs.work import Obstacle, does_work, never_ran
 
 SCHEDULED: Final = "scheduled"
 """The value of ``include`` that adds these slots to failed work."""
+EARLIER: Final = "earlier"
+"""The value of ``include`` with which the selected jobs of a retry owe each slot."""
 
 
 class OwedSlot(Record, frozen=True):
@@ -47,6 +49,18 @@ class SlotGroup(Record, frozen=True):
     last_us: int
 
 
+class EarlierSlots(Record, frozen=True):
+    """The undone slots that a retry passes over, because their job owes only its latest."""
+
+    job: Job
+    count: int
+    is_whole: bool
+    """False = the search stopped, so there may be more."""
+    first_us: int
+    never_ran: bool
+    """Whether their retry has to include ``never_ran``."""
+
+
 class Dismissal(Record, frozen=True):
     """The slots of a job, both ends included, whose results up to ``at_us`` need no retry."""
 
@@ -59,6 +73,19 @@ class Dismissal(Record, frozen=True):
         """Return whether a slot of the same job is dismissed. One that fails later isn't."""
         is_inside = self.first_us <= slot.key.slot_us <= self.last_us
         return is_inside and not slot.is_under_way and (slot.run.finished_us or 0) <= self.at_us
+
+
+def includes_slots(include: Collection[str]) -> bool:
+    """Return whether a request covers slots. ``earlier`` implies ``scheduled``."""
+    return SCHEDULED in include or EARLIER in include
+
+
+def earlier_text(amount: int, *, is_whole: bool) -> str:
+    """Return a number of earlier slots in words."""
+    runs = "1 earlier run" if amount == 1 else f"{amount:,} earlier runs"
+    if is_whole:
+        return runs
+    return f"at least {runs}" if amount else "possibly earlier runs"
 
 
 def can_owe(definition: Definition) -> bool:

@@ -38,6 +38,8 @@ class Selection(NamedTuple):
     job: str | None
     since_us: int | None = None
     never_ran: bool = False
+    may_miss_older: bool = False
+    """Whether the problem may have begun before ``since_us``."""
 
     def command(self, project: str | None = None, zone: ZoneInfo | None = None) -> str:
         """Return the command that repeats this work."""
@@ -141,7 +143,18 @@ def covering(job: str | None, selections: Sequence[Selection]) -> Selection | No
         return None
     starts_us = [part.since_us for part in selections if part.since_us is not None]
     since_us = min(starts_us) if len(starts_us) == len(selections) else None
-    return Selection(job, since_us, never_ran=any(part.never_ran for part in selections))
+    return Selection(
+        job,
+        since_us,
+        never_ran=any(part.never_ran for part in selections),
+        may_miss_older=any(part.may_miss_older for part in selections),
+    )
+
+
+def list_command(project: str, job: str | None) -> str:
+    """Return the command that lists the undone work of one job, or with None of all."""
+    option = "" if job is None else f" --job {quote(job)}"
+    return f"everbell failed list --include scheduled{option}{project_flag(project)}"
 
 
 def repair_command(

@@ -34,8 +34,8 @@ PASSED_OVER = ("held", "overlap", "backlog", "queue_full")
 
 Risk = Literal["at_most_once", "stopped", "old_input", "never_ran"]
 """Why failed work is only retried on request."""
-Included = Literal[Risk, "scheduled"]
-"""What a retry adds on request; for ``scheduled``, see ``domain.runs.owed``."""
+Included = Literal[Risk, "scheduled", "earlier"]
+"""What a retry adds on request; for ``scheduled`` and ``earlier``, see ``domain.runs.owed``."""
 Obstacle = Literal[Risk, "cannot_run", "unmet_need", "overlap_replace"]
 OBSTACLES: dict[Obstacle, str] = {
     "at_most_once": "the job runs at most once, and the run had started",

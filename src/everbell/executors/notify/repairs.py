@@ -28,6 +28,31 @@ class Adviser:
 
     async def with_repair(self, report: Report, job: Job, spell: SpellRuns) -> Report:
         """Return a report with the commands that repeat its undone work, if it has any."""
+        report = await self._advised(report, job, spell)
+        repair = report.repair
+        if repair.selection is None or repair.selection.since_us is not None:
+            return report
+        if not await self._is_about_slots(report, job):
+            return report
+
+        # Without a start, the command would also run failures that were accepted long ago.
+        event = report.event
+        starts_us = [_event_slot_us(event), spell.first_slot_us]
+        starts_us += [run.key.slot_us for run in spell.undone]
+        starts_us += [cause.slot_us for cause in repair.causes]
+        selection = repair.selection._replace(
+            since_us=min(start_us for start_us in starts_us if start_us is not None),
+            may_miss_older=spell.first_slot_us is None and not _begins_spell(event),
+        )
+        return report._replace(repair=repair._replace(selection=selection))
+
+    async def _is_about_slots(self, report: Report, job: Job) -> bool:
+        """Return False if the advice is for requests, which stay listed however old they are."""
+        if report.event.on == "recovered":
+            return report.may_owe_slots
+        return report.run is None or await origin_of(self._store, job, report.run) != "listed"
+
+    async def _advised(self, report: Report, job: Job, spell: SpellRuns) -> Report:
         event = report.event
         run = report.run
         if not can_repeat(job) or event.is_stall:  # a node may still run a stalled job's slots
@@ -90,9 +115,35 @@ class Adviser:
         return report._replace(repair=pipeline._replace(project=self._project, selection=selection))
 
 
+def _event_slot_us(event: AlertEvent) -> int:
+    """Return a time that is after neither an event, nor the slot of its work."""
+    if not event.run:
+        return event.at_us
+    key = RunKey.parse(event.run)
+    return min(slot_in_key(key) or key.slot_us, key.slot_us, event.at_us)
+
+
+def _begins_spell(event: AlertEvent) -> bool:
+    return event.on != "recovered" and event.failures <= 1
+
+
+def _from_event(event: AlertEvent) -> Selection:
+    """Return the selection for an event whose spell is unknown."""
+    return Selection(
+        event.job,
+        _event_slot_us(event),
+        never_ran=event.on == "missed",
+        may_miss_older=not _begins_spell(event),
+    )
+
+
 def summary_selection(reports: Sequence[Report], events: Sequence[AlertEvent]) -> Selection | None:
     """Return one selection for the project. ``reports`` are about the first of ``events``."""
-    selections = [report.repair.selection for report in reports if report.repair.selection]
+    selections = [
+        _from_event(report.event) if selection.since_us is None else selection
+        for report in reports
+        if (selection := report.repair.selection)
+    ]
     seen_ids = {report.event.job_id for report in reports if report.repair.selection}
     has_undone_work = bool(selections)
     for event in events[len(reports) :]:
@@ -102,13 +153,7 @@ def summary_selection(reports: Sequence[Report], events: Sequence[AlertEvent]) -
         if event.on == "recovered" and not has_undone_work:
             continue
         # The spells of these events aren't read. Only a first failure or miss shows its start.
-        is_first = event.on != "recovered" and event.failures == 1
-        if is_first or event.job_id not in seen_ids:
-            since_us = min(RunKey.parse(event.run).slot_us, event.at_us) if is_first else None
-            selections.append(Selection(event.job, since_us, never_ran=event.on == "missed"))
+        if _begins_spell(event) or event.job_id not in seen_ids:
+            selections.append(_from_event(event))
         seen_ids.add(event.job_id)
-    selection = covering(None, selections)
-    if selection is not None and selection.since_us is None:
-        # It would reach the slots of every earlier hold. The command names what it leaves out.
-        return selection._replace(never_ran=False)
-    return selection
+    return covering(None, selections)

@@ -13,13 +13,15 @@ from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
 from everbell.core.runs import link_earlier_runs
+from everbell.domain.attempts.settle import has_unasked_check
 from everbell.domain.database.stored import fitting, is_readable
+from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import allowed_rights, is_later, retry_key
-from everbell.domain.runs.owed import SCHEDULED, OwedSlot
+from everbell.domain.runs.owed import EARLIER, SCHEDULED, OwedSlot, includes_slots
 from everbell.domain.runs.work import FailedCount, FailedWork, Obstacle, listing_of, obstacles
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
@@ -109,13 +111,16 @@ async def retry(
 ) -> Handled:
     """Retry a page of failed work. ``include``: the risks that the caller accepts.
 
-    If it has ``scheduled``, the owed slots follow the listed work.
+    If it has ``scheduled`` or ``earlier``, the owed slots follow the listed work.
     ``services.warn`` receives advice about the status 429. Raises as ``count``.
     """
     actor.require("run")
+    if EARLIER in include and selection.from_us is None:
+        hint = "name the first slot to run; on the command line, use --since"
+        raise ValidationError.of(FieldProblem("/from", "is needed to include `earlier`", hint=hint))
     where = await work_filter(services, actor, selection)
     listed = await _retry_listed(services, actor, where, cursor, include=include, dry_run=dry_run)
-    if listed.next is not None or SCHEDULED not in include:
+    if listed.next is not None or not includes_slots(include):
         return listed
     return listed.followed_by(
         await scheduled_work.retry(services, actor, where, cursor, include=include, dry_run=dry_run)
@@ -154,7 +159,8 @@ async def _retry_listed(
     retries: dict[RunKey, NewRun] = {}
     for number, (job, work) in enumerate(chosen):
         key = retry_key(work.run.key, now_us, f"{unique[:8]}{number:03x}")
-        retries[work.run.key] = await new_retry(services, job, work.run, key, work.key)
+        new = await new_retry(services, job, work.run, key, work.key)
+        retries[work.run.key] = replace(new, asks_check=has_unasked_check(job.definition, work.run))
     queued = 0
     for audited, runs in by_project(services, actor, "retry", (work.run for _, work in chosen)):
         queued += await audited.retry_failed([retries[run.key] for run in runs])

@@ -12,16 +12,18 @@ from collections.abc import Collection, Sequence
 from msgspec.structs import replace
 
 from everbell.core.ledger import deleted_until_us
+from everbell.domain.attempts.settle import has_unasked_check
 from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import backfill_id, repair_key
-from everbell.domain.runs.owed import Dismissal, OwedSlot, slot_groups
+from everbell.domain.runs.owed import EARLIER, Dismissal, EarlierSlots, OwedSlot, slot_groups
 from everbell.ports.observer import Change
 from everbell.ports.work import WorkFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import control
 from everbell.usecases.runs.owed.candidates import Position
-from everbell.usecases.runs.owed.pages import read_page
+from everbell.usecases.runs.owed.earlier import count_earlier
+from everbell.usecases.runs.owed.pages import finished_jobs, read_page
 from everbell.usecases.runs.owed.scope import Scope
 from everbell.usecases.runs.runs import due_retry, waiting_for_needs
 from everbell.usecases.runs.work_requests import (
@@ -65,6 +67,19 @@ async def retry(
     chosen = [slot for slot in waiting if slot.obstacle is None]
     for advice in sorted({refusal_advice(slot.run, slot.job.definition) for slot in chosen} - {""}):
         services.warn(advice)
+    earlier: list[EarlierSlots] = []
+    if EARLIER not in include and (chosen or where.from_us is not None):
+        end = None if next_cursor is None else next_cursor.slots_from
+        jobs = await finished_jobs(services.store, scope, cursor.slots_from or _FIRST, end)
+        if where.from_us is None:
+            retried_ids = {slot.job.id for slot in chosen}
+            jobs = [job for job in jobs if job.id in retried_ids]
+        # The retry of one id also passes over the slots before it.
+        period = await _scope(services, replace(where, keys=None), cursor)
+        handled = {slot.key for slot in page}
+        earlier = await count_earlier(
+            services, jobs, period, handled, is_since_success=where.from_us is None
+        )
 
     # 2. Queue. The store refuses the slots of a job that was edited meanwhile; decide those again.
     queued = len(chosen) if dry_run else await _queue(services, actor, chosen)
@@ -76,6 +91,7 @@ async def retry(
         left_out=Counter(slot.obstacle for slot in waiting if slot.obstacle is not None),
         retrying=len(page) - len(waiting) + len(chosen) - queued,
         slots=slot_groups(waiting),
+        earlier=earlier,
     )
 
 
@@ -121,6 +137,7 @@ async def _queue(services: Services, actor: Actor, slots: Sequence[OwedSlot]) ->
 def _new_run(slot: OwedSlot, now_us: int) -> NewRun:
     """Return the run that does a slot. Simultaneous requests compute the same key."""
     retry_run = due_retry(slot.job, slot.run, repair_key(slot.run), slot.key, now_us)
+    retry_run = replace(retry_run, asks_check=has_unasked_check(slot.job.definition, slot.run))
     if slot.run.until_us is None:
         return retry_run
     # A slot in a range has no row of its own, so only a backfill counts for the jobs that need it.

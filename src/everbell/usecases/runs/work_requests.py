@@ -15,7 +15,7 @@ from everbell.core.runs import work_key
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.runs.owed import OwedSlot, SlotGroup, merged_groups
+from everbell.domain.runs.owed import EarlierSlots, OwedSlot, SlotGroup, merged_groups
 from everbell.domain.runs.work import FailedWork, Obstacle
 from everbell.ports.observer import Change
 from everbell.ports.store import Store
@@ -79,6 +79,8 @@ class Handled(msgspec.Struct, frozen=True):
     retrying: int = 0
     slots: Sequence[SlotGroup] = ()
     """The owed slots among ``amount`` and ``left_out``."""
+    earlier: Sequence[EarlierSlots] = ()
+    """What a retry has passed over. A job is on one page only, and in no other count."""
 
     def followed_by(self, later: Handled) -> Handled:
         """Return the sum of this part of a pass and the next."""
@@ -88,6 +90,7 @@ class Handled(msgspec.Struct, frozen=True):
             left_out=self.left_out + later.left_out,
             retrying=self.retrying + later.retrying,
             slots=merged_groups([*self.slots, *later.slots]),
+            earlier=(*self.earlier, *later.earlier),
         )
 
 

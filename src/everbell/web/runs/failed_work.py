@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from everbell.domain.errors import UserError
 from everbell.domain.runs.expiry import expiry_us
-from everbell.domain.runs.owed import SCHEDULED, OwedSlot
+from everbell.domain.runs.owed import EARLIER, SCHEDULED, OwedSlot
 from everbell.domain.runs.work import OBSTACLES, FailedCount, FailedWork, Risk, never_ran
 from everbell.domain.times import DAY_US
 from everbell.shapes.failed_work import FailedCountOut
@@ -27,7 +27,9 @@ from everbell.web.rows import RunRow, run_row
 from everbell.web.runs.job_choice import linked_job_name, named_jobs
 from everbell.web.runs.work_questions import (
     INCOMPLETE,
+    PASSES_OVER,
     Step,
+    earlier_offers,
     preview_slots,
     risk_fields,
     slot_lines,
@@ -163,7 +165,7 @@ async def retry_failed(visit: Visit) -> Response:
     # A link can tick a box in advance, but only the form decides.
     ticked = visit.form.getlist("include") if visit.is_post else [visit.text("include")]
     risks = [risk for risk in get_args(Risk) if risk in ticked]
-    include = [SCHEDULED, *risks]
+    include = [EARLIER if visit.text("earlier") == "1" else SCHEDULED, *risks]
     # The confirmation has already shown the warnings.
     without_warnings = replace(services, warn=lambda _: None)
     confirmed = partial(failed_work.retry, without_warnings, actor, selection, include=include)
@@ -186,6 +188,8 @@ async def retry_failed(visit: Visit) -> Response:
     elif listed.next is not None:
         total = (await failed_work.count(services, actor, selection)).failed
         question = title("Retry", total + owed.amount, "up to ")
+    if owed.earlier:
+        text += f" {PASSES_OVER}"
     if unable := listed.left_out["cannot_run"]:
         text += f" {count(unable, 'run')} can't be retried: {OBSTACLES['cannot_run']}."
     for advice in dict.fromkeys(visit.warnings):  # several pages may have the same
@@ -194,7 +198,8 @@ async def retry_failed(visit: Visit) -> Response:
     fields += risk_fields(preview, risks, is_complete=not (listed.next or owed.next))
     back = visit.url("failed", **_filters(visit))
     details = await slot_lines(visit, owed.slots, 0 if listed.next else listed.amount)
-    return await ask(visit, Sheet(question, text, "Retry", back, fields, details), run)
+    offers = await earlier_offers(visit, owed.earlier)
+    return await ask(visit, Sheet(question, text, "Retry", back, fields, details, offers), run)
 
 
 @Route("GET POST", "failed/dismiss", Needs("dismiss failed work", "write"))

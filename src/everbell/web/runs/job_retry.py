@@ -67,7 +67,7 @@ async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
         retry = partial(failed_work.retry, services, actor, shown_work, include=include)
         await some_pages(retry, cursor)
         if owed.left_out:
-            visit.warnings.append("the job still owes other slots; they are under Failed work")
+            visit.warnings.append("other scheduled runs are not done; they are under Failed work")
         if is_missed:
             return visit.done("Queued the missed run", "jobs", job_id)
         work = (await runs.works_of(services, actor, [run]))[run.key]

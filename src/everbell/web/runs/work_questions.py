@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import get_args
 
-from everbell.domain.runs.owed import SlotGroup
+from everbell.domain.runs.owed import EarlierSlots, SlotGroup, earlier_text
 from everbell.domain.runs.work import OBSTACLES, Risk
+from everbell.domain.times import iso
 from everbell.usecases.projects import projects
 from everbell.usecases.runs.owed.candidates import Position
 from everbell.usecases.runs.work_requests import Cursor, Handled
-from everbell.web.sheets import Field
+from everbell.web.sheets import Field, Offer
 from everbell.web.visit import Visit
 from everbell.web.words import count
 
@@ -21,6 +22,7 @@ INCOMPLETE = (
     "Not all jobs were searched, so this can affect more slots than it shows. To see them all,"
     " filter the list by job or time."
 )
+PASSES_OVER = "Earlier runs only need a retry if each run of their job covers its own period."
 Step = Callable[[Cursor], Awaitable[Handled]]
 
 
@@ -59,8 +61,26 @@ async def slot_lines(visit: Visit, groups: Sequence[SlotGroup], others: int) -> 
         line = f"`{group.job.name}`{project}: {count(group.count, 'slot')}, {period}."
         if group.obstacle is not None:
             line += f" Left out: {OBSTACLES[group.obstacle]}."
+        if group.obstacle == "stopped" and group.job.parked:
+            line += " Resume the job first, so that the work runs only once."
         lines.append(line)
     return lines
+
+
+async def earlier_offers(visit: Visit, groups: Sequence[EarlierSlots]) -> list[Offer]:
+    """Return each job whose earlier slots a retry passes over, with the question for those."""
+    owners = await projects.by_ids(visit.services, {group.job.project_id for group in groups})
+    offers = []
+    for group in sorted(groups, key=lambda group: group.job.name):
+        project = f" in {owners[group.job.project_id].name}" if len(owners) > 1 else ""
+        amount = earlier_text(group.count, is_whole=group.is_whole)
+        since = visit.times.when(group.first_us)
+        text = f"`{group.job.name}`{project}: {amount} not retried, since {since}."
+        period = {"from": iso(group.first_us), "to": visit.text("to")}
+        risk = "never_ran" if group.never_ran else None
+        url = visit.url("failed", "retry", job=group.job.id, earlier=1, include=risk, **period)
+        offers.append(Offer(text, "Retry earlier runs…", url))
+    return offers
 
 
 def risk_fields(preview: Handled, accepted: Collection[str], *, is_complete: bool) -> list[Field]:

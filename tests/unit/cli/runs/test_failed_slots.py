@@ -15,6 +15,7 @@ from everbell.shapes.times import iso
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import scheduled_work
+from everbell.usecases.runs.owed import earlier as earlier_slots
 from everbell.usecases.runs.owed import pages
 from everbell.usecases.server.samples import earlier
 from support.interfaces import Interfaces
@@ -51,6 +52,56 @@ def paste(cli):
         assert cli(*words, *(["--yes"] if words[1] in {"retry", "dismiss"} else [])) == 0
 
 
+LATEST = {"misfire": {"policy": "latest"}}
+
+
+@pytest.mark.parametrize(("counted", "amount"), [(10, "3"), (2, "at least 2")])
+def test_earlier_slots_are_named_since_the_last_success(ready, ways, monkeypatch, counted, amount):
+    monkeypatch.setattr(earlier_slots, "COUNTED", counted)
+    slots = add_job(ways, "sync", "failed", "succeeded", "missed", *["failed"] * 3, **LATEST)
+    add_job(ways, "recovered", "failed", "succeeded", **LATEST)
+    assert ready("failed", "retry", *SCHEDULED, "--yes") == 0
+    assert sent(ways) == {2: slots[5:]}
+    assert f"`sync`, {amount} earlier runs" in ready.err
+
+    paste(ready)
+
+    assert sent(ways) == {2: slots[2:5]}
+
+
+def test_the_command_for_earlier_slots_inherits_no_risk(ready, ways):
+    slots = add_job(ways, "pay", "failed", "succeeded", delivery="at_most_once", **LATEST)
+    since = ("--since", iso(slots[0]))
+    assert ready("failed", "retry", *SCHEDULED, "--include", "at_most_once", *since) == 0
+
+    paste(ready)
+    assert sent(ways) == {}
+
+    paste(ready)
+    assert sent(ways) == {2: slots[:1]}
+
+
+def test_the_advice_for_a_parked_job_resumes_it_and_runs_the_slot_once(ready, ways):
+    slots = add_job(ways, "invoice", "failed", on_failure={"park_after": 1}, **LATEST)
+    store = ways.services.store
+    assert ways.run(store.get_job(2)).parked
+    assert ready("failed", "retry", *SCHEDULED, "--yes") == 0
+
+    paste(ready)
+
+    assert not ways.run(store.get_job(2)).parked
+    assert sent(ways) == {2: slots}
+
+
+def test_earlier_slots_need_a_start(ready, ways):
+    add_job(ways, "sync", "failed", "failed", **LATEST)
+
+    assert ready("failed", "retry", "--include", "earlier", "--yes") != 0
+
+    assert "--since" in ready.err
+    assert sent(ways) == {}
+
+
 def test_the_list_marks_slots_and_counts_beyond_its_limit(ready, ways):
     slots = add_job(ways, "export", "missed", "failed", "missed", "succeeded")
 
@@ -58,7 +109,7 @@ def test_the_list_marks_slots_and_counts_beyond_its_limit(ready, ways):
 
     rows = [line.split("\t")[2:4] for line in ready.out.splitlines()]
     assert rows == [["slot", "state"], [iso(slots[0]), "never ran"], [iso(slots[1]), "failed"]]
-    assert "jobs owe 3 slots (1 failed, 2 never ran)" in ready.err
+    assert "3 scheduled runs are not done (1 failed, 2 never ran)" in ready.err
     assert "raise --limit" in ready.err
     paste(ready)
     assert sorted(sent(ways)[2]) == slots[:3]
@@ -74,7 +125,7 @@ def test_question_dry_run_and_result_name_each_job_and_period(ready, ways, verb)
 
     assert bool(sent(ways)) == (verb == "retry")
     assert ready("failed", "list", *SCHEDULED) == 0
-    assert "no failed work, and no job owes a slot" in ready.err
+    assert "no failed work, and no scheduled run to retry" in ready.err
 
 
 @pytest.mark.parametrize(

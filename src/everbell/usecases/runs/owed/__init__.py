@@ -2,5 +2,7 @@
 
 Begin with ``pages``, which joins the steps. ``scope`` says which jobs are read, ``candidates``
 finds their slots that may be undone, ``states`` reads the results of those, and ``needs`` adds what
-they need. Callers check rights; all functions raise StoreError.
+they need. ``earlier`` counts the slots that a retry passes over.
+
+Callers check rights; all functions raise StoreError.
 """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -13,6 +13,13 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import is_undone
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Services
+
+_NOT_DONE = RunFilter(
+    triggers=("schedule", "catch_up", "chain", "backfill"),
+    future=None,
+    without_done=True,
+    oldest_first=True,
+)
 
 
 class Position(NamedTuple):
@@ -49,14 +56,7 @@ async def read_candidates(
     if not jobs:
         return Candidates([], None)
     store = services.store
-    where = RunFilter(
-        triggers=("schedule", "catch_up", "chain", "backfill"),
-        from_us=from_us,
-        to_us=to_us,
-        future=None,
-        without_done=True,
-        oldest_first=True,
-    )
+    where = replace(_NOT_DONE, from_us=from_us, to_us=to_us)
     earlier_rows = await store.slot_runs([(job.id, from_us - 1) for job in jobs])
 
     found: list[Candidate] = []
@@ -76,6 +76,47 @@ async def read_candidates(
             del found[limit:]
             return Candidates(found, Position(job.id, found[-1].slot_us + 1))
     return Candidates(found, None)
+
+
+async def first_candidates(
+    services: Services, jobs: Sequence[Job], starts_us: Mapping[int, int], to_us: int, total: int
+) -> list[Candidates]:
+    """Return the first slots of each job that has any. Those jobs share ``total`` equally."""
+    store = services.store
+    where = replace(_NOT_DONE, to_us=to_us)
+    rows_before = await store.slot_runs([(job.id, starts_us[job.id] - 1) for job in jobs])
+    begun_ranges = {
+        job.id: [row for row in rows if row.until_us and row.until_us >= starts_us[job.id]]
+        for job, rows in zip(jobs, rows_before, strict=True)
+    }
+    first_rows = await store.runs_of_jobs(starts_us, where, 1)
+    jobs = [job for job in jobs if first_rows[job.id] or begun_ranges[job.id]]
+    if not jobs:
+        return []
+    share = max(total // len(jobs), 1)
+    limit = share + 1  # one more shows whether the search is complete
+    starts_us = {job.id: starts_us[job.id] for job in jobs}
+    rows_by_job = await store.runs_of_jobs(starts_us, where, limit)
+    versions = await store.versions_of_jobs(list(starts_us))
+
+    searches = []
+    for job in jobs:
+        rows = rows_by_job[job.id]
+        is_cut = len(rows) == limit
+        last_us = rows[-1].key.slot_us if is_cut else to_us
+        ranges = [row for row in (*begun_ranges[job.id], *rows) if row.until_us and is_undone(row)]
+        row_by_slot = {row.key.slot_us: row for row in rows}
+        if ranges:
+            period = range(starts_us[job.id], last_us + 1)
+            row_by_slot |= await services.offload.run(
+                _expand, job, versions[job.id], ranges, period, limit
+            )
+        if slots_us := sorted(row_by_slot)[:share]:
+            found = [Candidate(job, slot_us, row_by_slot[slot_us]) for slot_us in slots_us]
+            has_more = is_cut or len(row_by_slot) > share
+            end = Position(job.id, slots_us[-1] + 1) if has_more else None
+            searches.append(Candidates(found, end))
+    return searches
 
 
 def _expand(

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from everbell.core.owed import Debtors
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
-from everbell.domain.runs.owed import OwedSlot
+from everbell.domain.runs.owed import EARLIER, OwedSlot
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.usecases.context import Services
 from everbell.usecases.runs.owed.candidates import Position, read_candidates
@@ -50,6 +50,14 @@ async def read_page(
     return OwedPage(sorted(slots, key=lambda slot: slot.key), own.next or end)
 
 
+async def finished_jobs(
+    store: Store, scope: Scope, start: Position, end: Position | None
+) -> list[Job]:
+    """Return the selected jobs whose last page is the one between two positions."""
+    jobs, _ = await _read_jobs(store, scope, start)
+    return [job for job in jobs if scope.selects_job(job.id) if end is None or job.id < end.job_id]
+
+
 async def _read_jobs(
     store: Store, scope: Scope, start: Position
 ) -> tuple[list[Job], Position | None]:
@@ -83,10 +91,14 @@ class _PageReader:
         self._debtors = debtors
         self._include = include
 
+    def _owes_each_slot(self, job: Job) -> bool:
+        is_requested = EARLIER in self._include and self._scope.selects_job(job.id)
+        return is_requested or self._debtors.owes_each_slot(job)
+
     async def own_slots(self, jobs: Sequence[Job], start: Position, limit: int) -> OwedPage:
         """Return the open slots that jobs owe by their own rule."""
         scope = self._scope
-        with_each = list(filter(self._debtors.owes_each_slot, jobs))
+        with_each = list(filter(self._owes_each_slot, jobs))
         is_continued = bool(jobs) and jobs[0].id == start.job_id
         from_us = max(scope.from_us, start.slot_us if is_continued else 0)
         # A slot that waits for a selected one can be later than the selection.
@@ -112,7 +124,7 @@ class _PageReader:
         leaders_by_follower = {
             slot.key: self._debtors.leaders(slot.job)
             for slot in slots
-            if slot.run.parent and not self._debtors.owes_each_slot(slot.job)
+            if slot.run.parent and not self._owes_each_slot(slot.job)
         }
         leaders = {job.id: job for jobs in leaders_by_follower.values() for job in jobs}
         latest = await self._latest_slots(list(filter(self._debtors.can_owe, leaders.values())))
@@ -163,12 +175,12 @@ class _PageReader:
         ]
         jobs = {slot.job.id: slot.job for slot in selected}
         elsewhere = {slot.key for slot in await self._latest_slots(list(jobs.values()))}
-        elsewhere.update(slot.key for slot in selected if self._debtors.owes_each_slot(slot.job))
+        elsewhere.update(slot.key for slot in selected if self._owes_each_slot(slot.job))
         return [slot for slot in needed if slot.key not in elsewhere]
 
     async def _latest_slots(self, jobs: Sequence[Job]) -> list[OwedSlot]:
         """Return the open slots of those jobs that owe only their latest."""
-        with_latest = [job for job in jobs if not self._debtors.owes_each_slot(job)]
+        with_latest = [job for job in jobs if not self._owes_each_slot(job)]
         slots = await open_latest_slots(self._store, with_latest, self._services.clock.now_us())
         return await without_dismissed(self._store, slots)
 

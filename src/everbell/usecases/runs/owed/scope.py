@@ -24,10 +24,14 @@ class Scope(NamedTuple):
     began_us: int
     """When the caller's first request arrived. Later slots belong to no page."""
 
+    def selects_job(self, job_id: int) -> bool:
+        """Return whether the caller has named this job, or all jobs."""
+        return self.job_ids is None or job_id in self.job_ids
+
     def selects(self, key: RunKey) -> bool:
         """Return whether the caller has named this work."""
         return (
-            (self.job_ids is None or key.job_id in self.job_ids)
+            self.selects_job(key.job_id)
             and (self.keys is None or key in self.keys)
             and self.from_us <= key.slot_us <= self.to_us
         )

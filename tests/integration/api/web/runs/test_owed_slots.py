@@ -27,7 +27,7 @@ async def test_one_button_repairs_an_outage(world, admin, monkeypatch):
     with monkeypatch.context() as patch:
         patch.delattr(scheduled_work, "read_page")
         await admin.open()
-    assert "Jobs owe 4 slots" in (await admin.click("Failed work")).text
+    assert "4 scheduled runs are not done" in (await admin.click("Failed work")).text
 
     question = await admin.click("Retry all…")
     await admin.press("Retry")
@@ -37,6 +37,18 @@ async def test_one_button_repairs_an_outage(world, admin, monkeypatch):
     assert await sent(world) == {1: export[:3], 2: sync[2:]}
 
 
+async def test_the_question_leads_to_the_earlier_slots_of_one_job(world, admin):
+    states = ("failed", "succeeded", "missed", "failed", "failed")
+    sync = await add_job(world, "sync", *states, fields=OWES_LATEST)
+    await add_job(world, "other", "failed", fields=OWES_LATEST)
+    assert "sync: 2 earlier runs not retried" in (await admin.open("failed/retry")).text
+
+    await admin.click("Retry earlier runs…")
+    await admin.press("Retry")
+
+    assert await sent(world) == {1: sync[2:]}
+
+
 async def test_a_dismissal_names_the_jobs_and_empties_the_list(world, admin, with_key):
     await add_job(world, "export", "failed", "missed")
     reader = await with_key(scopes=["read"])
@@ -44,7 +56,7 @@ async def test_a_dismissal_names_the_jobs_and_empties_the_list(world, admin, wit
 
     assert "export: 2 slots, from" in (await admin.open("failed/dismiss")).text
 
-    assert "No job owes a slot" in (await admin.press("Dismiss")).text
+    assert "No scheduled run is waiting" in (await admin.press("Dismiss")).text
 
 
 async def test_an_incomplete_search_says_so(world, admin, monkeypatch):
@@ -92,7 +104,7 @@ async def test_the_overview_retries_one_of_the_slots_that_would_replace_each_oth
     slots = await add_job(world, "export", "failed", "failed", fields=fields)
     await admin.open()
 
-    assert "still owes other slots" in (await admin.press("Retry: export")).text
+    assert "scheduled runs are not done" in (await admin.press("Retry: export")).text
     assert await sent(world) == {1: slots[-1:]}
 
 

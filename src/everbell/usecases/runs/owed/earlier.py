@@ -1,0 +1,92 @@
+"""Counts the earlier slots that a page of a retry passes over."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from everbell.core.owed import Debtors
+from everbell.domain.job import Job
+from everbell.domain.run import RunKey
+from everbell.domain.runs.owed import EarlierSlots
+from everbell.domain.runs.work import never_ran
+from everbell.ports.store import RunFilter, Store
+from everbell.usecases.context import Services
+from everbell.usecases.runs.owed.candidates import Candidate, first_candidates
+from everbell.usecases.runs.owed.needs import NeedGraph
+from everbell.usecases.runs.owed.scope import Scope
+from everbell.usecases.runs.owed.states import open_slots, without_dismissed
+
+COUNTED = 5000
+"""How many slots the jobs of a page share. An outage can leave millions."""
+BATCH = 500
+"""How many of them are read together, so that no query holds up the node."""
+
+
+async def count_earlier(
+    services: Services,
+    jobs: Sequence[Job],
+    scope: Scope,
+    handled: Collection[RunKey],
+    *,
+    is_since_success: bool,
+) -> list[EarlierSlots]:
+    """Count the undone slots, besides ``handled``, of those jobs that owe only their latest.
+
+    ``is_since_success``: the count begins after each job's last successful slot.
+    """
+    if not jobs:
+        return []
+    store = services.store
+    debtors = await Debtors.read(store, jobs)
+    jobs = [job for job in jobs if debtors.can_owe(job) and not debtors.owes_each_slot(job)]
+    if not jobs:
+        return []
+    starts_us = {job.id: scope.from_us for job in jobs}
+    if is_since_success:
+        starts_us |= await _after_successes(store, starts_us, scope.to_us)
+    searches = await first_candidates(services, jobs, starts_us, scope.to_us, COUNTED)
+    candidates = [candidate for search in searches for candidate in search.slots]
+    undone_by_job = await _undone(store, candidates, handled)
+
+    counts = []
+    for search in searches:
+        last = search.slots[-1]
+        undone = undone_by_job.get(last.job.id, {})
+        # Even if all slots before a cut are done by now, those after it may not be.
+        if undone or search.next is not None:
+            slots = EarlierSlots(
+                job=last.job,
+                count=len(undone),
+                is_whole=search.next is None,
+                first_us=min(undone, default=last.key).slot_us,
+                never_ran=any(undone.values()),
+            )
+            counts.append(slots)
+    return counts
+
+
+async def _after_successes(
+    store: Store, starts_us: Mapping[int, int], to_us: int
+) -> dict[int, int]:
+    """Return the time after the last successful slot of each job that has one."""
+    where = RunFilter(
+        states=("succeeded",), triggers=("schedule", "catch_up", "chain"), to_us=to_us, future=None
+    )
+    successes = await store.runs_of_jobs(starts_us, where, 1)
+    return {job_id: runs[0].key.slot_us + 1 for job_id, runs in successes.items() if runs}
+
+
+async def _undone(
+    store: Store, candidates: Sequence[Candidate], handled: Collection[RunKey]
+) -> dict[int, dict[RunKey, bool]]:
+    """Return the undone slots by job, each with whether it, or a slot that it needs, never ran."""
+    undone_by_job: dict[int, dict[RunKey, bool]] = {}
+    for start in range(0, len(candidates), BATCH):
+        slots = await open_slots(store, candidates[start : start + BATCH])
+        slots = [slot for slot in slots if not slot.is_under_way and slot.key not in handled]
+        slots = await without_dismissed(store, slots)
+        graph = await NeedGraph.read(store, slots)
+        for slot in slots:
+            undone = undone_by_job.setdefault(slot.job.id, {})
+            undone[slot.key] = any(never_ran(member.run) for member in graph.upstream(slot))
+    return undone_by_job
