@@ -113,6 +113,7 @@ OF_WAIT = {
     Wait.MACHINE: Cause(fields={"overlap": "allow", "run_on": "host=elsewhere"}),
     Wait.FUNCTION: Cause(is_foreign=True),
     Wait.NODE: FULL_LANE,
+    Wait.REPAIR: FULL_JOB,
     Wait.OVERLAP: FULL_JOB,
     Wait.QUEUE: FULL_JOB,
     Wait.SHARED_LIMIT: Cause(fields=LIMITED, sql=(ACTIVE_RUN_OF_EACH + OF_FIRST,)),
