@@ -61,6 +61,7 @@ async def test_status_names_what_needs_attention(world):
     tenant = await world.client(project="other", scopes=["admin"])
     seen = await read(tenant, "/status")
     assert not any(seen.pop("failed_work").values())
+    assert not any(seen.pop("undone_slots").values())
     assert [one for one in seen.values() if one] == [
         "UTC",
         dict.fromkeys(

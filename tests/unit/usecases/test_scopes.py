@@ -22,7 +22,7 @@ NEEDS = {
         totals.totals versions.history crontabs.convert crontabs.preview deliveries.covering
         deliveries.last deliveries.recent limits.open_runs secrets.users holds.pausing
         job_warnings.of_resolved runs.works_of failed_work.summary failed_work.count
-        failed_work.recent_count failed_work.list_all
+        counts.recent_count failed_work.recent_count failed_work.list_all
         failed_work.list_slots scheduled_work.list_page
         job_details.show status.overdue status.status server.problems
         lost_machines.of_cluster agents.list_all nodes.replication
@@ -55,7 +55,7 @@ NEEDS = {
         agents.add agents.remove people.invite people.get people.list_all people.reset
         people.set_role people.remove audit.names audit.deleted_jobs""",
 }
-STEPS = """credentials.expiring doctor.check_keys status.expiring_keys
+STEPS = """credentials.expiring doctor.check_undone_slots doctor.check_keys status.expiring_keys
     chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids
     quotas.count_bytes runs.find views.jobs formats.require_format formats.refuse_new_parts

@@ -136,6 +136,7 @@ class SlotReport:
             lines.append(
                 plain(f"  `{group.job}`, {amount}: `{scheduled_command('retry', options)}`")
             )
+        lines.append("  give such a job `--misfire all` first, or a long retry skips its new runs")
         return lines
 
     def _text(self, group: OwedSlots) -> str:

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from shlex import quote
 
+from msgspec.structs import replace
+
+from everbell.core.ledger import deleted_until_us
 from everbell.core.owed import Debtors
 from everbell.core.projects import read_hint_project
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.edits import first_slot
 from everbell.domain.projects.hints import project_flag
+from everbell.domain.runs.undone import UndoneSlots
 from everbell.domain.runs.work import OBSTACLES, obstacles
 from everbell.usecases.context import Services
 from everbell.usecases.runs.owed.candidates import Position
@@ -39,12 +43,10 @@ async def warn_after_resolve(services: Services, job: Job) -> None:
     project = await read_hint_project(services.store, job.project_id)
     selection = f"--job {quote(job.name)}{project_flag(project)} --include scheduled"
     accepted = "".join(f" --include {risk}" for risk in sorted(risks - {"cannot_run"}))
-    count = len(undone.slots)
-    at_least = "at least " if undone.next else ""
-    subject = "1 scheduled run is" if count == 1 else f"{count:,} scheduled runs are"
+    counted = replace(UndoneSlots.of(undone.slots), is_cut=undone.next is not None)
     caution = f" ({OBSTACLES['at_most_once']})" if "at_most_once" in risks else ""
     services.warn(
-        f"{at_least}{subject} not done{caution}; retry with"
+        f"{counted.text}{caution}; retry with"
         f" `everbell failed retry {selection}{accepted}`, or dismiss with"
         f" `everbell failed dismiss {selection}`"
     )
@@ -68,7 +70,7 @@ async def _read_undone(services: Services, job: Job, now_us: int) -> OwedPage:
         project_ids=(job.project_id,),
         job_ids=frozenset({job.id}),
         keys=None,
-        from_us=0,
+        from_us=await deleted_until_us(services.store),
         to_us=now_us,
         began_us=now_us,
     )

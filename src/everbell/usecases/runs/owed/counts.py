@@ -11,6 +11,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from everbell.core.ledger import deleted_until_us
 from everbell.core.lookup import find_job
 from everbell.core.owed import Debtors
 from everbell.domain.errors import LimitError
@@ -122,17 +123,18 @@ class _Counter:
     async def add(self, jobs: Sequence[Job]) -> None:
         """Count the slots of those jobs that owe each slot."""
         debtors = await Debtors.read(self._services.store, jobs)
+        kept_from_us = await deleted_until_us(self._services.store)  # the list begins there too
         for job in jobs:
             if debtors.can_owe(job) and debtors.owes_each_slot(job):
-                self.total += await self._count(job)
+                self.total += await self._count(job, kept_from_us)
 
-    async def _count(self, job: Job) -> UndoneSlots:
+    async def _count(self, job: Job, kept_from_us: int) -> UndoneSlots:
         # A count can outlast its request, so each job gets the CPU time of a request.
         services = dataclasses.replace(self._services, offload=self._services.background())
         store = services.store
         now_us = services.clock.now_us()
         counted = UndoneSlots()
-        from_us = 0
+        from_us = kept_from_us
         for _ in range(0, min(JOB_SLOTS_MAX, self.slots_left), PAGE):
             try:
                 candidates = await read_candidates(services, [job], from_us, now_us, PAGE)
