@@ -15,7 +15,7 @@ from everbell.bootstrap.assembly import not_ready_reason
 from everbell.bootstrap.own_problems import OwnAlerts, own_problems
 from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.primaries import WritableServer
-from everbell.domain.errors import DiskFull, StoreCorrupt, StoreUnavailable
+from everbell.domain.errors import DiskFull, OlderDump, StoreCorrupt, StoreUnavailable
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import NotifyAction
 from everbell.domain.records import Hold
@@ -116,6 +116,22 @@ async def test_an_address_hears_of_each_long_outage_and_of_its_end_once(world):
         assert heard(world, "alert") == [DOWN, BACK, DOWN]
 
     assert len(set(world.arrived["alert"])) == 3  # each message has its own id
+
+
+@with_receivers()
+async def test_an_outage_that_ends_in_an_older_dump_is_reported_again_with_its_steps(world):
+    await add_alert(world, "ops", "alert")
+
+    async def refuse(_node):
+        raise OlderDump("it has an older dump", hint="the steps")
+
+    async with watched(world):
+        await outage(world, 90)
+        world.store.heartbeat = refuse
+        await world.clock.sleep(200)
+
+    assert heard(world, "alert") == [DOWN, DOWN]
+    assert "the steps" in messages_to(world, "alert")[1]["text"]
 
 
 @with_receivers()

@@ -20,7 +20,7 @@ from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.alerts.alerts import has_event, quiet_at
 from everbell.domain.cluster.cluster_warnings import group_of
 from everbell.domain.cluster.lost_machines import reporter
-from everbell.domain.errors import DiskFull, NotFoundError, RefusedError, StoreError
+from everbell.domain.errors import DiskFull, NotFoundError, OlderDump, RefusedError, StoreError
 from everbell.domain.health.server import ServerCode, ServerProblem
 from everbell.domain.job import Job, NotifyAction
 from everbell.domain.records import Node, Project
@@ -125,6 +125,7 @@ class OwnAlerts:
         self._cluster_problems: list[ServerProblem] = []
         self._turns = asyncio.Semaphore(SENDING_MAX)
         self._last_message_us = 0
+        self._has_older_dump = False
         # A node gets a new id when it rejoins, but a recovery must have the name of its problem.
         self._public_name = engine.node_id
 
@@ -139,6 +140,7 @@ class OwnAlerts:
                 tasks.create_task(self._keep_reserve(self._reserve))
             while True:
                 await self._wakeup.wait(CHECK_S)
+                self._notice_older_dump()
                 problems = [*self._services.own_problems(), *self._cluster_problems]
                 current = {_ProblemKey(problem.code, problem.node): problem for problem in problems}
                 self._problems = {
@@ -153,6 +155,15 @@ class OwnAlerts:
                     for address in self._recipients:
                         if (address, key) not in reports:
                             reports[address, key] = tasks.create_task(self._report(address, key))
+
+    def _notice_older_dump(self) -> None:
+        """Report an outage again when it turns out that only a person can end it."""
+        outage = self._engine.heartbeat.outage
+        if outage is None:
+            self._has_older_dump = False
+        elif isinstance(outage.error, OlderDump) and not self._has_older_dump:
+            self._has_older_dump = True
+            self._report_again("cannot_write")
 
     async def _keep_reserve(self, reserve: Reserve) -> None:
         engine = self._engine

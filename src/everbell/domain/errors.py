@@ -197,6 +197,10 @@ class StoreUnavailable(StoreError):
     code = "store_unavailable"
 
 
+class OlderDump(StoreUnavailable):
+    """The database was restored under a running node, and lacks that node's latest work."""
+
+
 class DiskFull(StoreUnavailable):
     """A write failed for lack of space, or because a quota is used up."""
 

@@ -17,10 +17,11 @@ from typing import Any
 
 import asyncpg
 
-from everbell.domain.errors import StoreUnavailable
+from everbell.domain.errors import StoreError, StoreUnavailable
 from everbell.stores.postgres.connection import Target, connect
 from everbell.stores.postgres.errors import is_server_full, translate_refusal
 from everbell.stores.postgres.hosts import hosts_of
+from everbell.stores.postgres.own_tables import OwnTables
 from everbell.stores.postgres.pool_size import IDLE_SIZE, PoolSize
 
 log = logging.getLogger(__name__)
@@ -63,6 +64,7 @@ class Pool:
         self.target = target
         self._main = main
         self._is_first = True
+        self.own_tables: OwnTables = OwnTables(target.where) if main is None else main.own_tables
         self.size = size
         self._size = PoolSize(size, self._demand, self._serve)
         self._idle: list[Any] = []
@@ -79,7 +81,25 @@ class Pool:
     # --- calls ---
 
     async def take(self) -> Any:
-        """Return a connection for exclusive use. Raises StoreUnavailable."""
+        """Return a connection for exclusive use. Raises StoreUnavailable and StoreCorrupt."""
+        con = await self._take_any()
+        if con not in self.own_tables.checked:
+            try:
+                await self.check_tables(con)
+            except BaseException:
+                self.release(con)
+                raise
+        return con
+
+    async def check_tables(self, con: Any, *, after_error: bool = False) -> None:
+        """See ``OwnTables.check``. Raises StoreUnavailable and StoreCorrupt."""
+        try:
+            await self.own_tables.check(con, after_error=after_error)
+        except FAILURES as error:
+            con.terminate()
+            raise translate_refusal(error, self.target.where) from error
+
+    async def _take_any(self) -> Any:
         self._size.on_call()
         while self._idle:
             con = self._idle.pop()
@@ -288,6 +308,18 @@ class Pool:
                 self._stop_growing(error, self._open_count() - 1)
                 if not await self._close_surplus():
                     raise
+
+    async def checked_extra(self) -> Any:
+        """Like ``extra``, but refused unless the connection reaches the node's own tables."""
+        con = await self.extra()
+        try:
+            await self.own_tables.check(con)
+        except BaseException as error:
+            con.terminate()
+            if isinstance(error, StoreError):  # the heartbeat reports it
+                raise ConnectionRefusedError(error.message) from error
+            raise
+        return con
 
     async def _close_surplus(self) -> bool:
         """Close the connections above the limit; return False if their calls don't end soon."""
