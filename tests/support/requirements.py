@@ -30,6 +30,7 @@ _PROGRAMS = (
     "msmtp",
     "nginx",
     "node",
+    "openssl",
     "pgbouncer",
     "promtool",
     "ps",

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Iterator
 from functools import partial
 
+from everbell.bootstrap.alert_libraries import check_alert_libraries
 from everbell.bootstrap.assembly import Program, not_ready_reason
 from everbell.bootstrap.containers import label_reader
 from everbell.bootstrap.monitor import call_monitor
@@ -98,7 +99,7 @@ def start_watches(
     if services.primaries is not None:
         watches.append(loop.create_task(_watch_primaries(services.primaries, services.clock)))
     if is_first:
-        watches.append(loop.create_task(_warn_about_publications(services.store)))
+        watches.append(loop.create_task(_warn_about_setup(services)))
         notify = engine.dependencies.executors["notify"]
         if isinstance(notify, NotifyExecutor):
             watches.append(loop.create_task(OwnAlerts(engine, services, notify, reserve).watch()))
@@ -115,9 +116,11 @@ def start_watches(
     return watches
 
 
-async def _warn_about_publications(store: Store) -> None:
+async def _warn_about_setup(services: Services) -> None:
     with contextlib.suppress(StoreError):  # the node's loops report an unavailable database
-        for finding in await check_publications(store):
+        findings = await check_publications(services.store)
+        findings += await check_alert_libraries(services.store, services.keys_of_values)
+        for finding in findings:
             log.warning("%s; %s", finding.found, finding.hint)
 
 

@@ -54,7 +54,8 @@ class OwnPython:
                 log.debug("can't start a thread to check the node's Python, retrying")
         if not error:
             return []
-        detail = f"{self._program}: {error}; install Everbell again, and restart the node"
+        advice = "install Everbell again, and restart the node (see docs/how-to/install.md)"
+        detail = f"{self._program}: {error}; {advice}"
         return [ServerProblem("cannot_start_python", self._node, detail)]
 
     def check(self) -> None:

@@ -21,6 +21,7 @@ import msgspec
 
 from everbell.config.passwords import without_password
 from everbell.domain.agents.agents import PROTOCOL, is_loopback
+from everbell.domain.certificates import strict_check_hint
 from everbell.domain.errors import AuthenticationError, ConfigError, ConflictError, StoreUnavailable
 from everbell.domain.machines.containers import ContainerList
 from everbell.ports.agents import (
@@ -202,7 +203,7 @@ class HttpLink:
         except ssl.SSLCertVerificationError as error:
             problem = f"the certificate of {self._url} is not trusted: {error.verify_message}"
             hint = "for a private authority, set SSL_CERT_FILE to its certificate"
-            raise StoreUnavailable(problem, hint=hint) from None
+            raise StoreUnavailable(problem, hint=strict_check_hint(error) or hint) from None
         except (OSError, HTTPException, ValueError) as error:
             await self.aclose()  # the other connections are probably broken too
             problem = getattr(error, "strerror", None) or str(error) or "timed out"

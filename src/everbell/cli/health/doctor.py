@@ -307,6 +307,7 @@ def _content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Finding]
     yield from processes(loaded.settings, alive, named_users, joins_nodes=not wants_document())
     yield from _credentials(checkup)
     yield from asyncio.run(_work(loaded, now_us))
+    yield from asyncio.run(_alert_libraries(loaded))
     yield from asyncio.run(_keys_of_values(loaded))
     yield from asyncio.run(password_hashing(loaded))
     labels = labels_of(state().host(), loaded.settings.node.labels)
@@ -499,19 +500,33 @@ def _credentials(checkup: Checkup) -> Iterable[Finding]:
         yield Finding(WARN, "credentials", text, hint)
 
 
+def _readable_keys(loaded: Loaded) -> tuple[bytes, ...]:
+    """Return the keys that decrypt secrets, if the caller can read them."""
+    try:
+        secrets = state().secrets or load_secrets(loaded.directory, os.environ)
+    except EverbellError:
+        return ()
+    return () if secrets is None else secrets.keys_of_values
+
+
+async def _alert_libraries(loaded: Loaded) -> list[Finding]:
+    from everbell.bootstrap.alert_libraries import check_alert_libraries
+    from everbell.bootstrap.storage import open_read_only
+
+    async with open_read_only(loaded) as store:
+        return await check_alert_libraries(store, _readable_keys(loaded))
+
+
 async def _keys_of_values(loaded: Loaded) -> list[Finding]:
     """Find secrets whose key this machine lacks, as after `secret rekey` on another one."""
     from everbell.bootstrap.storage import open_read_only
     from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 
-    try:
-        secrets = state().secrets or load_secrets(loaded.directory, os.environ)
-    except EverbellError:
-        return []
-    if secrets is None:
+    keys = _readable_keys(loaded)
+    if not keys:
         return []
     async with open_read_only(loaded) as store:
-        problem = await missing_key(store, secrets.keys_of_values)
+        problem = await missing_key(store, keys)
     return [Finding(BAD, "secrets", problem, MISSING_KEY_HINT)] if problem else []
 
 

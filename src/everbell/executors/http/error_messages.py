@@ -11,6 +11,7 @@ from http import HTTPStatus
 import aiohttp
 from yarl import URL
 
+from everbell.domain.certificates import strict_check_hint
 from everbell.domain.job import Tls
 
 HEAD_MAX = 64 * 1024
@@ -86,8 +87,7 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
             return f"the DNS lookup of {target.raw_host} failed: no usable answer"
         return f"no address found for host {target.raw_host}"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
-        inner = error.certificate_error
-        reason = getattr(inner, "verify_message", "") or "it does not match the name"
+        reason = _certificate_problem(error.certificate_error)
         return f"the certificate of {place} is refused: {reason}"
     if alert := _tls_alert(error):
         return f"{place} refused the TLS connection: {alert}"
@@ -103,6 +103,12 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     if number in _REASONS:
         return _REASONS[number].format(place)
     return f"no connection to {place}"
+
+
+def _certificate_problem(error: Exception) -> str:
+    reason = getattr(error, "verify_message", "") or "it does not match the name"
+    hint = strict_check_hint(error)
+    return f"{reason}; {hint}" if hint else reason
 
 
 def is_unknown_authority(error: Exception) -> bool:

@@ -89,6 +89,12 @@ def address_of(target: str) -> str:
     return address if address and is_installed() else ""
 
 
+def needs_library(target: str) -> bool:
+    """Return whether an address of an alert gets no message without the library."""
+    # The URLs of Slack and ntfy also accept an ordinary webhook's request.
+    return bool(CHAT.fullmatch(target)) or converted(target).startswith("discord:")
+
+
 def most_characters(address: str) -> int:
     """Return how long a message to this address may be."""
     scheme = address.partition(":")[0]

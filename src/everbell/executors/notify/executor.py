@@ -21,6 +21,7 @@ from everbell.core.attempts.outcomes import refused
 from everbell.core.attempts.sequence import Worker, with_lease
 from everbell.core.runs import read_work, work_key
 from everbell.domain.alerts.alerts import is_collecting, sent_scope
+from everbell.domain.certificates import strict_check_hint
 from everbell.domain.errors import RefusedError, StoreError
 from everbell.domain.job import US, Action, HttpAction, NotifyAction
 from everbell.domain.remembered import Topic
@@ -481,6 +482,8 @@ def _mail_error(place: str, error: OSError) -> str:
     if isinstance(error, smtplib.SMTPNotSupportedError):
         hint = "check notifications.smtp.encryption and port, then restart the node"
         return f"{place}: {str(error).rstrip('.')}; {hint}"
+    if hint := strict_check_hint(error):
+        return f"{place}: {error}; {hint}"
     return f"{place}: {str(error) or type(error).__name__}"
 
 

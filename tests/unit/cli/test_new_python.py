@@ -1,0 +1,33 @@
+"""After an installation without extras, `doctor` names the alerts that can't be sent."""
+
+import io
+
+import pytest
+
+from everbell.executors.notify import chat
+
+pytestmark = pytest.mark.slow
+SLACK = "slack://T0000/B0000/hiddentoken"
+
+
+@pytest.mark.parametrize(
+    ("address", "needs_library"),
+    [
+        (SLACK, True),
+        ("${secret.CHAT}", True),
+        ("https://discord.com/api/webhooks/1/hiddentoken", True),
+        ("https://example.com/hook", False),
+    ],
+)
+def test_doctor_names_an_alert_without_its_library(ready, monkeypatch, address, needs_library):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(SLACK.encode())))
+    assert ready("secret", "set", "CHAT") == 0, ready.err
+    assert ready("alert", "create", "ops", "--to", address) == 0, ready.err
+    ready("doctor")
+    assert "apprise" not in ready.out
+    monkeypatch.setattr(chat, "is_installed", lambda: False)
+
+    ready("doctor")
+
+    assert ("chat messages of alert `ops`" in ready.out) == needs_library
+    assert "hiddentoken" not in ready.out
