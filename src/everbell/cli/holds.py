@@ -125,7 +125,8 @@ def _create(api: Api, body: dict[str, Any], job_zone: str | None = None) -> None
     if start:
         say(f"cancel it with: everbell hold release {created['id']}")
     else:
-        say(f"release {held_text(created)} with: everbell hold release {created['id']}")
+        choices = release_choices(f"everbell hold release {created['id']}", held_text(created))
+        say(f"to release the hold, {choices}")
 
 
 def _window(row: dict[str, Any], zone: str) -> str:

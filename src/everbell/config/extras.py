@@ -14,10 +14,12 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+_UV_RECEIPT = "uv-receipt.toml"
+
 
 def extra_hint(extra: str) -> str:
     """Return the hint for an extra that isn't installed."""
-    receipt = Path(sys.prefix, "uv-receipt.toml")
+    receipt = Path(sys.prefix, _UV_RECEIPT)
     if receipt.exists():
         return _uv_tool_hint(extra, receipt)
     requirements = _requirements(extra)
@@ -26,10 +28,17 @@ def extra_hint(extra: str) -> str:
     return f"add the extra `{extra}` with `{install_command(*requirements)}`"
 
 
+def tool_installer() -> str:
+    """Return "pipx" or "uv" if it made this environment for one command; otherwise ""."""
+    if Path(sys.prefix, "pipx_metadata.json").exists():
+        return "pipx"
+    return "uv" if Path(sys.prefix, _UV_RECEIPT).exists() else ""
+
+
 def install_command(*requirements: str) -> str:
     """Return the command that installs or upgrades libraries in this Python's environment."""
     environment = Path(sys.prefix)
-    if (environment / "pipx_metadata.json").exists():
+    if tool_installer() == "pipx":
         # Unlike pip, this outlasts `pipx reinstall`.
         return shlex.join(["pipx", "inject", "--force", environment.name, *requirements])
     if find_spec("pip") is None:  # uv's environments have none

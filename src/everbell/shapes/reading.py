@@ -22,8 +22,13 @@ _EXPECTED = re.compile(r"Expected `([^`]*)`")
 _BOUND = re.compile(r"Expected `(\w+)` (of length )?(<=|>=|<|>) (\S+)")
 _STEP = re.compile(r"\.([^.\[\]]+)|\[(\d+|\.\.\.)\]")
 _KINDS = "http, command, script, container, python, queue, external or notify"
+_HTTP_ACTION = '{"kind": "http", "url": "https://example.com/callback"}'
+_COMMAND_ACTION = '{"kind": "command", "argv": ["echo", "hello"]}'
+_ACTION_FOR = {"argv": _COMMAND_ACTION, "command": _COMMAND_ACTION, "url": _HTTP_ACTION}
+"""A whole action for each word that people write in its place."""
 _EXAMPLES = {
-    "action": 'such as {"kind": "http", "url": "https://example.com/callback"}',
+    "action": f"such as {_HTTP_ACTION} or {_COMMAND_ACTION}",
+    "argv": 'the program and its arguments, such as ["echo", "hello"]',
     "name": "a human-readable name",
     "kind": _KINDS,
     "url": "an address such as https://example.com/callback",
@@ -75,7 +80,7 @@ def convert(
         try:
             valid_fields[field.name] = msgspec.convert(value[name], field.type)
         except msgspec.ValidationError as error:
-            problems.append(_problem(str(error), f"/{name}", field.type))
+            problems.append(_problem(str(error), f"/{name}", field.type, value[name]))
     if problems:
         problems = [_with_pointer(problem, pointer, caller_names) for problem in problems]
         detail = invalid_fields_text(len(problems))
@@ -114,6 +119,10 @@ def unknown_field(name: str, known_names: list[str], pointer: str) -> FieldProbl
     """Return the problem for an unknown field, with the closest name as a hint."""
     similar = closest(name, known_names)
     hint = f"did you mean {similar[0]!r}?" if similar else f"known: {', '.join(known_names)}"
+    if similar == ("action",) and name in _ACTION_FOR:
+        hint += f' For example, "action": {_ACTION_FOR[name]}'
+    elif name == "command" and "argv" in known_names:
+        hint = f"did you mean 'argv'? It has {_EXAMPLES['argv']}"
     return FieldProblem(f"{pointer}/{escape(name)}", "is unknown", hint=hint, code="unknown_field")
 
 
@@ -141,19 +150,20 @@ def _unknown(value: dict[str, Any], known_names: list[str]) -> tuple[list[FieldP
     return problems, suggestions
 
 
-def _problem(message: str, pointer: str, kind: Any) -> FieldProblem:
+def _problem(message: str, pointer: str, kind: Any, value: Any) -> FieldProblem:
     steps: list[str] = []
     path = _PATH.search(message)
     if path:
         steps = [name or index for name, index in _STEP.findall(path.group(1))]
         message = message[: path.start()]
     pointer += "".join(f"/{escape(step)}" for step in steps)
+    given_kind = _given_kind(kind, value)
     unknown = _UNKNOWN.match(message)
     if unknown:
         name = unknown.group(1)
-        known_names = _names_below(kind)
-        if name in known_names:
-            hint = _KINDS if pointer.startswith(("/action", "/check")) else ""
+        known_names = _names_below(_type_at(given_kind, steps) or given_kind)
+        if not steps and name in _names_below(kind):
+            hint = f"known: {', '.join(known_names)}"
             return FieldProblem(f"{pointer}/{escape(name)}", "belongs to another kind", hint=hint)
         return unknown_field(name, known_names, pointer)
     absent = _ABSENT.match(message)
@@ -165,11 +175,25 @@ def _problem(message: str, pointer: str, kind: Any) -> FieldProblem:
         return _out_of_bounds(pointer, bound)
     if message.startswith("Expected `str` matching"):
         return FieldProblem(pointer, "has an invalid format", hint=_pattern_in_words(kind))
-    field_type = _type_at(kind, steps)
+    field_type = _type_at(given_kind, steps)
     hint = _choices(field_type) or _words(message)
     if message.startswith("Expected `object") and len(structs_in(field_type)) == 1:
         hint = f"an object with the fields {', '.join(_names_below(field_type))}"
+    elif message.startswith("Expected `object") and pointer in {"/action", "/check"}:
+        hint = f"an object {_EXAMPLES['action']}"
+    elif message.startswith("Expected `array") and steps == ["argv"]:
+        hint = f"an array with {_EXAMPLES['argv']}"
     return FieldProblem(pointer, message[:1].lower() + message[1:200], hint=hint)
+
+
+def _given_kind(kind: Any, value: Any) -> Any:
+    """Return the struct of a union that a value names with its tag, or else the whole type."""
+    if isinstance(value, dict):
+        for struct in structs_in(kind):
+            config = struct.__struct_config__
+            if config.tag_field and value.get(config.tag_field) == config.tag:
+                return struct
+    return kind
 
 
 def _out_of_bounds(pointer: str, match: re.Match[str]) -> FieldProblem:

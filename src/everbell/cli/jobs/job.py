@@ -91,6 +91,9 @@ DETAILS: list[Column] = [
     ("START URL", "start_url"),
     ("EXPECTS", "expect"),
     ("ON DAY OFF", "on_day_off"),
+    ("DELIVERY", "delivery"),
+    ("PARK AFTER", "on_failure.park_after"),
+    ("LEFTOVERS", "leftovers"),
 ]
 """New columns go to the end: programs read the CSV form by position."""
 LAZY = {
@@ -261,6 +264,10 @@ def get(key: str, project: str | None) -> None:
         explained = ("OVERRIDE", "override") if data.get("override") else ("SCHEDULE", "schedule")
         columns.insert(columns.index(explained) + 1, ("IN WORDS", "words"))
         data["failures"] = data["failures"] or None
+        if data["delivery"] == "at_least_once":  # the default
+            data["delivery"] = None
+        if data.get("on_failure") == {"park_after": 0}:  # never
+            data["on_failure"] = None
         data["report"] = _ping_command(data)
         data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
         for name, in_words in RULE_WORDS.items():

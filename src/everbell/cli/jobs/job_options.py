@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -327,7 +329,14 @@ def create(
     is_here = api.is_local and body["action"]["kind"] == "command"
     if is_here and program and not shutil.which(program):
         where = "an executable file here" if "/" in program else "in this shell's PATH"
-        note(f"`{program}` is not {where}; make sure that the node finds it")
+        advice = "make sure that the node finds it"
+        directory = body["action"].get("cwd") or "."
+        # Unlike `Path`, `os.path` accepts a word that is too long for a file name.
+        if "/" not in program and os.path.isfile(Path(directory, program)):  # noqa: PTH113
+            words = shlex.join([f"./{program}", *body["action"]["argv"][1:]])
+            edit = f"everbell job edit {job_in_hint(api, answer['data'])} -- {words}"
+            advice = f"to run the file of that name, use `{edit}`"
+        note(f"`{program}` is not {where}; {advice}")
     has_schedule = "schedule" in body or "override" in body
     if not has_schedule and not options["start_url"] and not options["external"]:
         say(f"no schedule; start it with `everbell job run {job_in_hint(api, answer['data'])}`")

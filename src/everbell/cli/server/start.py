@@ -20,6 +20,7 @@ from everbell.cli.server.config import (
     apply_assignments,
     set_option,
 )
+from everbell.config.extras import tool_installer
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import permission_note, require_secrets
 from everbell.domain.errors import StoreError
@@ -235,7 +236,14 @@ def _import_error(module_name: str, error: Exception) -> UsageError:
     if isinstance(error, SyntaxError):
         where = f"{Path(error.filename or '').name}, line {error.lineno}"
     message = f"module {module_name!r} can't be imported: {type(error).__name__}: {error}"
-    return UsageError(message, hint=f"see {where}" if where else "")
+    hints = [f"see {where}"] if where else []
+    if isinstance(error, ModuleNotFoundError) and (installer := tool_installer()):
+        hints.append(
+            f"the command from {installer} can't import your dependencies, so run"
+            " `pip install /path/to/the/clone` in your application's environment,"
+            " and start Everbell from there"
+        )
+    return UsageError(message, hint="; ".join(hints))
 
 
 def _show_ready(loaded: Loaded, address: str) -> None:
