@@ -6,12 +6,12 @@ Each of them holds a lock on the file ``.finishing/PID``, which contains its con
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import logging
 import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from everbell.bootstrap import lock_files
 from everbell.config.schema import Settings
 
 log = logging.getLogger(__name__)
@@ -32,19 +32,11 @@ def marked(directory: str) -> Iterator[None]:
     """Mark this process as a finishing node. If that fails, it is only logged."""
     folder = Path(directory, FOLDER)
     path = folder / str(os.getpid())
-    draft = folder / f"{os.getpid()}.new"
     with contextlib.ExitStack() as stack:
         try:
             folder.mkdir(exist_ok=True)
-            for old_file in _files(directory):
-                if _group_if_locked(old_file) is None:
-                    old_file.unlink(missing_ok=True)  # its node was killed
-            # Locked before it gets its name, so that no other node deletes it.
-            file = stack.enter_context(draft.open("wb", buffering=0))
-            fcntl.flock(file, fcntl.LOCK_EX)
-            file.write(_own_group())
-            draft.replace(path)
-            stack.callback(path.unlink, missing_ok=True)
+            lock_files.remove_unlocked(_files(directory))
+            stack.enter_context(lock_files.holding(path, _own_group()))
         except OSError as error:
             text = "can't write %s: %s; to stop this node, send SIGTERM to pid %d"
             log.warning(text, path, error.strerror or error, os.getpid())
@@ -56,7 +48,7 @@ def finishing_pids(directory: str, *, own_service: bool = False) -> list[int]:
 
     ``own_service``: only those in the control group of this process, that is, in its systemd unit.
     """
-    groups = {int(path.name): _group_if_locked(path) for path in _files(directory)}
+    groups = {int(path.name): lock_files.read_if_locked(path) for path in _files(directory)}
     return [
         pid
         for pid, group in sorted(groups.items())
@@ -75,15 +67,6 @@ def _files(directory: str) -> list[Path]:
 def _is_pid(text: str) -> bool:
     # A signal to 0 would go to the whole process group.
     return text.isascii() and text.isdigit() and int(text) != 0
-
-
-def _group_if_locked(path: Path) -> bytes | None:
-    with contextlib.suppress(OSError), os.fdopen(os.open(path, os.O_NONBLOCK), "rb") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return file.read(GROUP_BYTES)
-    return None
 
 
 def _own_group() -> bytes:

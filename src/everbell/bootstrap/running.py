@@ -25,6 +25,7 @@ from everbell.bootstrap.left_behind import refuse_founding
 from everbell.bootstrap.node_api import create_api
 from everbell.bootstrap.node_start import needs_isolation, refuse_shared_user, start_watches
 from everbell.bootstrap.processes import Member, supervise
+from everbell.bootstrap.started_nodes import recorded
 from everbell.bootstrap.storage import is_new_cluster, never_had_database, open_connections
 from everbell.bus import bus_listener, serve_bus
 from everbell.config.addresses import join_host_port
@@ -101,7 +102,11 @@ def run_node(
     # --app has opened on import.
     can_fork = processes > 1 or program is None or program.functions is None
     can_step_aside = not why_not_finishing(settings) and (can_fork or not is_service)
-    with listen(settings.server) as listener, bus_listener(settings) as bus:
+    with (
+        listen(settings.server) as listener,
+        bus_listener(settings) as bus,
+        recorded(loaded, listener),
+    ):
         if processes > 1 or (is_service and can_step_aside):
             forked = supervise(processes, settings, loaded.directory)
             if isinstance(forked, int):

@@ -6,14 +6,18 @@ import contextlib
 import fcntl
 import os
 import socket
+import threading
 from collections.abc import Mapping
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Literal
 
+import click
 import msgspec
 import psutil
 
 from everbell.bootstrap.finishing import finishing_pids
+from everbell.bootstrap.started_nodes import StartedNode, identify, started_nodes
 from everbell.cli.base import State
 from everbell.cli.connection import connect
 from everbell.config.addresses import CLUSTER_LOCK
@@ -21,18 +25,22 @@ from everbell.config.loader import Loaded
 from everbell.domain.machines.machines import directory_label, has_directory
 from everbell.domain.records import FINISHING_ROLE, LIVING
 
+SEARCH_S = 5.0
+"""How long to wait for the database if a lock file has already shown the node."""
+
 Whereabouts = Literal["here", "elsewhere", "ended", "unknown"]
 
 
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A node as the API shows it, and its process."""
+    """A node as the API shows it, and its process. ``started``: the lock file that showed it."""
 
     node: Mapping[str, Any]
     process: psutil.Process
+    started: StartedNode | None = None
 
 
 class LocalNodes(msgspec.Struct, frozen=True, kw_only=True):
-    """The living nodes that a directory's database lists, without agents.
+    """The living nodes that a directory's database or lock files list, without agents.
 
     ``current`` and ``finishing`` run in the directory. ``unknown`` nodes run on this machine, and
     may do so too. ``others`` run in another directory or on another machine.
@@ -64,15 +72,78 @@ def find(cli_state: State, loaded: Loaded, name: str | None = None) -> LocalNode
     locked = set(finishing_pids(loaded.directory))
     if name is not None:
         locked &= {node["pid"] for node in on_machine}
-    for pid in locked:
-        with contextlib.suppress(psutil.Error):
-            process = psutil.Process(pid)
-            if _runs_everbell(process):
-                nodes.finishing.append(process)
+    nodes.finishing.extend(_everbell_processes(locked))
     for node in on_machine:
         if node["pid"] not in locked:
             _add(nodes, node, loaded.directory)
     return nodes
+
+
+def find_in_time(cli_state: State, loaded: Loaded, name: str | None) -> LocalNodes:
+    """Return what ``find`` returns or raises. Raises TimeoutError after ``SEARCH_S`` seconds."""
+    result: Future[LocalNodes] = Future()
+    # With its own context, the thread closes the database, so the command doesn't wait for that.
+    context = click.Context(click.get_current_context().command, obj=cli_state)
+
+    def search() -> None:
+        try:
+            with context:
+                nodes = find(cli_state, loaded, name)
+            result.set_result(nodes)
+        except Exception as error:  # noqa: BLE001  (raised again in the caller's thread)
+            result.set_exception(error)
+
+    threading.Thread(target=search, daemon=True).start()
+    return result.result(SEARCH_S)
+
+
+def find_by_locks(loaded: Loaded, name: str | None) -> LocalNodes:
+    """Return the nodes with a name that hold a lock file in the directory; None = all.
+
+    ``others`` have another configuration, or their pid isn't valid here.
+    """
+    nodes = LocalNodes(current=[], finishing=[], unknown=[], others=[])
+    locked = set(finishing_pids(loaded.directory))
+    recorded = started_nodes(loaded.directory)
+    for started in recorded:
+        if name not in {None, started.name}:
+            continue
+        node = {
+            "name": started.name,
+            "pid": started.process.pid,
+            "address": started.address,
+            "version": started.version,
+        }
+        process = _process_of(started)
+        if process is None or not started.is_configured_by(loaded):
+            nodes.others.append(node)
+        elif process.pid in locked:
+            nodes.finishing.append(process)
+        else:
+            nodes.current.append(LocalNode(node=node, process=process, started=started))
+    if name is None:
+        # The record of a supervised node ends with its supervisor.
+        unrecorded = locked - {started.process.pid for started in recorded}
+        nodes.finishing.extend(_everbell_processes(unrecorded))
+    return nodes
+
+
+def _process_of(started: StartedNode) -> psutil.Process | None:
+    with contextlib.suppress(psutil.Error):
+        process = psutil.Process(started.process.pid)
+        if identify(process.pid) == started.process and _runs_everbell(process):
+            return process
+    return None
+
+
+def _everbell_processes(pids: set[int]) -> list[psutil.Process]:
+    processes = []
+    for pid in pids:
+        with contextlib.suppress(psutil.Error):
+            process = psutil.Process(pid)
+            if _runs_everbell(process):
+                processes.append(process)
+    return processes
 
 
 def _add(nodes: LocalNodes, node: Mapping[str, Any], directory: str) -> None:

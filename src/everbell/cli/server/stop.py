@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import time
 from collections.abc import Callable, Mapping
@@ -11,14 +12,17 @@ from typing import Any
 
 import click
 import psutil
+from msgspec.structs import replace
 
 from everbell.bootstrap.finishing import finishing_pids, why_not_finishing
+from everbell.bootstrap.started_nodes import StartedNode
 from everbell.cli.base import Command, state
-from everbell.cli.messages import EXIT_PENDING, UsageError, say
+from everbell.cli.messages import EXIT_PENDING, UsageError, note, say
 from everbell.cli.server import local_nodes
-from everbell.cli.server.local_nodes import has_ended
-from everbell.config.loader import Loaded
-from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.cli.server.local_nodes import LocalNodes, has_ended
+from everbell.config.files import find_file
+from everbell.config.loader import Loaded, load_settings
+from everbell.domain.errors import ConfigError, ConflictError, NotFoundError
 
 STOP_EXTRA_S = 15.0
 """How much longer than ``execution.shutdown_grace`` and ``kill_grace`` a node may take to stop."""
@@ -41,11 +45,26 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
 
     Running jobs have execution.shutdown_grace seconds to finish, even if they predate a restart.
     """
-    loaded = state().load_here("stop")
-    obstacle = why_not_finishing(loaded.settings)
-    if let_finish and obstacle:
-        raise _cannot_finish("this node", obstacle)
-    nodes = local_nodes.find(state(), loaded, name)
+    try:
+        loaded = state().load_here("stop")
+    except ConfigError as error:
+        loaded = _load_without_file()
+        nodes = local_nodes.find_by_locks(loaded, name)
+        if not nodes.current and not nodes.finishing:
+            _name_others(nodes)
+            raise
+        note(f"fix the configuration before the next start: {error.message}")
+    else:
+        obstacle = why_not_finishing(loaded.settings)
+        if let_finish and obstacle:
+            raise _cannot_finish("this node", obstacle)
+        nodes = _search(loaded, name)
+    return _stop_found(nodes, loaded, name, let_finish=let_finish)
+
+
+def _stop_found(
+    nodes: LocalNodes, loaded: Loaded, name: str | None, *, let_finish: bool
+) -> int | None:
     current = nodes.current
     finishing = nodes.finishing
     if not current and not finishing:
@@ -65,6 +84,7 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
         return _shut_down("the node from before a restart", finishing, loaded)
     node = current[0].node
     process = current[0].process
+    started = current[0].started
     try:
         is_service = "NOTIFY_SOCKET" in process.environ()
     except psutil.AccessDenied:
@@ -75,8 +95,51 @@ def stop(name: str | None, *, let_finish: bool) -> int | None:
         verb = "restart" if let_finish else "stop"
         raise UsageError(message, hint=f"`systemctl {verb} everbell`")
     if let_finish:
+        if started and started.obstacle:
+            raise _cannot_finish("this node", started.obstacle)
         return _step_aside(node, process, loaded.directory)
-    return _shut_down(f"node {node['name']}", [process, *finishing], loaded)
+    return _shut_down(f"node {node['name']}", [process, *finishing], loaded, started)
+
+
+def _load_without_file() -> Loaded:
+    """Return the place of the configuration file, with only the settings from other sources."""
+    env = dict(os.environ)
+    from_env = env.pop("EVERBELL_CONFIG", None)
+    chosen = state().config or from_env
+    file = Path(chosen).expanduser().absolute() if chosen else find_file(Path.cwd())
+    no_files = Path(os.devnull)
+    loaded = load_settings(None, env, state().overrides, cwd=no_files)
+    if file is None:
+        return replace(loaded, directory=str(Path.cwd()))
+    return replace(loaded, directory=str(file.parent), path=str(file))
+
+
+def _search(loaded: Loaded, name: str | None) -> LocalNodes:
+    """Return the nodes that the database lists; if it fails or has none, those with lock files."""
+    locked = local_nodes.find_by_locks(loaded, name)
+    if locked.current or locked.finishing:
+        # No failure of the database or its driver may prevent the stop.
+        with contextlib.suppress(Exception):
+            listed = local_nodes.find_in_time(state(), loaded, name)
+            if listed.current or (listed.finishing and not locked.current):
+                return listed
+        return locked
+    try:
+        listed = local_nodes.find(state(), loaded, name)
+    except Exception:
+        _name_others(locked)
+        raise
+    if not listed.current:
+        _name_others(locked)
+    return listed
+
+
+def _name_others(locked: LocalNodes) -> None:
+    for node in locked.others:
+        note(
+            f"node {node['name']} uses this directory with another configuration or database, or"
+            f" from another container; to stop it, send SIGTERM to pid {node['pid']} where it runs"
+        )
 
 
 def _cannot_tell(node: Mapping[str, Any], directory: str) -> ConflictError:
@@ -85,13 +148,20 @@ def _cannot_tell(node: Mapping[str, Any], directory: str) -> ConflictError:
     return ConflictError(message, hint=hint)
 
 
-def _shut_down(subject: str, processes: list[psutil.Process], loaded: Loaded) -> int | None:
+def _shut_down(
+    subject: str,
+    processes: list[psutil.Process],
+    loaded: Loaded,
+    started: StartedNode | None = None,
+) -> int | None:
     for process in processes:
         with contextlib.suppress(psutil.NoSuchProcess):
             process.terminate()
-    grace_s = loaded.settings.execution.shutdown_grace
+    execution = loaded.settings.execution
+    grace_s = started.shutdown_grace_s if started else execution.shutdown_grace
+    kill_grace_s = started.kill_grace_s if started else execution.kill_grace
     say(f"stopping {subject}; running jobs have {grace_s:g} s to finish")
-    timeout_s = grace_s + loaded.settings.execution.kill_grace + STOP_EXTRA_S
+    timeout_s = grace_s + kill_grace_s + STOP_EXTRA_S
     _wait(lambda: all(map(has_ended, processes)), timeout_s)
     if living_pids := [str(process.pid) for process in processes if not has_ended(process)]:
         say(f"{subject} is still running (pid {', '.join(living_pids)})")

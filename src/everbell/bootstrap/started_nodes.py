@@ -1,0 +1,126 @@
+"""Finds the nodes of ``everbell start`` in a directory, without asking the database.
+
+Each of them, or its supervisor, holds a lock on a file that describes it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import socket
+from collections.abc import Iterator
+from operator import attrgetter
+from pathlib import Path
+
+import msgspec
+
+from everbell import __version__
+from everbell.bootstrap import lock_files
+from everbell.bootstrap.finishing import why_not_finishing
+from everbell.config.addresses import join_host_port
+from everbell.config.loader import Loaded, without_password
+
+FILES = ".everbell-node-*.lock"
+_URL_PARTS = ("database.addr", "database.name", "database.username")
+_START_FIELD = 19
+"""The index of ``starttime`` in ``/proc/PID/stat``, counted after the program's name."""
+
+
+class ProcessIdentity(msgspec.Struct, frozen=True, kw_only=True):
+    """Distinguishes a process from a later one with its pid, and from one in another container."""
+
+    pid: int
+    started: str
+    namespace: str
+
+
+class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A node, with the settings of its start. ``obstacle``: why it can't step aside, or ""."""
+
+    process: ProcessIdentity
+    name: str
+    address: str
+    version: str
+    config: str
+    overrides_digest: str
+    obstacle: str
+    shutdown_grace_s: float
+    kill_grace_s: float
+
+    def is_configured_by(self, loaded: Loaded) -> bool:
+        """Return whether it has this configuration file, and these overrides of the database."""
+        has_same_file = self.config == _config_name(loaded)
+        return has_same_file and self.overrides_digest == _overrides_digest(loaded)
+
+
+@contextlib.contextmanager
+def recorded(loaded: Loaded, listener: socket.socket) -> Iterator[None]:
+    """Record this process as a node of its directory, if the directory can be written."""
+    settings = loaded.settings
+    host, port = listener.getsockname()[:2]
+    node = StartedNode(
+        process=identify(os.getpid()),
+        name=settings.node.name or f"{settings.node.host or socket.gethostname()}:{port}",
+        address=join_host_port(host, port),
+        version=__version__,
+        config=_config_name(loaded),
+        overrides_digest=_overrides_digest(loaded),
+        obstacle=why_not_finishing(settings),
+        shutdown_grace_s=settings.execution.shutdown_grace,
+        kill_grace_s=settings.execution.kill_grace,
+    )
+    # Containers that share the directory may have the same pid.
+    name = FILES.replace("*", _digest(node.process))
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError, UnicodeError):  # a file name may not be UTF-8
+            directory = Path(loaded.directory)
+            lock_files.remove_unlocked(directory.glob(FILES))
+            stack.enter_context(lock_files.holding(directory / name, msgspec.json.encode(node)))
+        yield
+
+
+def started_nodes(directory: str) -> list[StartedNode]:
+    """Return the living nodes. Some may be in another container, or on another machine."""
+    nodes = []
+    with contextlib.suppress(OSError):
+        for path in sorted(Path(directory).glob(FILES)):
+            if content := lock_files.read_if_locked(path):
+                with contextlib.suppress(msgspec.DecodeError):
+                    nodes.append(msgspec.json.decode(content, type=StartedNode))
+    return nodes
+
+
+def identify(pid: int) -> ProcessIdentity:
+    """Return the identity of the process that has a pid here and now.
+
+    Without ``/proc``, the start is unknown, and only the lock shows that the pid wasn't reused.
+    """
+    try:
+        # Ticks since the boot: psutil's start time changes when the clock is set.
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+        namespace = str(Path("/proc/self/ns/pid").readlink())
+    except OSError:
+        return ProcessIdentity(pid=pid, started="", namespace=socket.gethostname())
+    return ProcessIdentity(pid=pid, started=fields[_START_FIELD].decode(), namespace=namespace)
+
+
+def _config_name(loaded: Loaded) -> str:
+    return Path(loaded.path or "").name
+
+
+def _overrides_digest(loaded: Loaded) -> str:
+    """Return a digest of the flags and variables that choose the database, without passwords."""
+    names = [*_URL_PARTS, "cluster.members", "cluster.directory"]
+    if not any(attrgetter(*_URL_PARTS)(loaded.settings)):  # the file may have some of its parts
+        names.append("database.url")
+    overrides = {
+        name: without_password(str(attrgetter(name)(loaded.settings)))
+        for name in names
+        if loaded.origins[name] == "flag" or loaded.origins[name].startswith("env ")
+    }
+    return _digest(overrides)
+
+
+def _digest(value: object) -> str:
+    return hashlib.blake2b(ascii(value).encode(), digest_size=8).hexdigest()
