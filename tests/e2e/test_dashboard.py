@@ -318,6 +318,9 @@ def test_no_text_is_cut_off_with_long_names_and_errors_and_pages_stay_short(visi
         ["needy", "coming", "checked", "all"],
     )
     assert tops == sorted(tops), "on a phone, problems and next runs come before the timeline"
+    everything, *names = page.locator("#ledger tr:has(td.time:visible) th").all_inner_texts()
+    sizes = [int(name.split()[0]) if name.endswith(" jobs") else 1 for name in names]
+    assert everything == f"All {sum(sizes)} jobs", "the rows of the timeline account for every job"
 
 
 COVERED_LABELS = """() => {

@@ -9,9 +9,9 @@ from everbell.domain.errors import UserError
 from everbell.usecases import audit
 from everbell.usecases.jobs import jobs
 from everbell.web.changes import described
+from everbell.web.error_text import sentences
 from everbell.web.lists import SHOWN, show_list
 from everbell.web.visit import Route, Visit
-from everbell.web.words import sentence
 
 KINDS = (
     "job",
@@ -46,7 +46,7 @@ async def list_changes(visit: Visit) -> Response:
             ids.append((await jobs.get(services, actor, target)).id)
         except UserError as error:
             if kind and not ids:
-                visit.errors["target"] = sentence(error.message)
+                visit.errors["target"] = sentences(error.message)
         filters += [AuditFilter(who=who, kind="job", target=str(job_id)) for job_id in ids]
     matching = set()
     for where in filters:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from starlette.responses import Response
 
 from everbell.domain.records import ROTATION_GRACE_S
-from everbell.ports.store import Page
+from everbell.ports.store import JobFilter, Page
+from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
 from everbell.web.render import page
 from everbell.web.sheets import Field
@@ -46,8 +47,11 @@ async def show_list(
     return await page(visit, template, part=wanted(visit), total=total, owners=owners, **values)
 
 
-async def project_field(visit: Visit, *, everything: str = "") -> Field:
-    """Return the field that chooses a project. ``everything``: the label for choosing none."""
+async def project_field(visit: Visit, *, everything: str = "", follows_jobs: bool = False) -> Field:
+    """Return the field that chooses a project. ``everything``: the label for choosing none.
+
+    With ``follows_jobs``, the only project that has jobs is preselected in place of the default.
+    """
     choices, total = await projects.list_all(visit.services, visit.actor, Page(limit=PROJECTS))
     if visit.actor.project_id is not None or not choices:
         return Field("project", "", "hidden")
@@ -55,13 +59,33 @@ async def project_field(visit: Visit, *, everything: str = "") -> Field:
         return Field("project", "Project", hint=f"Empty = {everything.lower() or 'the default'}.")
     options = {"": everything} if everything else {}
     default = ""
+    used_id = None
+    if follows_jobs:
+        used_id = await _only_project_with_jobs(visit, [project.id for project in choices])
     for project in choices:
         # An option is selected by its value, and the address may have a name instead of an id.
         key = project.name if project.name == project_of(visit) else str(project.id)
         options[key] = project.name
-        if project.name == projects.DEFAULT_PROJECT:
+        is_default = project.name == projects.DEFAULT_PROJECT
+        if project.id == used_id or (used_id is None and is_default):
             default = key
     return Field("project", "Project", "select", "" if everything else default, options=options)
+
+
+async def _only_project_with_jobs(visit: Visit, project_ids: Sequence[int]) -> int | None:
+    """Return the id of the project that has all jobs; None = there is no such project."""
+    used_id = await _any_project_with_jobs(visit, project_ids)
+    other_ids = [project_id for project_id in project_ids if project_id != used_id]
+    if other_ids and await _any_project_with_jobs(visit, other_ids) is not None:
+        return None
+    return used_id
+
+
+async def _any_project_with_jobs(visit: Visit, project_ids: Sequence[int]) -> int | None:
+    where = JobFilter(project_ids=tuple(project_ids), without_alerts=True)
+    first = Page(limit=1, most_counted=1)
+    found, _ = await jobs.list_all(visit.services, visit.actor, where, first)
+    return found[0].project_id if found else None
 
 
 def project_of(visit: Visit) -> str | None:

@@ -28,7 +28,8 @@ from everbell.usecases.jobs.change_account import ChangeAccount
 from everbell.usecases.offload import InPlace, Offload
 from everbell.usecases.rights import control
 from everbell.web import cookies
-from everbell.web.words import Times, sentence
+from everbell.web.error_text import problem_text, sentences
+from everbell.web.words import Times
 
 Word = TypeVar("Word", bound=str)
 MAX_NUMBER = 10**15
@@ -184,13 +185,12 @@ class Visit:
         """Show an error in the form. ``field_of`` returns the field of a JSON pointer, or ""."""
         for problem in error.problems:
             name = field_of(problem.pointer) if field_of else problem.pointer.split("/")[-1]
-            text = _message(problem.message, problem.hint)
-            self.errors.setdefault(name, text if name else f"{problem.pointer[1:]}: {text}")
+            self.errors.setdefault(name, problem_text(problem, is_below_field=bool(name)))
         first = error.problems[0].message if error.problems else ""
         if not first:
-            self.errors.setdefault("", _message(error.message, error.hint))
+            self.errors.setdefault("", sentences(error.message, error.hint))
         elif first not in error.message:
-            self.errors.setdefault("", _message(error.message, ""))
+            self.errors.setdefault("", sentences(error.message))
 
     def done(self, message: str, *parts: object, **query: object) -> Response:
         """Go to the form's ``back`` if it has one, or else to a page; say what was done there."""
@@ -231,10 +231,6 @@ def is_page(back: str) -> bool:
 def invalid(name: str, message: str, hint: str = "") -> ValidationError:
     """Return the error for one field of a form."""
     return ValidationError.of(FieldProblem(f"/{name}", message, hint=hint))
-
-
-def _message(message: str, hint: str) -> str:
-    return " ".join(f"{sentence(text).rstrip('.')}." for text in (message, hint) if text)
 
 
 class Needs:

@@ -6,8 +6,10 @@ import re
 import sys
 from collections.abc import Sequence
 
+from everbell.domain.errors import ValidationError
 from everbell.domain.rights.masking import masked_addresses
 from everbell.shapes.merge_patch import Body
+from everbell.web.jobs.times_of_day import hour_and_minute
 from everbell.web.patch_fields import Field, lines_of, whole_number_of
 
 EVENTS = {
@@ -43,6 +45,15 @@ def _events_text(events: Sequence[str]) -> str:
     return " ".join(event for event in EVENTS if event in events)
 
 
+def _quiet_hours_of(text: str) -> str:
+    """Return a period such as ``10pm-7am`` in the stored form, ``22:00-07:00``."""
+    try:
+        times = [hour_and_minute(part.strip()) for part in text.split("-")]
+    except ValidationError:
+        return text  # the check of the alert says what is wrong
+    return "-".join(f"{hour:02d}:{minute:02d}" for hour, minute in times)
+
+
 FIELDS = {
     "name": Field("name"),
     "to": Field("action/to", lines_of, "\n".join, has_items=True, max_chars=sys.maxsize),
@@ -51,7 +62,7 @@ FIELDS = {
     "jobs": Field("action/jobs", lines_of, "\n".join, has_items=True, max_chars=sys.maxsize),
     "tags": Field("action/tags", _tags, _tags_text, has_items=True),
     "per_hour": Field("action/per_hour", whole_number_of),
-    "quiet": Field("action/quiet"),
+    "quiet": Field("action/quiet", _quiet_hours_of),
     "timezone": Field("timezone"),
 }
 

@@ -79,6 +79,28 @@ async def failing(visit: Visit) -> list[Row]:
     return await visit.services.recent.get(visit.services.clock, key, search) or []
 
 
+async def covers_any_job(visit: Visit) -> bool:
+    """Return whether an enabled alert covers a job; True as long as that isn't known."""
+    services = visit.services
+    actor = visit.actor
+
+    async def search(pause: Pause) -> bool:
+        where = JobFilter(notifies=True, enabled=True)
+        checked, total = await jobs.list_all(
+            services, actor, where, Page(limit=coverage.ALERTS_MAX)
+        )
+        for alert in checked:
+            if await coverage.covered(services, actor, alert):
+                return True
+            await pause()
+        return total > len(checked)
+
+    key = ("alerts cover a job", actor.project_id)
+    is_covered = await services.recent.get(services.clock, key, search)
+    visit.is_pending |= is_covered is None
+    return is_covered is not False
+
+
 @Route("GET", "alerts")
 async def list_alerts(visit: Visit) -> Response:
     """List alerts, each with its last message."""
@@ -195,7 +217,7 @@ async def create_alert(visit: Visit) -> Response:
         return await _done(visit, "Created", job)
 
     name, *others = _fields(blank)
-    fields = (name, await project_field(visit), *others)
+    fields = (name, await project_field(visit, follows_jobs=True), *others)
     text = "It reports the first event at once, and those that follow closely in one summary."
     return await ask(visit, Sheet("New alert", text, "Create", visit.url("alerts"), fields), create)
 

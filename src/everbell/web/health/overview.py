@@ -26,6 +26,7 @@ from everbell.usecases.runs import failed_work
 from everbell.usecases.runs.owed import counts
 from everbell.usecases.schedule import rhythms
 from everbell.web import strips
+from everbell.web.alerts.alerts import covers_any_job
 from everbell.web.alerts.alerts import failing as failing_alerts
 from everbell.web.changes import described
 from everbell.web.health import attention
@@ -131,12 +132,14 @@ async def show_overview(visit: Visit) -> Response:
         needy_rows=jobs_with_rows[: len(problems)],
         coming=jobs_with_rows[len(problems) :],
         rest=await _rest(visit, axis, sums, rows, total, plans=plans),
+        phone_rest=_phone_rest(visit, axis, sums, rows[: len(problems)], total, plans=plans),
         is_by_project=total > BY_PROJECT,
         running=running,
         changes=await described(
             visit, [entry for entry in changes if entry.kind not in _QUIET][:LINES]
         ),
         has_alerts=bool(alerts),
+        is_covered=bool(alerts) and await covers_any_job(visit),
         unsent=unsent,
         paused=paused,
         plans=await named_plans(visit, plans[:LINES]),
@@ -262,6 +265,26 @@ async def _rest(
         name = count(len(more), "more project")
         rows.append(_many("rest", name, visit.url("jobs"), _columns(axis, sums, more), shaded))
     return rows
+
+
+def _phone_rest(
+    visit: Visit,
+    axis: Axis,
+    sums: Totals,
+    needy: Sequence[Row],
+    total: int,
+    *,
+    plans: Sequence[Hold],
+) -> Row | None:
+    """Return one row for all jobs but the ``needy``, since a phone draws no others.
+
+    None = the row of all jobs, or those of the projects, already account for them.
+    """
+    if not 0 < len(needy) < total <= BY_PROJECT:
+        return None
+    name = count(total - len(needy), "other job")
+    columns = _columns(axis, sums, without=(slot for row in needy for slot in row.slots))
+    return _many("phone-rest", name, visit.url("jobs"), columns, _shade_many(axis, plans))
 
 
 def _many(key: str, name: str, link: str, columns: Sequence[Column], shaded: Markup) -> Row:

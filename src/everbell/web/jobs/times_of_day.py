@@ -6,13 +6,17 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from everbell.domain.errors import ValidationError
+from everbell.domain.errors import ScheduleError, ValidationError
+from everbell.domain.schedule.durations import parse_clock
+from everbell.domain.schedule.options import Options
+from everbell.domain.schedule.zones import get_zone
 from everbell.web.visit import invalid
 
 DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 SHOWN_TIMES_MAX = 24
 """More times than one for each hour are easier to read as a cron expression."""
-_TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
+_TIME = re.compile(r"[^\s,]+(?: [ap]m)?", re.IGNORECASE)
+"""One entry of a list. A space separates entries, except in ``7 am``."""
 
 
 class Controls(NamedTuple):
@@ -44,10 +48,9 @@ def controls_of(schedule: str) -> Controls | None:
 def schedule_of(controls: Controls) -> str:
     """Return the schedule that the controls describe. Raises ValidationError."""
     days = [day for day in DAYS if day in controls.days]
-    matches = [_TIME.fullmatch(word) for word in controls.times.replace(",", " ").split()]
-    times = sorted({(int(match[1]), int(match[2])) for match in matches if match})
-    if not all(matches) or not times:
-        raise invalid("schedule", "is not a list of times", "write 02:00, or 02:00, 14:30")
+    times = sorted({hour_and_minute(text) for text in _TIME.findall(controls.times)})
+    if not times:
+        raise _not_times()
     if not days:
         raise invalid("schedule", "has no day", "choose at least one")
     hours = sorted({hour for hour, _ in times})
@@ -62,3 +65,21 @@ def schedule_of(controls: Controls) -> str:
     if len(days) < 7:
         return f"{','.join(days)} at {', '.join(clocks[:-1])} and {clocks[-1]}"
     return "times " + ",".join(clocks)
+
+
+def hour_and_minute(text: str) -> tuple[int, int]:
+    """Read a time as schedules do, but only in whole minutes. Raises ValidationError."""
+    # The reader uses its options only to word an error, so any zone will do.
+    options = Options(text=text, zone=get_zone("UTC", text, 0), key=())
+    try:
+        second_of_day = parse_clock(options, text, 0)
+    except ScheduleError:
+        raise _not_times() from None
+    minute_of_day, second = divmod(second_of_day, 60)
+    if second:
+        raise _not_times()
+    return divmod(minute_of_day, 60)
+
+
+def _not_times() -> ValidationError:
+    return invalid("schedule", "is not a list of times", "write 7am, or 02:00, 14:30")

@@ -97,7 +97,7 @@ async def test_a_typing_mistake_loses_no_change_of_a_colleague(world, admin):
 
 async def test_an_alert_needs_an_event(admin):
     await admin.open("alerts/2/edit")
-    assert "Is empty" in (await admin.press("Save", on=[])).text
+    assert "This field is empty" in (await admin.press("Save", on=[])).text
 
 
 async def test_a_line_break_can_be_deleted(world, admin):

@@ -128,7 +128,7 @@ async def test_an_api_key_shows_its_secret_once(world, admin):
         return (await getattr(world.anyone, method)("/credentials", headers=headers)).status
 
     await admin.open("credentials/new")
-    assert "Is empty" in (await admin.press("Create", name="ci", scopes=[])).text
+    assert "This field is empty" in (await admin.press("Create", name="ci", scopes=[])).text
     first = await admin.press("Create", scopes=["read"])
     assert await status(first) == 403
     assert "EVERBELL_API_SECRET" not in (await admin.click("Done")).text

@@ -291,3 +291,23 @@ async def test_the_preview_keeps_counted_days_in_a_new_zone(world, admin):
 
     assert days
     assert await previewed_days() == days
+
+
+@pytest.mark.parametrize("times", ["7am, 7pm", "7 AM 7:00 pm", "07:00 19:00"])
+async def test_times_of_day_are_read_as_in_a_schedule(world, admin, times):
+    await world.job(action=COMMAND, schedule="0 4 * * *")
+    await admin.open("jobs/1/edit")
+
+    await admin.press("Save", times=times)
+
+    assert (await stored(world))["schedule"] == "0 7,19 * * *"
+
+
+@pytest.mark.parametrize("times", ["7", "13pm", "07:00:30", "7am, soon"])
+async def test_unclear_times_of_day_are_refused(world, admin, times):
+    await world.job(action=COMMAND, schedule="0 4 * * *")
+    await admin.open("jobs/1/edit")
+
+    page = await admin.press("Save", times=times)
+
+    assert "This field is not a list of times. Write 7am" in page.text

@@ -1,0 +1,59 @@
+"""The overview leads to a first alert that really covers a job."""
+
+import pytest
+
+ALERT = {"name": "ops", "to": "https://a.example/"}
+
+
+@pytest.fixture(autouse=True)
+async def _job_in_a_named_project(world):
+    world.services.checks["notify"] = lambda _: None
+    await world.local.post("/projects", {"name": "default"})
+    await world.local.post("/projects", {"name": "shop"})
+    await world.job(name="backup", project="shop")
+
+
+async def test_the_overview_asks_until_an_alert_covers_a_job(world, admin, monkeypatch):
+    # On a busy machine, the page would be sent before the search has ended.
+    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 30)
+    await world.job(name="idle", action={"kind": "notify", "to": [ALERT["to"]]}, schedule=None)
+    assert "No alert covers a job" in (await admin.open()).text
+
+    await admin.click("Set up an alert")
+    page = await admin.press("Create", **ALERT)
+
+    assert "It covers 1 job" in page.text
+    assert "Set up an alert" not in (await admin.open()).links
+
+
+async def test_with_jobs_in_two_projects_the_default_is_preselected(world, admin):
+    await world.job(name="first")
+    await world.job(name="second")
+    await admin.open("alerts/new")
+
+    page = await admin.press("Create", **ALERT)
+
+    assert "It covers 2 jobs" in page.text
+
+
+async def test_quiet_hours_accept_twelve_hour_times(world, admin):
+    await admin.open("alerts/new")
+
+    await admin.press("Create", quiet="10pm - 7am", **ALERT)
+
+    assert (await world.local.get("/jobs/2")).data["action"]["quiet"] == "22:00-07:00"
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        ({"name": ""}, "This field is missing. Enter a human-readable name."),
+        ({"quiet": "late"}, "This field is 'late'. Use two different times, such as 22:00-07:00."),
+    ],
+)
+async def test_errors_are_whole_sentences(admin, fields, error):
+    await admin.open("alerts/new")
+
+    page = await admin.press("Create", **ALERT | fields)
+
+    assert error in page.text
