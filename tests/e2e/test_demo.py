@@ -17,6 +17,8 @@ from support.nodes import until
 
 pytestmark = pytest.mark.timeout(240)
 
+FREQUENT = ("check-stock", "capture-payments", "track-parcels")
+
 
 def test_the_demo_runs_and_cleans_up(tmp_path: Path) -> None:
     env = {**os.environ, "TMPDIR": str(tmp_path), "EVERBELL_DATABASE_URL": "memory:"}
@@ -36,7 +38,7 @@ def test_the_demo_runs_and_cleans_up(tmp_path: Path) -> None:
         assert _has_run(config, "sync-orders", "missed")
         for job, code in {"send-order-mails": 0, "probe-checkout": 0, "nightly-report": 3}.items():
             assert program.run(["job", "run", job, "--wait"], Path(), env).returncode == code
-        _check_the_first_slots(config)
+        _check_the_frequent_jobs(config)
         pids = _kill_a_node(env, int(re.search(r"kill -9 (\d+)", text)[1]))
         demo.send_signal(signal.SIGINT)
         assert demo.wait(60) == 0
@@ -49,11 +51,10 @@ def test_the_demo_runs_and_cleans_up(tmp_path: Path) -> None:
     assert "Traceback" not in _read(tmp_path).decode()
 
 
-def _check_the_first_slots(config):
-    """A frequent job has no slot from before the node's start, neither made up nor missed."""
-    runs = until(lambda: _runs(config, "check-stock-1"), 60, "a frequent job has a run")
-    assert "sample" not in {run["node"] for run in runs}
-    assert "missed" not in {run["state"] for run in runs}
+def _check_the_frequent_jobs(config):
+    """Without a history, they would have empty rows in the overview."""
+    for job in FREQUENT:
+        assert "sample" in {run["node"] for run in _runs(config, job)}
 
 
 def _kill_a_node(env, pid):
@@ -64,7 +65,7 @@ def _kill_a_node(env, pid):
 
     def frequent_runs(*words):
         runs = data("run", "list", "--state", "succeeded", *words)
-        return [run for run in runs if run["job"].startswith("check-stock")]
+        return [run for run in runs if run["job"] in FREQUENT]
 
     before = until(lambda: frequent_runs("--node", "node-2", "--since", "1m"), 60, "it has jobs")[0]
     pids = [node["pid"] for node in data("node", "list") if node["name"].startswith("node-")]

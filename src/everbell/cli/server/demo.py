@@ -24,7 +24,7 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.machines.machines import MAX_PORT
 
 if TYPE_CHECKING:
-    from everbell.usecases.context import Actor, Services
+    from everbell.usecases.context import Actor
 
 DEMO_PORT = Server().port
 MAX_NODES = 9
@@ -88,12 +88,9 @@ def _run(home: Path, port: int, nodes: int) -> int:
 
     from msgspec.structs import replace
 
-    from everbell.bootstrap.assembly import Program
     from everbell.bootstrap.running import run_node
-    from everbell.cli.server.demo_jobs import frequent_jobs
     from everbell.telemetry.logs import set_up
     from everbell.usecases.context import LOCAL
-    from everbell.usecases.jobs import jobs
 
     (home / "everbell.toml").write_text(_CONFIG.format(port=port), encoding="utf-8")
     # The environment is ignored: a variable for another node must not lead to its database.
@@ -102,14 +99,7 @@ def _run(home: Path, port: int, nodes: int) -> int:
     create_secrets(home, generate_secrets())
     secrets = require_secrets(home)
     actor = replace(LOCAL, name="demo")
-    count, link = asyncio.run(_fill(loaded, secrets, actor))
-    frequent = frequent_jobs(nodes)
-
-    async def add_frequent_jobs(services: Services) -> None:
-        # Stored with the other jobs, these would miss slots while the history is written.
-        if frequent:
-            await jobs.create(services, actor, frequent)
-
+    count, link = asyncio.run(_fill(loaded, secrets, actor, nodes))
     set_up(loaded.settings.log, home)
     with ExitStack() as stack:
         other_nodes = [stack.enter_context(_start(home, number)) for number in range(2, nodes + 1)]
@@ -117,11 +107,11 @@ def _run(home: Path, port: int, nodes: int) -> int:
             stack.callback(process.terminate)
 
         def ready(address: str) -> None:
-            _show_demo(home, address, count + len(frequent), link)
+            _show_demo(home, address, count, link)
             if other_nodes:
                 _show_cluster(address, other_nodes[0].pid)
 
-        return run_node(loaded, secrets, ready, Program(functions=None, prepare=add_frequent_jobs))
+        return run_node(loaded, secrets, ready)
 
 
 def _start(home: Path, number: int) -> subprocess.Popen[bytes]:
@@ -151,11 +141,11 @@ def _show_cluster(address: str, pid: int) -> None:
         say(f"  {command:<46}# {effect}")
 
 
-async def _fill(loaded: Loaded, secrets: Secrets, actor: Actor) -> tuple[int, str]:
+async def _fill(loaded: Loaded, secrets: Secrets, actor: Actor, nodes: int) -> tuple[int, str]:
     """Create the database with its history; return the number of jobs, and a link that signs in."""
     from everbell.bootstrap.first_admin import create_first_admin
     from everbell.bootstrap.standalone import open_services
-    from everbell.cli.server.demo_jobs import MONTH_H, PROJECT, samples
+    from everbell.cli.server.demo_jobs import MONTH_H, PROJECT, frequent_samples, samples
     from everbell.domain.times import HOUR_US
     from everbell.usecases.projects import projects
     from everbell.usecases.rights import sessions
@@ -168,6 +158,8 @@ async def _fill(loaded: Loaded, secrets: Secrets, actor: Actor) -> tuple[int, st
             save_cli_key(loaded.directory, key)
         await projects.create(before_jobs, actor, PROJECT, "sample jobs")
         jobs = samples(address)
+        if nodes > 1:
+            jobs += frequent_samples()
         await add(services, actor, jobs)
         token = await sessions.create_link(services, actor)
         return len(jobs), sessions.link_url(address, token)

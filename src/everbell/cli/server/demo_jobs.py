@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from everbell.shapes.job import Draft, to_draft
+from everbell.shapes.job import to_draft
 from everbell.usecases.server.samples import Sample
 
 PROJECT = "demo"
 MONTH_H = 29.5 * 24
 """A little less than runs are kept."""
 WEEK_H = 7.5 * 24
+DAY_H = 25
+"""Enough to fill the overview. A longer history of frequent jobs would delay the start."""
 _REPORT = "connecting to the warehouse\ncollecting orders ....... 18,204 rows\n"
 _ERROR = 'ERROR: relation "sales_current" does not exist'
 _FAILS = f"""cat <<END\n{_REPORT}END\necho '{_ERROR}' >&2\nexit 1\n"""
@@ -47,18 +49,22 @@ def samples(address: str) -> list[Sample]:
     ]  # fmt: skip
 
 
-def frequent_jobs(nodes: int) -> list[Draft]:
-    """Return jobs without a history that keep a cluster busy, so that a takeover can be seen."""
-    if nodes <= 1:
-        return []
+def frequent_samples() -> list[Sample]:
+    """Return jobs that keep a cluster busy, so that a takeover can be seen.
+
+    They have equal loads, so three nodes get one each. More would not fit into the overview.
+    """
     about = "runs often, on any node"
-    script = "sleep 1; echo stock checked"
-    jobs = []
-    for number in range(4 * nodes):
-        schedule = f"{number % 5}/5 * * * * *"
-        sample = _sample(f"check-stock-{number + 1}", schedule, about, 1, script=script)
-        jobs.append(sample.draft)
-    return jobs
+    script = "sleep 1; echo done"
+    schedules = {
+        "check-stock": "0/20 * * * * *",
+        "capture-payments": "7/20 * * * * *",
+        "track-parcels": "14/20 * * * * *",
+    }
+    return [
+        _sample(name, schedule, about, 1, "done\n", script)._replace(age_h=DAY_H)
+        for name, schedule in schedules.items()
+    ]
 
 
 def _sample(
