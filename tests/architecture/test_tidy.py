@@ -196,7 +196,8 @@ def test_except_exception_stays_at_the_borders(package: str) -> None:
         for node in nodes_of(path)
         if isinstance(node, ast.ExceptHandler) and is_broad(node)
         if path != SRC / "everbell" / "cli" / "main.py"
-        if path.name != "batches.py"  # it passes each error on to the tasks that wait for the call
+        # These pass each error on to the task or thread that waits for the call.
+        if path.name not in {"batches.py", "local_nodes.py"}
     ]
     assert caught == []
 

@@ -66,7 +66,9 @@ class Site:
 def site(postgres_server, tmp_path):
     site = Site(postgres_server, tmp_path)
     with closing(site.node):
+        site.server.sql("CREATE INDEX of_an_administrator ON everbell.jobs (id)", site.database)
         site.node.start()
+        site.server.sql("DROP INDEX CONCURRENTLY everbell.of_an_administrator", site.database)
         argv = ["sh", "-c", f"echo $EVERBELL_SLOT >> {site.slots_file}"]
         action = {"kind": "command", "argv": argv}
         # Otherwise, a run whose lease expires during the outage may rightly be repeated.

@@ -75,9 +75,15 @@ def recorded(loaded: Loaded, listener: socket.socket) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError, UnicodeError):  # a file name may not be UTF-8
             directory = Path(loaded.directory)
-            lock_files.remove_unlocked(directory.glob(FILES))
+            _remove_killed(directory)
+            stack.callback(_remove_killed, directory)
             stack.enter_context(lock_files.holding(directory / name, msgspec.json.encode(node)))
         yield
+
+
+def _remove_killed(directory: Path) -> None:
+    with contextlib.suppress(OSError):
+        lock_files.remove_unlocked(directory.glob(FILES))
 
 
 def started_nodes(directory: str) -> list[StartedNode]:

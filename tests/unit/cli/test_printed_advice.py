@@ -74,7 +74,7 @@ def test_advice_stays_in_its_project(ready, monkeypatch, project, other):
 
 def test_the_user_chooses_what_a_release_does(ready):
     ready("hold", "all")
-    assert ready(*advised(ready, "hold release")) == 2
+    assert ready("hold", "release", "1") == 2
     assert "all jobs" in ready.err
     assert re.findall(r"everbell hold release 1 --missed (\w+)", ready.err) == [
         "once",

@@ -10,6 +10,9 @@ A restart, a failover and ``pg_upgrade`` keep the tables' object ids, and need n
 from __future__ import annotations
 
 import asyncio
+import functools
+import re
+from pathlib import Path
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
@@ -40,7 +43,7 @@ _OBJECT_NAMES = f"""
         WHERE NOT tgisinternal
     UNION SELECT proname::text FROM pg_proc WHERE pronamespace = to_regnamespace('{SCHEMA}')
 """
-_DATABASE_ID = f"SELECT value FROM meta WHERE key = '{meta_keys.DATABASE_ID}'"
+_DATABASE_ID = f"SELECT value FROM {SCHEMA}.meta WHERE key = '{meta_keys.DATABASE_ID}'"
 _HAS_HEARTBEAT = "SELECT true FROM nodes WHERE id = $1 AND heartbeat_us >= $2"
 _RESTORE_STEPS = "stop all nodes, run `everbell restore --after-pg-restore`, and start them again"
 
@@ -51,9 +54,16 @@ class _Tables(NamedTuple):
     database_id: str | None
 
 
+@functools.cache
+def _own_names() -> frozenset[str]:
+    """Return the words of our schema. An administrator's own index or view needn't return."""
+    schema = Path(__file__).with_name("schema.sql").read_text(encoding="utf-8")
+    return frozenset(re.findall(r"\w+", schema))
+
+
 async def _read_tables(sql: PostgresSql) -> _Tables:
     object_ids = await sql.value(_OBJECT_IDS)
-    names = frozenset(name for (name,) in await sql.rows(_OBJECT_NAMES))
+    names = _own_names().intersection(name for (name,) in await sql.rows(_OBJECT_NAMES))
     database_id = await sql.value(_DATABASE_ID) if "meta" in names else None
     return _Tables(object_ids, names, database_id)
 

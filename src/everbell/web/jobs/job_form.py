@@ -30,8 +30,8 @@ from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
 from everbell.usecases.runs import runs
 from everbell.usecases.schedule import outlook, preview
-from everbell.web import edits
-from everbell.web.jobs import job_fields, settings_words, times_of_day
+from everbell.web import edits, times_of_day
+from everbell.web.jobs import job_fields, settings_words
 from everbell.web.lists import project_field
 from everbell.web.render import page, part
 from everbell.web.sheets import Field

@@ -12,7 +12,7 @@ NOT_SHOWN = {
     "the row MISFIRE has only the policy": "misfire.window misfire.max_catch_up",
     "`job next` shows its effect on the slots": "anchor_at week_start dst.gap dst.overlap",
     "a known gap: the row ACTION omits the value 0": "queue.data queue.max_length",
-    "a known gap: it has no row": "delivery leftovers max_running on_failure.park_after",
+    "a known gap: it has no row": "max_running",
 }
 """Why the table of `job get` omits some fields. `job get --json` has them all."""
 PREREQUISITES = {
