@@ -2,6 +2,9 @@
 
 One call of ``re`` or msgspec blocks all other threads until it returns, and with them the start of
 jobs. So a thread only helps if no call gets much of a large body at once.
+
+A body is read twice. First, a tokenizer does what msgspec can't: it finds duplicate keys, and
+refuses too many values before any is built. Then msgspec checks the syntax and builds the values.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from everbell.serving.problems import JsonError
 from everbell.shapes.reading import MAX_SHOWN
 
 MAX_TOKENS = 250_000
-"""Maximum texts, brackets and commas in one body. A thousand jobs have about 35,000."""
+"""Maximum strings, brackets and commas in one body. A thousand jobs have about 35,000."""
 MAX_EXTREME_NUMBERS = 200
 """Maximum extreme numbers in one body. msgspec reads these hundreds of times as slowly as others,
 and a stored job is read again on the event loop."""
@@ -31,7 +34,8 @@ MAX_LARGE_DEPTH = 100
 _TOKENS_PER_CHECK = 1000
 
 _BYTE = re.compile(r"\(byte (\d+)\)")
-# For a body without escapes. The group is missing after a long stretch of spaces or digits.
+# Skips numbers, literals and spaces; captures a string (a key with its colon), bracket or comma.
+# Escapes must be blanked first. It skips at most 64 KiB in one call; the group can then be missing.
 _TOKEN = re.compile(rb'[^"\[\]{},]{0,65536}+("[^"]*+(?:"[ \t\r\n]*+:?)?|[\[\]{},])?')
 _ONE_LEVEL: msgspec.json.Decoder[Any] = msgspec.json.Decoder(
     list[msgspec.Raw] | dict[str, msgspec.Raw] | str | int | float | bool | None
@@ -97,7 +101,7 @@ def _duplicate_key(body: bytes, subject: str) -> str | None:
 
 
 def _tokens(body: bytes, subject: str) -> Iterator[bytes]:
-    """Yield brackets, commas and texts; a key has its colon. Raises LimitError."""
+    """Yield brackets, commas and strings; a key has its colon. Raises LimitError."""
     count = 0
     for match in _TOKEN.finditer(_with_blanked_escapes(body)):
         start, end = match.span(1)
@@ -115,7 +119,7 @@ def _tokens(body: bytes, subject: str) -> Iterator[bytes]:
 
 
 def _with_blanked_escapes(body: bytes) -> bytes:
-    """Return a body of the same length in which every quote begins or ends a text."""
+    """Return a body of the same length in which every quote begins or ends a string."""
     pieces: list[bytes] = []
     start = 0
     while start < len(body):

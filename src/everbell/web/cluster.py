@@ -17,31 +17,37 @@ from everbell.web.render import bare, page
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit
 
-SHOWN = 80
+MAX_LIVE_NODES = 80
+"""The list of nodes isn't paginated, so this limits the page's size."""
+MAX_GONE_NODES = 20
+"""Fewer of these are shown, so that replaced machines don't fill the page."""
 EVEN = 1.25
 """Up to this ratio of the busiest to the least busy node, the work counts as even."""
 
 
 @Route("GET", "nodes")
 async def list_nodes(visit: Visit) -> Response:
-    """Show the live nodes, and those that are gone and haven't returned."""
+    """Show the live nodes, those that are gone and haven't returned, and a page of the agents."""
     cluster = await nodes.survey(visit.services, visit.actor)
     members = [member for member in cluster.members if not member.node.is_agent]
     alive = [member for member in members if member.node.state in LIVING]
     oldest_first = sorted(members, key=lambda member: member.node.heartbeat_us)
     gone = {member.node.name: member for member in oldest_first}  # the latest of each name
+    for member in alive:
+        gone.pop(member.node.name, None)
+    shown_alive = alive[:MAX_LIVE_NODES]
+    is_shared = cluster.alive > 1 and cluster.assigned > 0
+    node_shares = (
+        await shares.of_nodes(visit.services, visit.actor, shown_alive) if is_shared else {}
+    )
+
     sees_all_projects = visit.actor.project_id is None
     all_agents = await agents.list_all(visit.services, visit.actor) if sees_all_projects else []
     all_agents.sort(key=lambda agent: agent.state == "up")  # those that need attention first
     part = wanted(visit)
-    shown = all_agents[part.offset : part.offset + part.limit]
-    owners = {agent.credential.project_id for agent in shown if agent.credential.project_id}
-    for member in alive:
-        gone.pop(member.node.name, None)
-    is_shared = cluster.alive > 1 and cluster.assigned > 0
-    node_shares = (
-        await shares.of_nodes(visit.services, visit.actor, alive[:SHOWN]) if is_shared else {}
-    )
+    shown_agents = all_agents[part.offset : part.offset + part.limit]
+    owners = {agent.credential.project_id for agent in shown_agents if agent.credential.project_id}
+
     return await page(
         visit,
         "nodes.html",
@@ -49,9 +55,9 @@ async def list_nodes(visit: Visit) -> Response:
         lost=await lost_machines.of_cluster(visit.services, visit.actor),
         shares=node_shares,
         visible_labels=visible_labels,
-        alive=alive[:SHOWN],
-        gone=list(gone.values())[-SHOWN // 4 :],
-        agents=shown,
+        alive=shown_alive,
+        gone=list(gone.values())[-MAX_GONE_NODES:],
+        agents=shown_agents,
         part=part,
         total=len(all_agents),
         offline=sum(agent.state == "offline" for agent in all_agents),

@@ -80,17 +80,26 @@ async def read_period(
 async def _version_of_slot(
     store: Store, job: Job, versions: Sequence[JobVersion], slot_us: int
 ) -> JobVersion | None:
-    """Return the version whose schedule gave a job one of its slots; None = it is gone."""
+    """Return the version whose schedule gave a job one of its slots; None = it is gone.
+
+    The slot's rows don't record that version. So this estimates it from the times of the job's
+    edits, and then checks the estimate against the schedules.
+    """
     [latest_rows] = await store.slot_runs([(job.id, slot_us)])
     rows = [row for row in latest_rows if (row.until_us or row.key.slot_us) >= slot_us]
     # A queued run takes its job's version when it starts, so each row is only an upper bound.
     highest = min((row.version for row in rows), default=job.version)
     is_only_backfilled = bool(rows) and all(row.key.trigger_id for row in rows)
-    if is_only_backfilled:  # its time comes from the schedule at the request, not at the slot
-        likely = numbered(versions, highest)
+    if is_only_backfilled:
+        # A backfill takes its times from the schedule at its request, not at the slot.
+        estimate = numbered(versions, highest)
     else:
-        likely = version_of_planned(versions, slot_us, highest)
-    return None if likely is None else nearest_with_slot(job, versions, likely, slot_us)
+        # A planned slot normally comes from the version that was current at the slot's time.
+        estimate = version_of_planned(versions, slot_us, highest)
+    if estimate is None:
+        return None
+    # If the estimate's schedule lacks this slot, it would give the period a wrong start.
+    return nearest_with_slot(job, versions, estimate, slot_us)
 
 
 async def _before_skipped_slots(

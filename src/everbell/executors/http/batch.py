@@ -2,6 +2,10 @@
 
 A chunk is one request. It collects runs until it is full or ``callbacks.batch_window`` has passed.
 All of its runs get its outcome.
+
+A ``Ticket`` lets one request pass the rate limit and circuit breaker of its destination, so the
+runs that share a ticket should go into one chunk. Such a run is *absent* while it still waits for
+the database, and hasn't reached this executor.
 """
 
 from __future__ import annotations
@@ -50,11 +54,11 @@ class Shared(Struct, frozen=True):
 class BatchedRun:
     """One run of a chunk, with its element of the array. ``ended`` receives its outcome."""
 
-    __slots__ = ("element", "ended", "holds", "run", "sink")
+    __slots__ = ("element", "ended", "is_still_owned", "run", "sink")
 
     def __init__(self, work: AttemptRequest, element: bytes, sink: OutputSink) -> None:
         self.run = work.run
-        self.holds = work.holds
+        self.is_still_owned = work.holds  # False if another node may have taken the run over
         self.element = element
         self.sink = sink
         self.ended: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -75,7 +79,7 @@ class Chunk:
             is_success=shared.is_success,
             timed_out=lambda: self.timed_out,
             keep_bytes=BATCH_KEEP,
-            holds=lambda: all(member.holds() for member in self.members),
+            holds=lambda: all(member.is_still_owned() for member in self.members),
             ticket=first.ticket,
             runs_once=first.runs_once,
             timeout_s=first.timeout_s,
@@ -157,10 +161,10 @@ class Batcher:
                 await chunk.drop(member, timed_out=deadline.timed_out)
         if outcome is not None:
             return outcome
-        place = where(shared.target)
+        destination = where(shared.target)
         if not deadline.timed_out and chunk.sent > 1:
             others = "1 other run" if chunk.sent == 2 else f"{chunk.sent - 1} other runs"
-            error = f"cancelled after it was sent to {place}, with {others}"
+            error = f"cancelled after it was sent to {destination}, with {others}"
             return Outcome(state="cancelled", error=error)
         return chunk.request.interrupted_outcome(deadline, work.timeout_s)
 
@@ -233,9 +237,10 @@ class Batcher:
         if request.ticket is None:
             return
         request.ticket.close()
-        # If the database takes longer, they follow in a second request. These runs keep their time.
+        is_still_owned = request.holds
+        # The runs that are here keep most of their timeout. Later ones follow in a second request.
         until_s = self._clock.monotonic() + request.timeout_s / 4
-        while request.ticket.absent and request.holds() and self._clock.monotonic() < until_s:
+        while request.ticket.absent and is_still_owned() and self._clock.monotonic() < until_s:
             await self._clock.sleep(ABSENT_POLL_S)
 
     def _sign(self, chunk: Chunk) -> Signed:

@@ -4,7 +4,7 @@ A *batch* is one transaction. It has a row with a unique id in the table ``batch
 stored only once, even if it is sent again. That row also keeps the ``Answer``.
 
 The statements of a batch share their values, and each can use the batch's id as ``:batch``. The
-*items*, such as the ends of attempts, are a JSON list. An item's *place* is its position in that
+*items*, such as the ends of attempts, are a JSON list. An item's *position* is its index in that
 list, from 0. The first statement usually *judges* all items, by the conditions that
 ``stores.sqlite`` checks one by one. The other statements leave out the items that it *refused*.
 
@@ -24,12 +24,12 @@ import msgspec
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import SENT_BEFORE
 
-REFUSED_PLACES = """(
+REFUSED_POSITIONS = """(
     SELECT CAST(key AS INTEGER) FROM batches CROSS JOIN json_each(refused)
     WHERE batches.id = :batch
 )"""
 FIRST_TOKEN = "(SELECT token + 1 FROM batches WHERE id = :batch)"  # noqa: S105  (not a password)
-"""The first unused fencing token when the batch began. An item's token is this plus its place."""
+"""The first unused fencing token when the batch began. An item's token adds its position."""
 USE_TOKENS = "UPDATE fence SET token = token + :count"
 
 _BEGIN = "INSERT INTO batches (id, token) SELECT :batch, token FROM fence"
@@ -58,9 +58,9 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     first_token: int
     """The value of ``FIRST_TOKEN``."""
     refused: dict[int, str]
-    """Why items were refused, by their place."""
+    """Why items were refused, by their position."""
     lost: set[int]
-    """The places of the claims that got no row, for example because their slot already had one."""
+    """The positions of claims that got no row, for example because their slot already had one."""
 
 
 class Changed(Exception):

@@ -14,7 +14,7 @@ from everbell.stores import places, rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.failed_work import failures_json, listed_marks
 from everbell.stores.rqlite import batches
-from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKENS, Item
+from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.updates import JOBS, update
 from everbell.stores.sqlite.claims import BLOCKED, DONE, OVERLAPS, STALE
@@ -24,7 +24,7 @@ from everbell.stores.sqlite.failures import listing_statement
 class _Decision(Item, frozen=True, kw_only=True):
     """A ``Decision``, without its claims and marks."""
 
-    place: int
+    position: int
     job: int
     version: int
     cursor: int | None
@@ -35,9 +35,9 @@ class _Decision(Item, frozen=True, kw_only=True):
 
 
 class _Claim(Item, frozen=True, kw_only=True):
-    """A claim of the decision that has the place ``decision``."""
+    """A claim of the decision that has the position ``decision``."""
 
-    place: int
+    position: int
     decision: int
     job: int
     slot: int
@@ -51,7 +51,7 @@ class _Claim(Item, frozen=True, kw_only=True):
 
 
 class _Mark(Item, frozen=True, kw_only=True):
-    """A mark of the decision that has the place ``decision``."""
+    """A mark of the decision that has the position ``decision``."""
 
     decision: int
     job: int
@@ -77,7 +77,7 @@ _JUDGE = f"""
         -- The decisions that would give their job more active runs than it may have.
         WITH blocked AS (
             SELECT decision FROM (
-                SELECT *, row_number() OVER (PARTITION BY decision ORDER BY place) AS number
+                SELECT *, row_number() OVER (PARTITION BY decision ORDER BY position) AS number
                 FROM {_CLAIMS} c
                 -- A claim only adds a run if its slot has no row.
                 WHERE is_new
@@ -100,7 +100,7 @@ _JUDGE = f"""
         ),
         -- Without MATERIALIZED, SQLite would check a refused decision twice.
         judged AS MATERIALIZED (
-            SELECT place, CASE
+            SELECT position, CASE
                 WHEN EXISTS (SELECT 1 FROM holds WHERE scope = 'all') OR NOT EXISTS (
                     SELECT 1 FROM jobs j WHERE j.id = d.job
                     -- The job is as the node read it.
@@ -110,12 +110,12 @@ _JUDGE = f"""
                 ) THEN 'stale'
                 -- A quarantine counts as refused, so that it stores no slots and moves no cursor.
                 WHEN quarantine <> '' THEN 'done'
-                WHEN place IN (SELECT decision FROM blocked) THEN 'blocked'
-                WHEN place IN (SELECT decision FROM overlapping) THEN 'overlaps'
+                WHEN position IN (SELECT decision FROM blocked) THEN 'blocked'
+                WHEN position IN (SELECT decision FROM overlapping) THEN 'overlaps'
             END AS outcome
             FROM {_DECISIONS} d
         )
-        SELECT json_group_object(place, outcome) FROM judged WHERE outcome IS NOT NULL
+        SELECT json_group_object(position, outcome) FROM judged WHERE outcome IS NOT NULL
     )
     WHERE id = :batch
 """
@@ -126,7 +126,7 @@ _QUARANTINE = update(
         jobs.id = d.job
         AND d.quarantine <> ''
         -- The decision was not stale.
-        AND d.place IN (
+        AND d.position IN (
             SELECT CAST(key AS INTEGER) FROM batches CROSS JOIN json_each(refused)
             WHERE batches.id = :batch AND value = 'done'
         )
@@ -141,7 +141,7 @@ _INSERT_MARKS = f"""
     SELECT slot, job, '', project, version, state, cause, reason,
         due, finished, until, slots, waited_for
     FROM {_MARKS}
-    WHERE decision NOT IN {REFUSED_PLACES}
+    WHERE decision NOT IN {REFUSED_POSITIONS}
     ON CONFLICT DO NOTHING
 """
 _INSERT_CLAIMS = f"""
@@ -150,24 +150,24 @@ _INSERT_CLAIMS = f"""
         token, node, due_us, claimed_us
     )
     SELECT slot, job, '', project, version, 'claimed', cause,
-        {FIRST_TOKEN} + place, :node, due, :now
+        {FIRST_TOKEN} + position, :node, due, :now
     FROM {_CLAIMS}
-    WHERE decision NOT IN {REFUSED_PLACES}
+    WHERE decision NOT IN {REFUSED_POSITIONS}
     ON CONFLICT DO NOTHING
 """
 _RECORD_LOST_CLAIMS = f"""
     UPDATE batches SET lost = (
-        SELECT json_group_array(place) FROM {_CLAIMS} c
+        SELECT json_group_array(position) FROM {_CLAIMS} c
         LEFT JOIN runs r ON r.slot_us = c.slot AND r.job_id = c.job AND r.trigger_id = ''
         -- Only a row that this claim inserted has its token.
-        WHERE r.token IS NOT {FIRST_TOKEN} + c.place
+        WHERE r.token IS NOT {FIRST_TOKEN} + c.position
     )
     WHERE id = :batch
 """
 _MOVE_CURSORS = update(
     JOBS,
     items=f"{_DECISIONS} d",
-    where=f"jobs.id = d.job AND d.place NOT IN {REFUSED_PLACES}",
+    where=f"jobs.id = d.job AND d.position NOT IN {REFUSED_POSITIONS}",
     changes={
         "next_slot_us": "d.new_cursor",
         "ranged_until_us": "max(ranged_until_us, d.ranged_until)",
@@ -210,7 +210,7 @@ async def decide(
 def _decision_items(decisions: Sequence[Decision]) -> list[_Decision]:
     return [
         _Decision(
-            place=place,
+            position=position,
             job=decision.job_id,
             version=decision.version,
             cursor=decision.cursor_us,
@@ -218,18 +218,18 @@ def _decision_items(decisions: Sequence[Decision]) -> list[_Decision]:
             quarantine=decision.quarantine,
             ranged_until=max((mark.until_us or 0 for mark in decision.marks), default=0),
         )
-        for place, decision in enumerate(decisions)
+        for position, decision in enumerate(decisions)
     ]
 
 
 def _claim_items(decisions: Sequence[Decision]) -> list[_Claim]:
     items: list[_Claim] = []
-    for decision_place, decision in enumerate(decisions):
+    for decision_position, decision in enumerate(decisions):
         taken_slots = {mark.slot_us for mark in decision.marks}
         for claim in decision.claims:
             item = _Claim(
-                place=len(items),
-                decision=decision_place,
+                position=len(items),
+                decision=decision_position,
                 job=decision.job_id,
                 slot=claim.slot_us,
                 cause=claim.trigger,
@@ -247,7 +247,7 @@ def _claim_items(decisions: Sequence[Decision]) -> list[_Claim]:
 def _mark_items(decisions: Sequence[Decision], now_us: int) -> list[_Mark]:
     return [
         _Mark(
-            decision=decision_place,
+            decision=decision_position,
             job=decision.job_id,
             slot=mark.slot_us,
             state=mark.state,
@@ -261,7 +261,7 @@ def _mark_items(decisions: Sequence[Decision], now_us: int) -> list[_Mark]:
             due=mark.due_us or mark.slot_us,
             waited_for=mark.waited_for,
         )
-        for decision_place, decision in enumerate(decisions)
+        for decision_position, decision in enumerate(decisions)
         for mark in decision.marks
     ]
 
@@ -271,16 +271,16 @@ def _outcomes(
 ) -> list[Decided]:
     """Return the outcome of each decision, with the runs that it has claimed."""
     outcomes: list[Decided] = []
-    claim_place = 0
-    for place, decision in enumerate(decisions):
+    claim_position = 0
+    for position, decision in enumerate(decisions):
         runs = []
         for claim in decision.claims:
-            if claim_place not in answer.lost:
-                token = answer.first_token + claim_place
+            if claim_position not in answer.lost:
+                token = answer.first_token + claim_position
                 runs.append(claimed(decision, claim, node, now_us, token))
-            claim_place += 1
-        if place in answer.refused:
-            outcomes.append(_BY_OUTCOME[answer.refused[place]])
+            claim_position += 1
+        if position in answer.refused:
+            outcomes.append(_BY_OUTCOME[answer.refused[position]])
         else:
             outcomes.append(Decided(outcome="done", runs=tuple(runs)))
     return outcomes

@@ -12,7 +12,7 @@ from everbell.ports.store import Finish, Finished, Marked
 from everbell.stores import conditions, rows
 from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.rqlite import batches
-from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKENS, Item
+from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.updates import JOBS, RUNS, update
 from everbell.stores.sqlite import marks
@@ -22,7 +22,7 @@ from everbell.stores.sqlite.failures import listing_statement
 class _Attempt(Item, frozen=True, kw_only=True):
     """The fence of an attempt, and when it started."""
 
-    place: int
+    position: int
     slot: int
     job: int
     trigger: str
@@ -44,7 +44,7 @@ def _judge(attempts: str, condition: str) -> str:
     """Return the statement that refuses attempts unless their run is theirs and meets a test."""
     return f"""
         UPDATE batches SET refused = (
-            SELECT json_group_object(a.place, 'stale') FROM {attempts} a
+            SELECT json_group_object(a.position, 'stale') FROM {attempts} a
             WHERE NOT EXISTS (SELECT 1 FROM runs WHERE {_HAS_FENCE} AND {condition})
         )
         WHERE id = :batch
@@ -61,7 +61,7 @@ _JUDGE_STARTS_AND_JOBS = _judge(
 _START = update(
     RUNS,
     items=f"{_STARTS} a",
-    where=f"{_HAS_FENCE} AND a.place NOT IN {REFUSED_PLACES}",
+    where=f"{_HAS_FENCE} AND a.position NOT IN {REFUSED_POSITIONS}",
     changes={"state": "'running'", "started_us": "a.started"},
 )
 
@@ -72,7 +72,7 @@ async def mark_running(
     """See RunStore.mark_running. With ``begins``, the job must still let the run start."""
     starts = [
         _Attempt(
-            place=place,
+            position=position,
             slot=run.key.slot_us,
             job=run.key.job_id,
             trigger=run.key.trigger_id,
@@ -80,11 +80,11 @@ async def mark_running(
             claim_token=run.token,
             started=started_us,
         )
-        for place, (run, started_us) in enumerate(runs)
+        for position, (run, started_us) in enumerate(runs)
     ]
     judge = _JUDGE_STARTS_AND_JOBS if begins else _JUDGE_STARTS
     answer = await batches.store_judged(client, (judge, _START), {"starts": rows.json_list(starts)})
-    return ["stale" if place in answer.refused else "stored" for place in range(len(runs))]
+    return ["stale" if position in answer.refused else "stored" for position in range(len(runs))]
 
 
 # --- ends ---
@@ -112,9 +112,9 @@ class _End(_Attempt, frozen=True, kw_only=True):
 
 
 class _Follower(Item, frozen=True, kw_only=True):
-    """A run to queue after the end that has the place ``end_place``."""
+    """A run to queue after the end that has the position ``end_position``."""
 
-    end_place: int
+    end_position: int
     slot: int
     job: int
     trigger: str
@@ -135,7 +135,7 @@ _RESET_FAILURES = f"""
     WHERE failures > 0
     AND id IN (
         SELECT a.job FROM {_ENDS} a
-        WHERE a.place NOT IN {REFUSED_PLACES} AND a.failures = 'reset'
+        WHERE a.position NOT IN {REFUSED_POSITIONS} AND a.failures = 'reset'
     )
 """
 # These two are the rule of `run_rules.after_end`.
@@ -143,7 +143,7 @@ _PARKS = "jobs.parked = '' AND a.park_after > 0 AND jobs.failures + 1 >= a.park_
 _COUNT_FAILURES = update(
     JOBS,
     items=f"{_ENDS} a",
-    where=f"a.place NOT IN {REFUSED_PLACES} AND jobs.id = a.job AND a.failures = 'count'",
+    where=f"a.position NOT IN {REFUSED_POSITIONS} AND jobs.id = a.job AND a.failures = 'count'",
     changes={
         "failures": "jobs.failures + 1",
         "parked": f"""
@@ -161,7 +161,7 @@ _QUEUE_FOLLOWERS = f"""
     SELECT slot, job, trigger, project, version, 'queued', cause, reason,
         due, parent, nullif(input, '')
     FROM {_FOLLOWERS}
-    WHERE end_place NOT IN {REFUSED_PLACES}
+    WHERE end_position NOT IN {REFUSED_POSITIONS}
     -- The job may have been deleted meanwhile.
     AND EXISTS (SELECT 1 FROM jobs WHERE id = job)
     ON CONFLICT DO NOTHING
@@ -180,18 +180,18 @@ _KEEP_ATTEMPTS = f"""
     SELECT a.slot, a.job, a.trigger, a.attempt_number, a.claim_token, a.node,
         a.state, a.started, a.finished, a.code, a.error
     FROM {_ENDS} a
-    WHERE a.place NOT IN {REFUSED_PLACES}
+    WHERE a.position NOT IN {REFUSED_POSITIONS}
     AND a.next_due IS NOT NULL
 """
 _CLAIM_RETRIES = update(
     RUNS,
     items=f"{_ENDS} a",
-    where=f"a.place NOT IN {REFUSED_PLACES} AND a.next_due IS NOT NULL AND {_HAS_FENCE}",
+    where=f"a.position NOT IN {REFUSED_POSITIONS} AND a.next_due IS NOT NULL AND {_HAS_FENCE}",
     changes={
         "state": "'claimed'",
         "attempt": "attempt + 1",
         "due_us": "a.next_due",
-        "token": f"{FIRST_TOKEN} + a.place",
+        "token": f"{FIRST_TOKEN} + a.position",
         "claimed_us": ":now",
         "interruptions": "interruptions + a.is_interruption",
         "waited_for": "a.cause_of_wait",
@@ -206,7 +206,7 @@ _CLAIM_RETRIES = update(
 _END_RUNS = update(
     RUNS,
     items=f"{_ENDS} a",
-    where=f"a.place NOT IN {REFUSED_PLACES} AND a.next_due IS NULL AND {_HAS_FENCE}",
+    where=f"a.position NOT IN {REFUSED_POSITIONS} AND a.next_due IS NULL AND {_HAS_FENCE}",
     changes={
         "state": "a.state",
         "started_us": "a.started",
@@ -277,15 +277,17 @@ async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> lis
         values["failures"] = failures_json(failures)
     answer = await batches.store_judged(client, statements, values)
     return [
-        None if place in answer.refused else _finished(end, now_us, answer.first_token + place)
-        for place, end in enumerate(finishes)
+        None
+        if position in answer.refused
+        else _finished(end, now_us, answer.first_token + position)
+        for position, end in enumerate(finishes)
     ]
 
 
 def _end_items(finishes: Sequence[Finish]) -> list[_End]:
     return [
         _End(
-            place=place,
+            position=position,
             slot=end.run.key.slot_us,
             job=end.run.key.job_id,
             trigger=end.run.key.trigger_id,
@@ -308,14 +310,14 @@ def _end_items(finishes: Sequence[Finish]) -> list[_End]:
             is_interruption=end.is_interruption,
             cause_of_wait=end.run.waited_for,
         )
-        for place, end in enumerate(finishes)
+        for position, end in enumerate(finishes)
     ]
 
 
 def _follower_items(finishes: Sequence[Finish]) -> list[_Follower]:
     return [
         _Follower(
-            end_place=place,
+            end_position=position,
             slot=new.key.slot_us,
             job=new.key.job_id,
             trigger=new.key.trigger_id,
@@ -327,7 +329,7 @@ def _follower_items(finishes: Sequence[Finish]) -> list[_Follower]:
             parent=new.parent,
             input=new.input,
         )
-        for place, end in enumerate(finishes)
+        for position, end in enumerate(finishes)
         for new in end.then
     ]
 

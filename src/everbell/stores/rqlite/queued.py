@@ -1,7 +1,11 @@
 """Claims a batch of queued runs (``batches``) with one request.
 
 The runs were selected by earlier reads (``stores.sqlite.queue``), and other nodes may have claimed
-runs since. So the batch claims them first, and then guards check that this was allowed.
+runs since. So the batch claims them first, and then guards check that this was allowed. A
+statement that begins with ``GUARD`` rolls the whole batch back if its condition is true.
+
+Rules that must be the same as on SQLite are imported as fragments of SQL: ``conditions`` and
+``MATCHES_LABELS`` say which runs this node may claim, and ``places`` counts the runs under a limit.
 """
 
 from __future__ import annotations
@@ -23,7 +27,8 @@ from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
 class _Chosen(Item, frozen=True, kw_only=True):
     """The key of a run to claim."""
 
-    place: int
+    position: int
+    """The index in the batch. Added to ``FIRST_TOKEN``, it gives the run's fencing token."""
     slot: int
     job: int
     trigger: str
@@ -43,12 +48,12 @@ _CLAIM = update(
         "state": "'claimed'",
         "node": ":node",
         "claimed_us": ":now",
-        "token": f"{FIRST_TOKEN} + c.place",
+        "token": f"{FIRST_TOKEN} + c.position",
         "version": "(SELECT version FROM jobs WHERE id = job_id)",
     },
 )
 _FAIL_UNLESS_ALL_CLAIMED = f"{GUARD} changes() <> :count"
-# The test message of an alert needs no place.
+# The test message of an alert counts against no limit.
 _CHOSEN_RUNS = f"""(
     SELECT c.job, attempt > 1 AS is_retry FROM {_CHOSEN} c
     CROSS JOIN runs ON slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
@@ -59,6 +64,8 @@ _ACTIVE_TESTS = f"""(
     SELECT count(*) FROM runs
     WHERE job_id = j.id AND state IN {rows.ACTIVE_STATES} AND {conditions.IS_TEST.format(job="j")}
 )"""
+# The counts include the new claims. A retry competes only with work that is executing; a first
+# attempt also competes with waiting retries.
 _FAIL_ABOVE_JOB_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN jobs j ON j.id = c.job
@@ -80,8 +87,8 @@ _FAIL_ABOVE_SHARED_LIMIT = f"""
 _CLAIMED_RUNS = f"""
     SELECT {rows.RUN} FROM {_CHOSEN} c
     CROSS JOIN runs ON slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
-    WHERE token = {FIRST_TOKEN} + c.place
-    ORDER BY c.place
+    WHERE token = {FIRST_TOKEN} + c.position
+    ORDER BY c.position
 """
 
 
@@ -99,8 +106,8 @@ async def take_queued(
     if not chosen:
         return []
     items = [
-        _Chosen(place=place, slot=slot_us, job=job_id, trigger=trigger_id)
-        for place, (slot_us, job_id, trigger_id) in enumerate(chosen)
+        _Chosen(position=position, slot=slot_us, job=job_id, trigger=trigger_id)
+        for position, (slot_us, job_id, trigger_id) in enumerate(chosen)
     ]
     values = {
         "chosen": rows.json_list(items),
