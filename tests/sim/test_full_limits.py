@@ -51,6 +51,10 @@ MIXES = [
     *(pytest.param([name], id=name, marks=pytest.mark.deep) for name in WORK),
 ]
 RUNS_PER_JOB = 7
+HEALTHY_SLOTS = 12
+"""One each second: long enough for the first run to time out after 5 s, and for its alert."""
+FULL_S = HEALTHY_SLOTS + 0.4
+"""With the 0.1 s of ``fill_limits``, this ends midway between two slots, so the count is exact."""
 
 
 def test_every_number_in_the_settings_is_tried_or_limits_no_run():
@@ -69,7 +73,7 @@ async def add_bystanders(world, settings):
     await world.job("alert", NotifyAction(to=(call(SICK, "alert").url,), on=("failure",)))
     other = await projects.create(world.services, LOCAL, "other")
     await world.job("idle", call(HEALTHY, "idle"), other.name)
-    # A project's own limit may take the place of a healthy job, but not in another project.
+    # A project's own limit may delay a healthy job, but not one in another project.
     project = other.name if "engine.max_project_runs" in settings else None
     await world.job("healthy", call(HEALTHY, "healthy"), project, schedule="@every 1s")
 
@@ -82,7 +86,7 @@ class Backlog(NamedTuple):
 async def fill_limits(world, mix):
     """Request a run that times out, and then a backlog of each kind of work. Return those."""
     await world.request(await world.job("first", call(SICK, "hangs"), timeout_s=5))
-    await world.clock.sleep(0.1)
+    await world.clock.sleep(0.1)  # it starts before the backlog
     backlogs = []
     for name in mix:
         job = await world.job(name, overlap="allow", **WORK[name])
@@ -108,12 +112,12 @@ async def test_a_full_limit_stops_nothing_else(world, settings, mix):
     await add_bystanders(world, settings)
 
     await fill_limits(world, mix)
-    await world.clock.sleep(12.4)
+    await world.clock.sleep(FULL_S)
 
     assert len(world.done["alert"]) == 1
     limits_whole_node = "node.max_memory" in settings or "node.max_cpu" in settings
     if not limits_whole_node:
-        assert len(world.done["healthy"]) == 12
+        assert len(world.done["healthy"]) == HEALTHY_SLOTS
 
 
 @pytest.mark.parametrize("mix", MIXES)
@@ -122,10 +126,10 @@ async def test_a_full_limit_stops_nothing_else(world, settings, mix):
 async def test_a_full_limit_loses_no_work_in_a_database_outage(world, settings, mix):
     await add_bystanders(world, settings)
     backlogs = await fill_limits(world, mix)
-    await world.clock.sleep(12.4)
+    await world.clock.sleep(FULL_S)
 
     world.database.is_down = True
-    await world.clock.sleep(10)
+    await world.clock.sleep(10)  # longer than the lease
     world.database.is_down = False
     world.recover()
     await eventually(
@@ -157,7 +161,7 @@ WAITING = {
 
 
 async def pause(world):
-    asyncio.get_running_loop().block(8)
+    asyncio.get_running_loop().block(8)  # longer than the lease
 
 
 async def kill(world):
@@ -169,7 +173,7 @@ async def kill(world):
 @with_receivers({"callbacks.rate": 2, "callbacks.burst": 1, "callbacks.batch_max": 2})
 async def test_runs_that_only_wait_survive_any_number_of_kills_and_pauses(world, kind, fault):
     jobs = [await world.job(f"job{n}", schedule=SOON, **WAITING[kind]) for n in range(24)]
-    await world.clock.sleep(5)
+    await world.clock.sleep(5)  # until SOON
 
     for _ in range(world.settings.engine.max_crashes + 2):
         # Just after a request, the node has claims that wait, and none is in flight.
@@ -177,14 +181,14 @@ async def test_runs_that_only_wait_survive_any_number_of_kills_and_pauses(world,
         await world.clock.sleep(0.2)
         await fault(world)
     await eventually(lambda: len(world.done[kind]) >= len(jobs), within_s=90, poll_s=0.5)
-    await world.clock.sleep(2)
+    await world.clock.sleep(2)  # a duplicate would arrive now
 
     ledger = [run for job in jobs for run in await world.ledger(job)]
     assert sorted(world.arrived[kind]) == sorted(run.id for run in ledger)
     assert {run.state for run in ledger} == {"succeeded"}
     is_at_most_once = WAITING[kind].get("delivery") == "at_most_once"
     assert max(run.crashes for run in ledger) <= (0 if is_at_most_once else 1)
-    assert shortest_gap_s(world.requests[SICK]) > 0.45  # the rate holds across restarts
+    assert shortest_gap_s(world.requests[SICK]) > 0.45  # 2 per second, even across restarts
 
 
 @pytest.mark.parametrize("has_many_projects", [False, True])
@@ -207,7 +211,7 @@ async def test_destinations_that_hang_take_no_connection_from_those_that_answer(
     customers = [
         await add(f"ok{port}", port, "ok", schedule="*/5 * * * * *") for port in OTHERS[6:16]
     ]
-    await world.clock.sleep(25)
+    await world.clock.sleep(25)  # five slots of each customer
 
     assert len(world.done["ok"]) == 5 * len(customers)
     for job in customers:
@@ -217,8 +221,8 @@ async def test_destinations_that_hang_take_no_connection_from_those_that_answer(
 
 
 @with_receivers({"callbacks.breaker_failures": 1, "callbacks.max_connections": 10})
-async def test_a_paused_destination_stops_no_other_although_release_1_3_gave_them_one_line(world):
-    # Release 1.3 gave these two hosts the same line.
+async def test_a_paused_destination_stops_no_other_whose_short_hash_is_the_same(world):
+    # These hosts collide in the short hash by which release 1.3 grouped queued runs.
     dead = HttpAction(url="http://127.1.1.10:8000/fails")
     healthy = HttpAction(url="http://127.1.2.135:8000/ok")
     servers = asyncio.get_running_loop().servers

@@ -6,13 +6,22 @@ import pytest
 import yaml
 
 
+def structure(value):
+    """Replace each scalar with its type, because times differ between two calls of a command."""
+    if isinstance(value, dict):
+        return {key: structure(member) for key, member in value.items()}
+    if isinstance(value, list):
+        return [structure(member) for member in value]
+    return type(value)
+
+
 @pytest.mark.parametrize(
     "command", ["version", "status", "doctor", "schedule check @daily", "schedule explain @daily"]
 )
 def test_yaml_has_the_fields_of_json(ready, command):
     ready(*command.split(), "--json")
     expected = json.loads(ready.out)["data"]
+
     ready(*command.split(), "-o", "yaml")
-    data = yaml.safe_load(ready.out)
-    assert type(data) is type(expected)
-    assert len(data) == len(expected)
+
+    assert structure(yaml.safe_load(ready.out)) == structure(expected)

@@ -130,7 +130,7 @@ EVERY_FIVE = [
         ("0 0 29 2 *", ["--02-29"]),
         ("0 0 1 1 *", ["--01-01"]),
         ("*/5 * * * *", [*EVERY_FIVE, "12:00-24:00"]),
-        ("* * * * * *", ["mon-fri", "sat-sun 00:00-23:59:59", "23:59:59-24:00"][:2]),
+        ("* * * * * *", ["mon-fri", "sat-sun 00:00-23:59:59"]),
         ("@every 1s", ["00:00-23:59", "--01-01..--12-30"]),
         ("0 0 29 2 1#5", ["--02-29"]),
     ],
@@ -144,6 +144,13 @@ def test_no_search_costs_much(text, exclude, tz):
         schedule.next_us(1_790_000_000 * US)
 
     assert cpu_cost(search) < 15
+
+
+def test_exclusions_that_together_cover_every_second_are_refused():
+    exclude = ["mon-fri", "sat-sun 00:00-23:59:59", "23:59:59-24:00"]
+
+    with pytest.raises(ScheduleError, match="nothing is left"):
+        parse_schedule("* * * * * *", exclude=exclude)
 
 
 def test_a_schedule_with_every_slot_excluded_is_reported():

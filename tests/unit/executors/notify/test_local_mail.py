@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from functools import partial
 
 import msgspec
 import pytest
@@ -20,7 +21,8 @@ MESSAGE = mail.compose("a@example.com", ["root@localhost"], "Hi", ("out", "out")
 async def test_a_restricted_node_prefers_the_local_port(
     tmp_path, monkeypatch, restricted, listening, receiver
 ):
-    inbox, port = tmp_path / "inbox", free_port()
+    port = free_port()
+    inbox = tmp_path / "inbox"
     inbox.mkdir()
     (tmp_path / "status").write_text(f"Name:\tpython\nNoNewPrivs:\t{restricted}\n")
     (tmp_path / "sendmail").write_text(f"#!/bin/sh\ncat > {inbox}/piped\n")
@@ -28,10 +30,12 @@ async def test_a_restricted_node_prefers_the_local_port(
     monkeypatch.setattr(mail, "STATUS", tmp_path / "status")
     monkeypatch.setattr(mail, "SENDMAIL", str(tmp_path / "sendmail"))
     monkeypatch.setattr(mail, "LOCAL_SERVER", msgspec.structs.replace(mail.LOCAL_SERVER, port=port))
-    async with await asyncio.start_server(
-        lambda r, w: serve(r, w, inbox), "127.0.0.1", port if listening else 0
-    ):
+    server_port = port if listening else 0  # 0 = another port, where the node doesn't look
+    server = await asyncio.start_server(partial(serve, inbox=inbox), "127.0.0.1", server_port)
+
+    async with server:
         await asyncio.to_thread(mail.send_locally, MESSAGE, "a@example.com", ["root@localhost"])
+
     assert [path.name for path in inbox.iterdir()] == [receiver]
     assert b"Subject: Hi" in (inbox / receiver).read_bytes()
 
@@ -43,7 +47,8 @@ async def test_a_restricted_node_prefers_the_local_port(
 async def test_msmtp_sends_with_its_own_sender_and_aliases(
     tmp_path, monkeypatch, sets_sender, sender
 ):
-    port, heard = free_port(), []
+    port = free_port()
+    received = bytearray()
     (tmp_path / "aliases").write_text("root: admin@example.com\n")
     (tmp_path / "msmtprc").write_text(
         f"account default\nhost 127.0.0.1\nport {port}\nfrom server1@example.com\n"
@@ -55,8 +60,14 @@ async def test_msmtp_sends_with_its_own_sender_and_aliases(
     monkeypatch.setattr(mail, "SENDMAIL", str(tmp_path / "sendmail"))
 
     async def listen(reader, writer):
-        feed = reader.feed_data
-        reader.feed_data = lambda data: heard.append(data) or feed(data)
+        """Record the SMTP commands too: ``serve`` stores a message without its envelope."""
+        feed_data = reader.feed_data
+
+        def record_and_feed(data):
+            received.extend(data)
+            feed_data(data)
+
+        reader.feed_data = record_and_feed
         await serve(reader, writer, tmp_path)
 
     async with await asyncio.start_server(listen, "127.0.0.1", port):
@@ -64,5 +75,8 @@ async def test_msmtp_sends_with_its_own_sender_and_aliases(
         await asyncio.to_thread(
             mail.send_locally, MESSAGE, "a@example.com", to, sets_sender=sets_sender
         )
-    envelope = re.findall(r"(?:MAIL FROM|RCPT TO):<(.*?)>", b"".join(heard).decode())
-    assert (envelope[0], set(envelope[1:])) == (sender, {"admin@example.com", "ops@example.com"})
+
+    commands = received.decode()
+    recipients = re.findall(r"RCPT TO:<(.*?)>", commands)
+    assert re.findall(r"MAIL FROM:<(.*?)>", commands) == [sender]
+    assert set(recipients) == {"admin@example.com", "ops@example.com"}

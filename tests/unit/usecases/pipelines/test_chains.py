@@ -1,4 +1,4 @@
-"""Chains that lead back are found at a cost that grows with the jobs, not with the ways."""
+"""Chains of jobs: finding cycles, reversing a chain, and what a follower receives."""
 
 from collections import Counter
 
@@ -25,15 +25,15 @@ NOW_US = 1_770_000_000_000_000
 
 
 def followed_by(number: int, *followers: int) -> Definition:
-    """Return job ``number``."""
+    """Return job ``number``, whose success starts the jobs with the other numbers."""
     return Definition(
         name=f"j{number}",
         action=HttpAction(url="http://example.com/"),
-        then=tuple(Then(job=f"j{one}", on="success") for one in followers),
+        then=tuple(Then(job=f"j{follower}", on="success") for follower in followers),
     )
 
 
-class Watched(MemoryStore):
+class CountingStore(MemoryStore):
     """Counts how often each job is looked up."""
 
     def __init__(self):
@@ -45,8 +45,8 @@ class Watched(MemoryStore):
         return await super().list_jobs(where, page)
 
 
-async def test_each_job_behind_a_chain_is_looked_up_once():
-    store = Watched()
+async def test_the_search_for_cycles_reads_each_job_once_however_many_paths_lead_to_it():
+    store = CountingStore()
     project = await store.add_project(making.project())
     services = Services(
         store=store,
@@ -55,19 +55,28 @@ async def test_each_job_behind_a_chain_is_looked_up_once():
         settings=Settings(),
         secret_key=b"k" * 32,
     )
-    # From each job 8 ways lead on: more than 10^30 ways from the first to the last.
-    tight = [followed_by(number, *range(number + 1, number + 9)) for number in range(1, 100)]
+    # Each job has 8 followers, so over 10^29 paths lead from the first job to the last.
+    definitions = [followed_by(number, *range(number + 1, number + 9)) for number in range(1, 100)]
     stored = [
-        NewJob(uuid=it.name, project_id=project.id, definition=it, next_slot_us=None, enabled=True)
-        for it in tight
+        NewJob(
+            uuid=definition.name,
+            project_id=project.id,
+            definition=definition,
+            next_slot_us=None,
+            enabled=True,
+        )
+        for definition in definitions
     ]
     await store.add_jobs(stored, NOW_US)
     first = Draft(definition=followed_by(0, 1, 2, 3))
+
     await refuse_cycles(services, project.id, [first])
+
     assert set(store.looked_up.values()) == {1}
-    back = replace(first.definition, name="j99")
+
+    closes_cycle = replace(first.definition, name="j99")
     with pytest.raises(ValidationError) as caught:
-        await refuse_cycles(services, project.id, [replace(first, definition=back)])
+        await refuse_cycles(services, project.id, [replace(first, definition=closes_cycle)])
     assert caught.value.problems[0].message.startswith("forms a cycle: j99 > ")
 
 
@@ -81,7 +90,9 @@ async def test_a_program_can_reverse_its_chain(services):
     stored = StoredJobs(services, "shop", "default")
     await stored.store({"a": declared("a", "b"), "b": declared("b")})
     backwards = {"b": declared("b", "a"), "a": declared("a")}
+
     await stored.store(backwards)
+
     assert (await stored.compare(backwards)).unchanged == 2
     with pytest.raises(ValidationError, match="forms a cycle"):
         await stored.store({"a": declared("a", "b")})
@@ -94,5 +105,8 @@ async def test_a_follower_receives_a_result_of_any_stored_size_and_the_output(se
     output = OutputChunk(key=run.key, attempt=1, offset=0, stream="out", at_us=1, data=b"done")
     result = replace(output, offset=4, stream="result", data=b'"%s"' % (b"x" * length))
     await services.store.append_output([output, result])
+
     parent = await read_parent(services.store, run.id)
-    assert (parent.output, len(parent.result or "")) == ("done", length)
+
+    assert parent.output == "done"
+    assert len(parent.result or "") == length
