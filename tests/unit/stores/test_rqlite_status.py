@@ -1,5 +1,6 @@
 """What the client makes of the status of a member that restarts."""
 
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
@@ -7,7 +8,8 @@ from everbell.stores.rqlite.client import Client, RqliteAddress
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 
 
-async def test_a_member_is_not_caught_up_until_its_store_is_open():
+@pytest.mark.parametrize("when_open", [True, {}])
+async def test_a_member_is_not_caught_up_until_its_store_is_open(when_open):
     status = {"open": False}
 
     async def respond(request):
@@ -19,7 +21,7 @@ async def test_a_member_is_not_caught_up_until_its_store_is_open():
         try:
             assert not await client.is_caught_up()
 
-            status = {"open": True, "fsm_index": 7, "raft": {"commit_index": 7}}
+            status = {"open": when_open, "fsm_index": 7, "raft": {"commit_index": 7}}
             assert await client.is_caught_up()
         finally:
             await client.close()
