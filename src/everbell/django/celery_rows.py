@@ -51,6 +51,8 @@ def send(name: str, args: Any, kwargs: Any, row_options: dict[str, Any]) -> str 
     task = _find_task(celery, name)
     args, kwargs, options = with_types([args, kwargs, row_options])
     options["headers"] = {**options.get("headers", {}), "celery_beat_task": True}
+    if task is not None and not _can_serialize(task, args, kwargs):
+        options.setdefault("serializer", celery.conf.task_serializer)
     if task is None:
         result = celery.send_task(name, args, kwargs, **options)
     elif celery.conf.task_always_eager or _would_refuse(task, args, kwargs):
@@ -83,6 +85,18 @@ def _import_tasks(celery: Any) -> None:
     with loggers_kept():
         celery.loader.import_default_modules()
         celery.finalize()
+
+
+def _can_serialize(task: Any, args: Any, kwargs: Any) -> bool:
+    """Return whether this process has the task's own serializer, and that takes the arguments."""
+    from kombu.exceptions import EncodeError, SerializerNotInstalled
+    from kombu.serialization import dumps
+
+    try:
+        dumps([args, kwargs], serializer=task.serializer)  # type: ignore[no-untyped-call]
+    except (EncodeError, SerializerNotInstalled):
+        return False
+    return True
 
 
 def _would_refuse(task: Any, args: Any, kwargs: Any) -> bool:

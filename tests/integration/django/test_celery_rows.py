@@ -89,7 +89,7 @@ def received(celery, queue_name):
 
 
 @pytest.mark.filterwarnings("ignore::celery.exceptions.AlwaysEagerIgnored")
-@pytest.mark.parametrize("obstacle", ["none", "eager", "arguments", "import"])
+@pytest.mark.parametrize("obstacle", ["none", "eager", "arguments", "import", "serializer"])
 @pytest.mark.parametrize("options", [{}, {"queue": "own", "priority": 0, "expire_seconds": 90}])
 def test_a_job_sends_the_message_of_beat(beat, celery, obstacle, options):
     queue = options.get("queue", "heavy")
@@ -101,6 +101,7 @@ def test_a_job_sends_the_message_of_beat(beat, celery, obstacle, options):
     celery.tasks["bill"].typing = True
     celery.conf.task_always_eager = obstacle == "eager"
     celery.conf.imports = ["only_on_workers"] if obstacle == "import" else []
+    celery.tasks["bill"].serializer = "only_on_workers" if obstacle == "serializer" else "json"
 
     bring("--keep-workers")
     calls.run_celery_task(*job(row.name).action.args)

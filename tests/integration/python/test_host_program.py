@@ -100,6 +100,7 @@ async def first_user():
     from everbell import context
     tasks.append(asyncio.create_task(print_later(context().data)))
     await asyncio.wrap_future(pool.submit(print, "pool", context().data, flush=True))
+    await asyncio.wrap_future(pool.submit(print, chr(0xD800)))  # no stream can encode it
 
 async def main():
     async with Everbell("setup").running() as setup:

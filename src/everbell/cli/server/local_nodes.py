@@ -121,7 +121,8 @@ def find_by_locks(loaded: Loaded, name: str | None) -> LocalNodes:
             nodes.finishing.append(process)
         else:
             nodes.current.append(LocalNode(node=node, process=process, started=started))
-    if name is None:
+    is_mistyped = loaded.path is not None and not Path(loaded.path).exists()
+    if name is None and not is_mistyped:
         # The record of a supervised node ends with its supervisor.
         unrecorded = locked - {started.process.pid for started in recorded}
         nodes.finishing.extend(_everbell_processes(unrecorded))

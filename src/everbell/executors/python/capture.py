@@ -28,6 +28,8 @@ WAITING_MAX = 64
 WAIT_S = 1.0
 """The longest wait of a further write: the event loop may need a lock that its thread holds."""
 
+_UNWRITABLE = (OSError, ValueError)
+"""The host's stream is closed, or can't encode a text. That must not fail a run that prints."""
 _LINE = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
 
 
@@ -151,9 +153,16 @@ class _Tee:
         # A pool or a task that a run has started can outlast it, and then works for the host.
         if is_log or capture.is_over:
             hide = LOG_HIDES.get()
-            self.real.write(text if hide is None else hide(text))
+            with contextlib.suppress(*_UNWRITABLE):
+                self.real.write(text if hide is None else hide(text))
         capture.write(self._stream, text)
         return len(text)
+
+    def flush(self) -> None:
+        """Flush the original stream. Its errors fail no run."""
+        ignored = () if CAPTURE.get() is None else _UNWRITABLE
+        with contextlib.suppress(*ignored):
+            self.real.flush()
 
     def writelines(self, lines: Iterable[str], /) -> None:
         """Write each of the texts."""

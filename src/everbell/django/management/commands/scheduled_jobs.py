@@ -285,6 +285,9 @@ class Command(BaseCommand):
             self.stdout.write(msgspec.json.format(msgspec.json.encode(differences)).decode())
         for problem in problems:
             self.say(options, as_typed(problem.text))
+        for command in jobs.unloadable_commands.values():
+            if command not in problems:
+                self._advise(f"{command.text}; if this command inherits a schedule, it gets no job")
         for change, names in changes.items():
             if names:
                 self.say(options, f"`migrate` would have {change}: {', '.join(names)}")
