@@ -20,8 +20,8 @@ OTHERS = {"6.0": (3, 12), "6.1": (3, 12)}
 """Versions of Django, and the oldest Python of each."""
 NEWEST_PYTHON = 14
 # The schedulers that the importers read don't support all of these versions.
-IMPORTERS = "--ignore=tests/integration/django/test_importing.py"
-TESTS = ("tests/unit/django", "tests/integration/django", IMPORTERS)
+IMPORTERS = ("--ignore-glob=*/test_importing.py", "--ignore-glob=*/test_celery_*.py")
+TESTS = ("tests/unit/django", "tests/integration/django", *IMPORTERS)
 TOOLS = (
     "psycopg[binary]", "pytest", "pytest-asyncio", "pytest-django", "pytest-timeout", "hypothesis",
     "pytest-xdist",
