@@ -10,7 +10,7 @@ import pytest
 from everbell.domain.schedule.ordinals import as_stored
 from everbell.domain.schedule.parse import added_syntax
 from support import schedule_grammar, schedule_times
-from support.effort import EFFORT
+from support.effort import EFFORT, deep_except
 from support.releases import RELEASES, ROOT, environment
 from support.schedule_texts import random_text
 
@@ -37,7 +37,11 @@ def test_a_text_keeps_its_times_or_is_reported_as_added_syntax():
     assert len({syntax for text in texts for syntax in added_syntax(text)}) >= 4
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+GRAMMARS = [(release,) for release in RELEASES]
+
+
+# Each grammar has the words of the earlier ones, so the last two find the most.
+@pytest.mark.parametrize("release", deep_except(GRAMMARS[-2:], among=GRAMMARS), ids=str)
 def test_texts_from_the_words_of_a_release_keep_their_times(release):
     command = [sys.executable, "-m", schedule_grammar.__name__, str(2 * EFFORT)]
     tests = ROOT / "tests"
