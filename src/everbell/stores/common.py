@@ -212,7 +212,7 @@ class CommonStore(ABC):
     # --- work ---
 
     read_links = _reads(links.read_links, without_table=list)
-    period_versions = _reads(links.period_versions)
+    period_versions = _reads(links.period_versions, without_table=dict)
     asks_check = _reads(links.asks_check)
     add_links = _writes(links.add_links)
     stand_ins = _reads(links.stand_ins, without_table=list)

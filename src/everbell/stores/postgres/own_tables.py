@@ -25,7 +25,8 @@ from everbell.stores.postgres.transaction import PostgresSql
 RECHECK_S = 0.5
 """Calls within this time share one refusal, so that they don't slow the restore down."""
 
-_OBJECT_IDS = "SELECT ARRAY[to_regclass('nodes')::oid, to_regclass('nodes_pkey')::oid]"
+# Not those of indexes, which REINDEX replaces.
+_OBJECT_IDS = "SELECT ARRAY[to_regclass('nodes')::oid, to_regclass('jobs')::oid]"
 # Partitions come and go, so they are left out. An index of their parent is only valid once each of
 # them has its own. A restore builds a table's indexes after it has loaded the rows.
 _OBJECT_NAMES = f"""
