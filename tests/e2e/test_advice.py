@@ -296,7 +296,7 @@ SITUATIONS = {
     "hold on a server": Situation(
         in_real=f"(cd ~/decoy && everbell hold all); {SERVE}",
         command=f"by_server hold job {MAIL}",
-        steps=RELEASE_EACH,
+        steps=RELEASE_EACH[1:],
         solved=NO_HOLD,
     ),
     "backfill during a global hold": Situation(
