@@ -408,7 +408,7 @@ def run(
     if wait:
         say(f"run {run_id}")
         if job["action"]["kind"] == "python":
-            _wait_for_claim(api, run_id, timeout)
+            _wait_for_start(api, run_id, timeout)
         return follow_run(api, run_id, report=state().form != "table")
     if state().form != "table":
         print_answer(answer, [("ID", "id"), ("STATE", "state")])
@@ -422,8 +422,8 @@ def run(
     return None
 
 
-def _wait_for_claim(api: Api, run_id: str, timeout_s: float | None) -> None:
-    """Wait until a node claims a run, or the server can say why none does.
+def _wait_for_start(api: Api, run_id: str, timeout_s: float | None) -> None:
+    """Wait until a node starts a run, or the server can say why none does.
 
     That a node of the right program lacks the function only shows after ``UNCLAIMED_S``.
     """
@@ -435,7 +435,10 @@ def _wait_for_claim(api: Api, run_id: str, timeout_s: float | None) -> None:
     deadline = clock.monotonic() + UNCLAIMED_S
     while clock.monotonic() < deadline:
         run = api.call("runs_get", run_id)["data"]
-        if run["state"] != "queued" or run.get("why_code"):
+        if run["state"] not in {"queued", "claimed"} or run.get("why_code"):
+            return
+        # A claim alone proves nothing: a node may notice only then that it lacks the function.
+        if run["state"] == "claimed" and api.output(run_id, None):
             return
         time.sleep(CLAIM_POLL_S)  # noqa: TID251  (a command that waits for a node)
 
