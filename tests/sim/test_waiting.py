@@ -106,20 +106,25 @@ async def test_resolving_a_job_frees_the_place_of_its_thread(world, retries, fre
     assert bool(world.done["other"]) == frees_limit
 
 
-async def delete_running_job(world):
+# Within its first second, a run isn't marked as running yet.
+at_any_age = pytest.mark.parametrize("age_s", [0.5, 2])
+
+
+async def delete_running_job(world, age_s):
     """Return the hanging run of a deleted job. The job `other` waits for its limit."""
     job = await world.job("gone", call(SICK, "hangs"), limits=("db",))
     [run] = await world.request(job)
-    await world.clock.sleep(2)
+    await world.clock.sleep(age_s)
     await world.request(await world.job("other", call(HEALTHY, "other"), limits=("db",)))
     await jobs.delete(world.services, LOCAL, job.id)
     await world.clock.sleep(3)
     return run
 
 
+@at_any_age
 @with_receivers()
-async def test_the_run_of_a_deleted_job_keeps_its_limit_and_says_so(world, caplog):
-    run = await delete_running_job(world)
+async def test_the_run_of_a_deleted_job_keeps_its_limit_and_says_so(world, age_s, caplog):
+    run = await delete_running_job(world, age_s)
 
     assert not world.arrived["other"]
     assert f"everbell run cancel {run.id}" in caplog.text
@@ -127,9 +132,10 @@ async def test_the_run_of_a_deleted_job_keeps_its_limit_and_says_so(world, caplo
     assert [listed.job for listed in overview.lingering] == ["gone"]
 
 
+@at_any_age
 @with_receivers()
-async def test_the_run_of_a_deleted_job_frees_its_limit_when_it_ends(world):
-    run = await delete_running_job(world)
+async def test_the_run_of_a_deleted_job_frees_its_limit_when_it_ends(world, age_s):
+    run = await delete_running_job(world, age_s)
 
     world.recover()
     await world.clock.sleep(2)
@@ -138,9 +144,10 @@ async def test_the_run_of_a_deleted_job_frees_its_limit_when_it_ends(world):
     assert len(world.done["other"]) == 1
 
 
+@at_any_age
 @with_receivers()
-async def test_the_run_of_a_deleted_job_can_be_cancelled(world):
-    run = await delete_running_job(world)
+async def test_the_run_of_a_deleted_job_can_be_cancelled(world, age_s):
+    run = await delete_running_job(world, age_s)
 
     await runs.cancel(world.services, LOCAL, run.id)
     await world.clock.sleep(2)

@@ -87,10 +87,15 @@ class Reporter(Service):
         if not starts:
             return
         answers = await self._store.mark_running(starts, now_us)
+        # The run of a deleted job is stale too. It continues, as it would after its first second.
+        listed = await self._store.list_lingering() if "stale" in answers else []
+        lingering = {(work.key, work.attempt) for work in listed if work.node == self._node_id()}
         for attempt, answer in zip(long_attempts, answers, strict=True):
             # "busy": another process has locked the run, so the next step tries again.
             attempt.is_marked = answer != "busy"
             key = attempt.run.key
+            if (key, attempt.run.attempt) in lingering:
+                continue
             # An attempt that has ended meanwhile is stale too, and its retry may be running.
             if answer == "stale" and self._inflight.running.get(key) is attempt:
                 text = "stopping run %s: another node has taken it over, or its job was deleted"
