@@ -6,9 +6,11 @@ import pytest
 
 from everbell.domain.errors import StoreUnavailable
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.connection import Target, connect
+from everbell.stores.postgres.connection import QUICK_S, Target, connect
 from everbell.stores.postgres.hosts import hosts_of
 from everbell.stores.postgres.pool import Pool
+from everbell.stores.postgres.transaction import PostgresSql
+from support.contracts.making import node
 from support.pgbouncer import pgbouncer
 from support.postgres_server import PostgresServer
 
@@ -86,3 +88,16 @@ async def test_a_probe_finds_the_promoted_standby_without_moving_there():
         assert await port_reached(url) == primary.port
         standby.stop()
         assert await timelines() == [1]
+
+
+async def test_a_failover_after_a_reindex_is_not_taken_for_an_older_dump(url, con):
+    pool = Pool(Target(url), 1)
+    await pool.own_tables.remember(PostgresSql(con, QUICK_S))
+    pool.own_tables.last_heartbeat = node()  # it never reached the promoted standby
+
+    await con.execute("REINDEX TABLE CONCURRENTLY nodes")
+
+    try:
+        pool.release(await pool.take())  # raises OlderDump if the tables seem to be new
+    finally:
+        await pool.close()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -16,6 +18,7 @@ from everbell.domain.run import RunKey
 from everbell.ports.store import Page, RunFilter
 from everbell.stores.postgres import PostgresStore, days, schema
 from everbell.stores.postgres.days import DAY_US
+from support.cli import everbell
 from support.contracts.making import (
     NOW,
     SEC,
@@ -29,6 +32,8 @@ from support.postgres_server import PostgresServer
 
 Opener = Callable[[], Awaitable[PostgresStore]]
 JOBS = 40
+PERIOD_VERSIONS = 59
+"""The migration that adds ``run_links.period_version``."""
 ROWS = f"""
 INSERT INTO projects VALUES (1, 'p', 'p', '', {NOW}, {NOW});
 INSERT INTO jobs (id, project_id, version, enabled, max_active, next_slot_us, created_us,
@@ -217,3 +222,26 @@ async def test_a_hold_of_everything_that_an_earlier_version_made_can_be_released
     await store.release(held.id, "skip", NOW + 1)
     assert [it.id for it in await store.due(NOW, 9)] == [job.id]
     await store.close()
+
+
+def test_a_backfill_is_previewed_before_the_migration_of_period_versions(
+    postgres_server: PostgresServer, tmp_path: Path
+) -> None:
+    name = postgres_server.migrated_database()
+    env = {"EVERBELL_DATABASE_URL": postgres_server.url(name), "EVERBELL_SECRET_KEY": "k" * 32}
+    address = "http://127.0.0.1/sums?from=${run.previous_slot}"  # no node runs the job
+    create = ("job", "create", "sums", "--schedule", "@daily", "--template", "--http", address)
+    backfill = ("backfill", "sums", "--from")
+    for words in (("init",), create, (*backfill, "2d ago", "--max=1", "--yes")):
+        done = everbell(tmp_path, env, *words)
+        assert done.returncode == 0, done.stderr
+    postgres_server.sql(
+        "ALTER TABLE everbell.run_links DROP period_version, DROP asks_check;"
+        f" DELETE FROM everbell.schema_version WHERE number >= {PERIOD_VERSIONS}",
+        name,
+    )
+
+    preview = everbell(tmp_path, env, *backfill, "3d ago", "--dry-run", "--json")
+
+    assert preview.returncode == 0, preview.stderr
+    assert json.loads(preview.stdout)["data"]["waiting"] == 1

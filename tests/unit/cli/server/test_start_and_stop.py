@@ -68,3 +68,13 @@ def test_stop_explains_missing_rights(cli, process, monkeypatch):
     process.environ.side_effect = psutil.AccessDenied
     assert cli("stop") == 2, cli.err
     assert "sudo" in cli.err
+
+
+def test_stop_with_a_mistyped_config_leaves_a_finishing_node(cli, process, monkeypatch):
+    monkeypatch.setattr(local_nodes, "finishing_pids", lambda _: [process.pid])
+
+    code = cli("stop", "-c", "mistyped.toml")
+
+    process.terminate.assert_not_called()
+    assert code == 2, cli.err
+    assert "mistyped.toml" in cli.err
