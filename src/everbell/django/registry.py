@@ -195,6 +195,8 @@ class ProjectJobs(Everbell):
             hint = ""
         else:
             return True
+        if source.job is None:  # not in the hint, which the runner doesn't log
+            message += "; no job is retired until this is fixed, even if you remove its code"
         self.problems.append(Problem(source=source.place, message=message, hint=hint))
         return False
 

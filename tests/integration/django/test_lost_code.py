@@ -1,6 +1,7 @@
 """People hear of a job that has lost its code, but not of broken code that no job uses."""
 
 import asyncio
+import importlib
 import re
 import sys
 
@@ -155,3 +156,20 @@ def test_a_broken_command_with_an_inherited_job_is_reported_and_stays(client, wr
 
     assert deploy() == ["extras.tidy: ModuleNotFoundError: No module named 'not_installed'"]
     assert client.jobs.get("tidy").enabled
+
+
+@pytest.mark.usefixtures("write_command")
+def test_the_warning_of_a_broken_module_says_that_no_job_is_retired(client, tmp_path):
+    from everbell.django.registry import ProjectJobs
+
+    (tmp_path / "extras/tasks.py").write_text("import not_installed")
+    importlib.invalidate_caches()
+    with override_settings(SCHEDULED_JOBS={"removed": {"command": "check"}}):
+        deploy()
+
+    deploy()
+
+    [problem] = ProjectJobs().problems
+    assert problem.source == "extras.tasks"
+    assert "'not_installed'; no job is retired until this is fixed" in problem.message
+    assert client.jobs.get("removed").enabled
