@@ -49,7 +49,7 @@ class UndoneSlots(Record, frozen=True):
 
     @property
     def remark(self) -> str:
-        """What is no problem, in words: skipped slots, or that the count is incomplete."""
+        """A note about skipped slots or an incomplete count, which aren't problems; "" = none."""
         # The list gives the sum of both numbers.
         kind = "more" if self.failed else "scheduled"
         parts = [

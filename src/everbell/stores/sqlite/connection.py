@@ -85,16 +85,17 @@ def open_writer(
     if not create and not Path(path).exists():
         raise _missing(path)
     _keep_private(path, create=create)
+    busy_timeout_ms = int(busy_timeout_s * 1000)
     with translated(path):
         db = connect(path, _READ_WRITE_CREATE if create else apsw.SQLITE_OPEN_READWRITE)
         with _closed_on_error(db):
             # A file with content must pass the checks before it is changed.
             is_new = create and _is_empty(path)
-            db.keep_locks(int(busy_timeout_s * 1000), enable_wal=is_new)
+            db.keep_locks(busy_timeout_ms, enable_wal=is_new)
             with db.in_use:
                 if not create and not db.execute("SELECT count(*) FROM sqlite_schema").get:
                     raise _missing(path)
-                _prepare(db, path, synchronous, busy_timeout_s, upgrade)
+                _prepare(db, path, synchronous, busy_timeout_ms, upgrade)
     return db
 
 
@@ -229,11 +230,11 @@ def _prepare(
     db: Connection,
     path: str,
     synchronous: str,
-    busy_timeout_s: float,
+    busy_timeout_ms: int,
     upgrade: Announce | None,
 ) -> None:
     _check_header(db, path)
-    waiting = BusyHandler(path, int(busy_timeout_s * 1000))
+    waiting = BusyHandler(path, busy_timeout_ms)
     if not _is_checked(db, path):
         try:
             _check_pages(db, path)
@@ -252,7 +253,7 @@ def _prepare(
     db.execute("PRAGMA secure_delete = ON").fetchall()
     db.execute("PRAGMA cache_size = -24000")
     if path != ":memory:":
-        db.keep_locks(int(busy_timeout_s * 1000), enable_wal=True)  # a restored file has no log yet
+        db.keep_locks(busy_timeout_ms, enable_wal=True)  # a restored file has no log yet
         db.execute("PRAGMA wal_autocheckpoint = 4000").fetchall()
         db.execute("PRAGMA journal_size_limit = 67108864").fetchall()
     db.execute(f"PRAGMA synchronous = {_SYNCHRONOUS[synchronous]}")
