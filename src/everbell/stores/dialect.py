@@ -55,7 +55,11 @@ class Dialect(NamedTuple):
             return f"(SELECT * FROM runs {by_index} WHERE job_id = {job})"
         # Only an index that begins with the job has this order. With `=`, PostgreSQL would drop the
         # order, and might read the whole queue by another index.
-        return f"(SELECT * FROM runs WHERE job_id BETWEEN {job} AND {job} ORDER BY job_id)"
+        in_range = f"job_id BETWEEN {job} AND {job}"
+        # PostgreSQL expects a range to cover 0.5 % of the table's pages. If it also believes that
+        # they have no rows, sorting looks cheaper. Repeating the condition lowers that estimate.
+        repeated = f"job_id = ANY (ARRAY[{job}])"
+        return f"(SELECT * FROM runs WHERE {in_range} AND {repeated} ORDER BY job_id)"
 
     def join_runs_of_job(self, job: str) -> str:
         """Return a join with ``runs_of_job``, under the alias ``r``."""

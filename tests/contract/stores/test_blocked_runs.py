@@ -315,16 +315,19 @@ async def test_each_job_is_read_a_few_times_although_the_statistics_say_that_the
         await store.close()
 
 
+@pytest.mark.parametrize("was_analyzed", [False, True])
 @pytest.mark.parametrize("cause", ["full_alerts", "retry", "retry_beside_a_run"])
 async def test_the_queue_is_not_read_for_each_job_although_the_statistics_say_that_it_is_empty(
-    url: str, con: Any, cause: str
+    url: str, con: Any, cause: str, was_analyzed: bool
 ) -> None:
-    job_count = 2000
+    job_count = LONG if was_analyzed else 2000  # the order of rows only matters with many pages
     store = await PostgresStore.open(url, connections=1)
 
     try:
         await store.heartbeat(node("other"))
         await add_blocked(store, CAUSES[cause], job_count, job_count)
+        if was_analyzed:  # an empty table keeps the statistics of its columns
+            await execute(store, "ANALYZE jobs, runs")
         await analyze_as_empty(store)
 
         await store.take_queued("n1", NOW, 50)
