@@ -81,10 +81,16 @@ class Observer:
             rows += await self._read_run(key, reasons.get(key, ""))
         target = self.world.target
         jobs = self.record.jobs
-        for found, name in ((target.calls, "calls"), (target.messages, "messages")):
-            for item in found:
-                getattr(jobs[int(item.run.partition("-")[0])], name).append(item)
-            found.clear()
+        for call in target.calls:
+            jobs[int(call.run.partition("-")[0])].calls.append(call)
+        for message in target.messages:
+            job = jobs[int(message.run.partition("-")[0])]
+            # A job that failed before it got copies recovers through the run of a copy.
+            if "copy_of" in job.body and "@" not in message.job_name:
+                job = jobs[job.body["copy_of"]]
+            job.messages.append(message)
+        target.calls.clear()
+        target.messages.clear()
         if written:
             self.world.stay(2.2)
         return rows

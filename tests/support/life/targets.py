@@ -65,7 +65,8 @@ class Target:
             self._note_problems(action["url"], work.data["text"])
             for event in work.data["events"] if action["url"] == ALERT_URL else ():
                 flags = (event.get("stalled", False), event.get("may_still_run", False))
-                self.messages.append(Message(now, event["event"], event["run"], *flags))
+                message = Message(now, event["event"], event["run"], *flags, job_name=event["job"])
+                self.messages.append(message)
             return Outcome(state="succeeded")
         run = work.run
         is_check = CHECK_MARK in str(action)

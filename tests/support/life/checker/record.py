@@ -108,6 +108,7 @@ class Message(NamedTuple):
     run: str
     is_stall: bool = False
     is_takeover: bool = False
+    job_name: str = ""
 
 
 class Notice(NamedTuple):
