@@ -18,7 +18,7 @@ PAIRS ?= 5
 # How many times as long `make test-deep` searches.
 EFFORT ?= 20
 # What it runs: all files with random input or deep cases, and the stores' contract.
-DEEP = $(sort $(shell grep -rlE --include='test_*.py' 'EFFORT|IS_DEEP|mark\.deep|deep_except|@given' tests) \
+DEEP = $(sort $(shell grep -rlE --include='test_*.py' 'EFFORT|IS_DEEP|mark\.deep|deep_except|oldest_and_newest|@given' tests) \
 	$(wildcard tests/sim/test_*.py) tests/contract/stores/test_contract.py)
 # How many tests that use the CPU run at once (in `make test` and `test-deep`: 4). 0: one test at a time.
 WORKERS ?= logical
@@ -88,12 +88,14 @@ test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron
 	$(BIN)/python scripts/on_dates.py $(DATES) -- $(PYTEST_FLAGS) -n $(WORKERS) --maxprocesses 4 \
 		--dist worksteal $(if $(findstring tests/,$(ARGS)),,$(DATED)) $(ARGS)
 
-test-deep: test-setup ## search twenty times as long for rare bugs, and test the newer versions of Django
+test-deep: test-setup ## search twenty times as long for rare bugs, and test newer Django, Python and PostgreSQL
 	@DEEP=yes sh scripts/setup-programs.sh
-	@# Both steps run, so that a failure of the first doesn't hide one of the second.
+	@# All steps run, so that one failure doesn't hide another.
 	status=0; \
 	EFFORT=$(EFFORT) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) --timeout 3600 $(DEEP) $(ARGS) || status=$$?; \
 	$(if $(ARGS),,$(BIN)/python scripts/django_versions.py $(PYTEST_FLAGS) || status=$$?;) \
+	$(if $(ARGS),,$(BIN)/python scripts/current_versions.py python $(PYTEST_FLAGS) || status=$$?;) \
+	$(if $(ARGS),,$(BIN)/python scripts/current_versions.py postgres $(PYTEST_FLAGS) || status=$$?;) \
 	exit $$status
 
 test-image: setup ## build the container image, and run jobs in and beside it on Docker and Podman

@@ -9,6 +9,7 @@ import sys
 import tomllib
 from pathlib import Path
 
+import conda_forge
 from django_versions import starts
 from packaging.requirements import Requirement
 from setup_lowest import HOSTS, PROJECT, TOOLS
@@ -24,11 +25,7 @@ def newest_python(download: Path) -> Path:
         path = shutil.which(f"python{version}")
         if path is not None and starts(path):
             return Path(path)
-    if shutil.which("micromamba") is None:
-        sys.exit(f"error: the PATH needs python{VERSIONS[-1]} or later, or micromamba")
-    create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]
-    subprocess.run([*create, "--prefix", download, f"python={VERSIONS[0]}"], check=True)
-    return download / "bin/python"
+    return conda_forge.install(f"python={VERSIONS[0]}", download) / "python"
 
 
 def packages() -> list[str]:

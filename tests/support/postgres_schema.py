@@ -88,6 +88,8 @@ def dump(server, name):
     noise = r"(--|SET |SELECT pg_catalog|CREATE SCHEMA|\\(un)?restrict)"
     text = re.sub(rf"(?m)^{noise}.*\n", "", text)
     text = re.sub(r"(?<!')everbell\.", "", text)
+    # PostgreSQL 18 names these constraints, in a partition after how that was created.
+    text = re.sub(r" CONSTRAINT \w+ NOT NULL", " NOT NULL", text)
     return _single_spaced(text)
 
 

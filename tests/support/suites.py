@@ -45,11 +45,20 @@ def pytest_itemcollected(item: pytest.Function) -> None:
         item.add_marker("system")
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--requiring", help="run only the tests with this requirement")
+
+
+def is_selected(item: pytest.Function) -> bool:
+    if item.get_closest_marker("deep") and not IS_DEEP:
+        return False
+    wanted = item.config.getoption("requiring")
+    return wanted is None or wanted in requirements_of(item)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if IS_DEEP:
-        return
-    config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("deep")])
-    items[:] = [item for item in items if not item.get_closest_marker("deep")]
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
+    items[:] = filter(is_selected, items)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -1,0 +1,16 @@
+"""Installs programs from conda-forge, where Debian's are too old."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+
+def install(package: str, directory: Path) -> Path:
+    """Install a package, such as ``python=3.14``; return the directory of its programs."""
+    if shutil.which("micromamba") is None:
+        sys.exit(f"error: the PATH needs micromamba, to install {package}")
+    create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(directory)]
+    only_conda_forge = ["--override-channels", "--channel", "conda-forge"]
+    subprocess.run([*create, *only_conda_forge, package], check=True)
+    return directory / "bin"
