@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from support import program
 from support.limited_role import LimitedRole
 from support.nodes import until
 from support.offline.loopback_only import python_path
@@ -102,7 +103,9 @@ class Shop:
 
     def everbell(self, *words: str) -> str:
         """Return what a command of `manage.py everbell` prints."""
-        return self.python("-m", "support.shop.manage", "everbell", *words)
+        done = program.run_django("support.shop.manage", ["everbell", *words], self.home, self.env)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
 
     def python(self, *words: str) -> str:
         """Return what a Python program prints."""

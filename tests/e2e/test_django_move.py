@@ -6,18 +6,19 @@ import json
 import os
 import re
 import shlex
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from support import program
 from support.offline.loopback_only import python_path
 from support.postgres_server import PostgresServer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
 
-MANAGE = (sys.executable, "-m", "support.shop.manage")
+MODULE = "support.shop.manage"
+MANAGE = (sys.executable, "-m", MODULE)
 RUN_A_JOB = """
 import asyncio
 from everbell.django.registry import project_jobs
@@ -57,18 +58,16 @@ class Project:
     def configure(self, line: str) -> None:
         (self.home / "own_settings.py").write_text(f"from support.shop.settings import *\n{line}")
 
-    def manage(self, words: str, *, fails: bool = False, stdin: str = "") -> str:
-        done = subprocess.run(
-            [*MANAGE, *shlex.split(words)],
-            cwd=self.home, env=self.env, input=stdin, capture_output=True, text=True, check=False,
-        )  # fmt: skip
+    def manage(self, words: str, *, fails: bool = False) -> str:
+        done = program.run_django(MODULE, shlex.split(words), self.home, self.env)
         output = done.stdout + done.stderr
         assert bool(done.returncode) == fails, output
         assert "DROP" not in output
         return output
 
     def add_job_with_secret(self) -> None:
-        self.manage("everbell secret set TOKEN", stdin="swordfish")
+        (self.home / "token").write_text("swordfish")
+        self.manage("everbell secret set TOKEN --file token")
         self.manage(
             "everbell job create token --env 'T=${secret.TOKEN}' -- sh -c 'test $T = swordfish'"
         )
@@ -80,8 +79,8 @@ class Project:
 
 def advised(output: str) -> str:
     # A command repeats how it was typed, but a line in the log can't.
-    program = f"(?:manage.py|{re.escape(shlex.join(MANAGE))})"
-    return re.findall(rf"`{program} (everbell migrate [^`]+)`", output)[0]
+    manage = f"(?:manage.py|{re.escape(shlex.join(MANAGE))})"
+    return re.findall(rf"`{manage} (everbell migrate [^`]+)`", output)[0]
 
 
 @pytest.mark.parametrize("order", ["data first", "setting first", "hurried"])

@@ -2,12 +2,13 @@
 
 import pytest
 
+from support.effort import deep_except
 from support.life import __main__ as command
 from support.life import fields, tables
 from support.life.life import live
 from support.life.plan import OPERATIONS, PACES, TOUR, draw
 
-SEEDS = (1, 4, 6, 11)
+SEEDS = (1, 4, 6, 11, 12, 16)
 
 
 def assert_promises_kept(seed, result):
@@ -24,7 +25,7 @@ def test_every_generator_succeeds_in_a_life_that_keeps_all_promises():
     assert fields.ACTIONS.keys() - kinds == set()
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", deep_except([4], among=SEEDS))
 def test_all_promises_hold_in_random_lives(seed):
     result = live(draw(seed))
 

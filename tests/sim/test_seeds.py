@@ -8,14 +8,17 @@ from support.effort import EFFORT
 from support.sim.__main__ import main
 from support.sim.scenario import draw, simulate
 
-FOUND_BUGS = (pytest.param(45, marks=pytest.mark.basic), 52, 55, 191, 501, 2070, 70387, 76335)
+FOUND_BUGS = (pytest.param(45, marks=pytest.mark.basic), 52, 55)
 """`make sim-soak` runs thousands of others, and for longer."""
-SLOW = (48, 175, 365, 633, 2388, 2867, 2916, 4091, 4100, 5378, 6135, 71059, 77551)
+DEEP_SEEDS = (
+    48, 175, 191, 365, 501, 633, 2070, 2388, 2867, 2916, 4091, 4100, 5378, 6135, 70387, 71059,
+    76335, 77551,
+)  # fmt: skip
 """These found bugs too; `make test-deep` runs them."""
 
 
 @pytest.mark.parametrize(
-    "seed", [*FOUND_BUGS, *(pytest.param(seed, marks=pytest.mark.deep) for seed in SLOW)]
+    "seed", [*FOUND_BUGS, *(pytest.param(seed, marks=pytest.mark.deep) for seed in DEEP_SEEDS)]
 )
 def test_all_promises_hold_in_simulated_clusters(seed):
     broken = simulate(draw(seed, minutes=1.5, agents=0, needs=False)).violations

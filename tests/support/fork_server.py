@@ -9,6 +9,7 @@ import gc
 import io
 import marshal
 import os
+import runpy
 import select
 import signal
 import socket
@@ -24,12 +25,14 @@ MOST_BYTES = 200_000
 """The size of a request: the words of the command, its directory and environment."""
 
 
-def serve(server: str) -> list[str]:
-    """Fork a process for each request, until standard input ends.
+def serve(server: str, modules: Sequence[str]) -> list[str]:
+    """Import Everbell and these modules. Then fork for each request, until standard input ends.
 
     Return the words of the command, in the new process.
     """
     _import_everything()
+    for name in modules:
+        import_module(name)
     gc.freeze()  # the collector would copy the memory that all processes share
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # with `nohup make test`, it is ignored
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
@@ -107,6 +110,15 @@ def _prepare(given: tuple[list[str], str, dict[str, str]], files: Sequence[int])
     return words
 
 
+def _run_module(name: str, *arguments: str) -> None:
+    """Do what ``python -m`` does, with the directory and environment of this process."""
+    sys.orig_argv = [sys.executable, "-m", name, *arguments]
+    sys.argv = [name, *arguments]
+    sys.path[:0] = [os.getcwd(), *os.environ["PYTHONPATH"].split(os.pathsep)]
+    runpy.run_module(name, run_name="__main__", alter_sys=True)
+    sys.exit(0)
+
+
 def _leave(code: object) -> None:
     """Exit without freeing each object, which would copy the memory that all processes share."""
     assert isinstance(code, int)
@@ -116,13 +128,16 @@ def _leave(code: object) -> None:
 
 
 if __name__ == "__main__":
-    words = serve(sys.argv[1])
+    words = serve(sys.argv[1], sys.argv[2:])
     from everbell.cli.main import main
 
     code: object = 1
     atexit.register(lambda: _leave(code))  # after the command's threads and exit functions
     try:
-        main(words)
+        if words[:1] == ["-m"]:
+            _run_module(*words[1:])
+        else:
+            main(words)
     except SystemExit as end:
         code = end.code
         raise

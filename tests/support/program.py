@@ -22,14 +22,24 @@ from support import fork_client, fork_server
 
 OWN = dict(os.environ)
 """The environment before any test changed it."""
+DJANGO = (
+    "django.contrib.admin",
+    "django.core.management.commands.migrate",
+    "django.db.backends.postgresql.base",
+    "django.db.backends.sqlite3.base",
+)
+"""The large parts of Django that can be imported without a project."""
 
 
 @functools.cache
-def _server() -> str:
-    """Start the process that all others are forked from; it ends with this one. Return its name."""
-    name = f"everbell-tests-{os.getpid()}"
+def _server(*modules: str) -> str:
+    """Start a process to fork from, which ends with this one. Return its name.
+
+    ``modules``: what it imports besides Everbell.
+    """
+    name = f"everbell-tests-{os.getpid()}-{hash(modules)}"
     process = subprocess.Popen(
-        [sys.executable, "-P", fork_server.__file__, name],
+        [sys.executable, "-P", fork_server.__file__, name, *modules],
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=OWN,
     )  # fmt: skip
     assert process.stdout is not None
@@ -47,12 +57,14 @@ class _Forked(subprocess.Popen[bytes]):
         directory: Path,
         env: Mapping[str, str],
         output: tuple[IO[bytes], IO[bytes]],
+        modules: Sequence[str] = (),
     ) -> None:
         self.args = ["everbell", *words]
         self.returncode: int | None = None
         with open(os.devnull, "rb") as nothing:
             files = [file.fileno() for file in (nothing, *output)]
-            self.pid, self._line = fork_client.request(_server(), words, str(directory), env, files)
+            server = _server(*modules)
+            self.pid, self._line = fork_client.request(server, words, str(directory), env, files)
 
     def poll(self) -> int | None:
         """Return the exit code, or None if the process is running."""
@@ -100,10 +112,11 @@ def run(
     directory: Path,
     env: Mapping[str, str] | None = None,
     timeout: float = 60,
+    modules: Sequence[str] = (),
 ) -> subprocess.CompletedProcess[str]:
     """Run a command; return its exit code and output. Kill it, and raise, if it takes too long."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
-        process = _Forked(words, directory, os.environ if env is None else env, (out, err))
+        process = _Forked(words, directory, os.environ if env is None else env, (out, err), modules)
         try:
             code = process.wait(timeout)
         except subprocess.TimeoutExpired:
@@ -113,6 +126,14 @@ def run(
         out.seek(0)
         err.seek(0)
         return subprocess.CompletedProcess(words, code, out.read().decode(), err.read().decode())
+
+
+def run_django(
+    module: str, words: Sequence[str], directory: Path, env: Mapping[str, str]
+) -> subprocess.CompletedProcess[str]:
+    """Run ``python -m MODULE WORDS`` in a process that has already imported Django."""
+    # The first `migrate` of a project is slow on a busy machine.
+    return run(["-m", module, *words], directory, env, timeout=240, modules=DJANGO)
 
 
 def write_script(path: Path) -> None:

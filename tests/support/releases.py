@@ -16,6 +16,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from support.effort import deep_except
 from support.nodes import STEADY_NODE, NodeProcess, until
 from support.requirements import require
 
@@ -52,6 +53,12 @@ RELEASES = (
 """Oldest first. Add a line for each new release; never change or remove one."""
 PREVIOUS = RELEASES[-1]
 """The only release whose nodes may run beside this version."""
+
+
+def oldest_and_newest(releases: tuple[Release, ...]) -> list[Any]:
+    """Return cases for ``parametrize``. Only `make test-deep` runs the releases in between."""
+    cases = [(release,) for release in releases]
+    return deep_except([cases[0], cases[-1]], among=cases)
 
 
 @cache

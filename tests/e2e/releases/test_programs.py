@@ -11,10 +11,10 @@ from everbell.domain.cluster.formats import FORMAT, fields_of
 from everbell.domain.job import NotifyAction
 from support.agents import AgentProcess, as_admin
 from support.nodes import NodeProcess, until
-from support.releases import RELEASES, ask, checkout, environment
+from support.releases import RELEASES, ask, checkout, environment, oldest_and_newest
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("programs of releases")]
-each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
+each_release = pytest.mark.parametrize("release", oldest_and_newest(RELEASES), ids=str)
 
 TRUE = {"kind": "command", "argv": ["true"]}
 JOBS = [
@@ -82,7 +82,7 @@ def test_the_command_line(release, server, tmp_path):
         assert "0 added, 0 changed" in plan
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+@pytest.mark.parametrize("release", oldest_and_newest(RELEASES[1:]), ids=str)
 def test_a_command_line_keeps_the_choices_that_it_does_not_receive(release, server, tmp_path):
     def old(*lines):
         return ask(release, lines, tmp_path, **variables(server))
@@ -167,7 +167,7 @@ SCHEDULED_JOBS = {"tidy": {"command": "check", "schedule": "0 3 1 1 *"}}
 """
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+@pytest.mark.parametrize("release", oldest_and_newest(RELEASES[1:]), ids=str)
 def test_a_django_project_migrates(release, tmp_path):
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
 

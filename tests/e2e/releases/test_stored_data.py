@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from support.nodes import NodeProcess, until
-from support.releases import PREVIOUS, RELEASES, ReleasedNode, ask
+from support.releases import PREVIOUS, RELEASES, ReleasedNode, ask, oldest_and_newest
 
 pytestmark = [pytest.mark.e2e]
 
@@ -156,7 +156,7 @@ def test_a_database_of_a_killed_node_opens_whole(release, database, url, tmp_pat
     assert metrics - metric_names(new) == set()
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", oldest_and_newest(RELEASES), ids=str)
 def test_backups_exports_and_csv_columns(release, tmp_path, nodes):
     is_first = release == RELEASES[0]
     old = ReleasedNode(release, tmp_path / "server")
