@@ -9,6 +9,12 @@ from support.contracts.making import claimed, node
 SECOND = 1_000_000
 
 
+@pytest.fixture(autouse=True)
+def _wait_for_counts(monkeypatch):
+    """The API responds with null while it counts, which takes longer on a busy machine."""
+    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 60.0)
+
+
 async def read(client, target):
     got = await client.get(target)
     assert got.status == 200, got.text

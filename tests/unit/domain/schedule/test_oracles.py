@@ -10,11 +10,13 @@ from __future__ import annotations
 import random
 from collections import Counter
 from datetime import UTC, datetime, timedelta
+from importlib.metadata import version
 from zoneinfo import ZoneInfo
 
 import pytest
 from croniter import CroniterBadDateError, croniter
 from cronsim import CronSim, CronSimError
+from packaging.version import Version
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
@@ -224,9 +226,10 @@ def test_nearest_weekday_equals_croniter(text):
 
 
 def test_a_range_of_one_value_with_a_step_is_one_value():
-    # ISC cron; cronsim and croniter take it as 5/20.
+    # ISC cron; croniter, and cronsim before 2.9, take it as 5/20.
     start = datetime(2026, 1, 1, tzinfo=UTC)
     found = parse_schedule("5-5/20 * * * *").slots(start, 2)
     assert [one.minute for one in found] == [5, 5]
     walk = CronSim("5-5/20 * * * *", start)
-    assert [next(walk).minute for _ in range(2)] == [5, 25]
+    is_fixed = Version(version("cronsim")) >= Version("2.9")
+    assert [next(walk).minute for _ in range(2)] == ([5, 5] if is_fixed else [5, 25])
