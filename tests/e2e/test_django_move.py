@@ -58,8 +58,8 @@ class Project:
     def configure(self, line: str) -> None:
         (self.home / "own_settings.py").write_text(f"from support.shop.settings import *\n{line}")
 
-    def manage(self, words: str, *, fails: bool = False) -> str:
-        done = program.run_django(MODULE, shlex.split(words), self.home, self.env)
+    def manage(self, words: str, *, fails: bool = False, stdin: Path | None = None) -> str:
+        done = program.run_django(MODULE, shlex.split(words), self.home, self.env, stdin)
         output = done.stdout + done.stderr
         assert bool(done.returncode) == fails, output
         assert "DROP" not in output
@@ -67,7 +67,7 @@ class Project:
 
     def add_job_with_secret(self) -> None:
         (self.home / "token").write_text("swordfish")
-        self.manage("everbell secret set TOKEN --file token")
+        self.manage("everbell secret set TOKEN", stdin=self.home / "token")
         self.manage(
             "everbell job create token --env 'T=${secret.TOKEN}' -- sh -c 'test $T = swordfish'"
         )

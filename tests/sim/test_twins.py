@@ -19,7 +19,6 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
-from support.effort import deep_except
 from support.engine_bench import BASE_US, passes
 from support.small_cluster import DONE, FAILED, run_on_small_cluster
 
@@ -68,7 +67,7 @@ DIFFERENCES = {
 STEP_S = 30
 """Each step begins at a multiple of this. Work is due halfway, so that no race decides."""
 STEPS = 24
-SEEDS = deep_except([1], among=(1, 4, 9))
+SEEDS = (1, 4, 9)
 """Between them, these scenarios have an edit of failed work, and work that is due during a hold."""
 EQUAL = (("scheduler", "worker"),) * 2
 SEPARATE = (("worker",), ("worker",), ("scheduler",))

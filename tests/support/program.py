@@ -57,12 +57,14 @@ class _Forked(subprocess.Popen[bytes]):
         directory: Path,
         env: Mapping[str, str],
         output: tuple[IO[bytes], IO[bytes]],
+        *,
         modules: Sequence[str] = (),
+        stdin: Path | None = None,
     ) -> None:
         self.args = ["everbell", *words]
         self.returncode: int | None = None
-        with open(os.devnull, "rb") as nothing:
-            files = [file.fileno() for file in (nothing, *output)]
+        with open(stdin or os.devnull, "rb") as source:
+            files = [file.fileno() for file in (source, *output)]
             server = _server(*modules)
             self.pid, self._line = fork_client.request(server, words, str(directory), env, files)
 
@@ -112,11 +114,14 @@ def run(
     directory: Path,
     env: Mapping[str, str] | None = None,
     timeout: float = 60,
+    *,
     modules: Sequence[str] = (),
+    stdin: Path | None = None,
 ) -> subprocess.CompletedProcess[str]:
     """Run a command; return its exit code and output. Kill it, and raise, if it takes too long."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
-        process = _Forked(words, directory, os.environ if env is None else env, (out, err), modules)
+        env = os.environ if env is None else env
+        process = _Forked(words, directory, env, (out, err), modules=modules, stdin=stdin)
         try:
             code = process.wait(timeout)
         except subprocess.TimeoutExpired:
@@ -129,11 +134,15 @@ def run(
 
 
 def run_django(
-    module: str, words: Sequence[str], directory: Path, env: Mapping[str, str]
+    module: str,
+    words: Sequence[str],
+    directory: Path,
+    env: Mapping[str, str],
+    stdin: Path | None = None,
 ) -> subprocess.CompletedProcess[str]:
     """Run ``python -m MODULE WORDS`` in a process that has already imported Django."""
     # The first `migrate` of a project is slow on a busy machine.
-    return run(["-m", module, *words], directory, env, timeout=240, modules=DJANGO)
+    return run(["-m", module, *words], directory, env, timeout=240, modules=DJANGO, stdin=stdin)
 
 
 def write_script(path: Path) -> None:
