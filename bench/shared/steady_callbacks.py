@@ -30,7 +30,8 @@ from bench.shared.installation import Installation, cpu_s
 
 JOBS = 1000
 ANSWER = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
-SETTLE_S = 3
+SETTLE_S = 7
+"""Under this load, a node opens its connections over five seconds. Counting begins after that."""
 NOT_RUN = """SELECT sum(slots), state, reason FROM runs
 WHERE slot_us / 1000000 BETWEEN ? AND ? AND state != 'succeeded' GROUP BY state, reason"""
 
