@@ -49,6 +49,7 @@ RELEASES = (
     Release("ba61c0e53b1d0ec021e913ca70af77b728fc9bc9", format=7),
     Release("f738b8f943f04d199eff72e785b042d46df439ff", format=8),
     Release("e76709cd0c579ac19770be831341a217a8fcc904", format=9),
+    Release("bb44fb3ff7f8c63d8b94b10f71db79a9aadf4772", format=10),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
 PREVIOUS = RELEASES[-1]

@@ -51,7 +51,11 @@ from everbell.stores.sqlite import backup as sqlite_backup
 from everbell.stores.sqlite import checkup as sqlite_checkup
 from everbell.stores.sqlite import compact as sqlite_compact
 from everbell.telemetry.clock import SystemClock, SystemEntropy
-from everbell.usecases.database.upgrade import convert_first_jobs, correct_phrases
+from everbell.usecases.database.upgrade import (
+    convert_first_jobs,
+    correct_phrases,
+    require_compatible_nodes,
+)
 from everbell.usecases.projects.projects import make_default
 
 if TYPE_CHECKING:
@@ -402,6 +406,7 @@ async def open_connections(
     store = await open_checked(loaded, secrets, create=create, upgrade=log.warning)
     redis = loaded.settings.redis
     try:
+        await require_compatible_nodes(store, SystemClock())
         if loaded.settings.cluster.members and is_first:
             await _add_credentials(store, await _keys_of_unused_file(loaded, secrets))
         if secrets.credentials:

@@ -8,7 +8,7 @@ import pytest
 from support.cli import everbell
 from support.effort import deep_except
 from support.nodes import free_port, until
-from support.releases import RELEASES, ReleasedNode, checkout
+from support.releases import RELEASES, ReleasedNode, ask, checkout
 
 pytestmark = [pytest.mark.e2e]
 
@@ -72,3 +72,16 @@ def test_a_node_of_the_previous_release_keeps_working_during_the_upgrade(databas
         has_new_migrations = migration_names(None, database) != migration_names(PREVIOUS, database)
         assert ("upgrading" in upgraded.stderr) == has_new_migrations, upgraded.stderr
         until(lambda: old.runs("&state=succeeded"), 20, "the older node has run the job")
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
+def test_a_start_without_a_migration_refuses_an_older_node_too(database, url, tmp_path):
+    with contextlib.closing(ReleasedNode(TOO_OLD[-1], tmp_path / "node", url)) as old:
+        old.start()
+        ask(PREVIOUS, ["job create upgraded --every 1h -- true"], old.directory)
+
+        refused = new_command(old, "start", "--port", str(free_port()))
+
+        assert refused.returncode == CONFLICT, refused.stderr
+        assert "stop every node that is older" in refused.stderr
+        assert len(old.call("GET", "/nodes")[1]["data"]) == 1

@@ -63,6 +63,7 @@ _FIELDS: tuple[dict[type[Record], str], ...] = (
     {},
     {job.HttpAction: "template tls", job.Tls: "ca client"},
     {},
+    {},
 )
 """The records and fields that each released format added."""
 
@@ -93,10 +94,11 @@ _VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
     {},
     {},
     {},
+    {},
 )
 """The choices that each released format added, for fields that have choices."""
 
-VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.", "1.4.", "1.5.", "1.6.", "1.7.", "1.8.")
+VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.", "1.4.", "1.5.", "1.6.", "1.7.", "1.8.", "1.9.")
 """How the versions of each released format begin."""
 
 FORMAT = len(_FIELDS)
@@ -135,6 +137,8 @@ class Since:
     """They read the schedules that ``added_syntax`` names."""
     PERIOD_VERSIONS: Final = 10
     """They give a backfill the period of its ``period_version``."""
+    EXTENDED_PERIODS: Final = 10
+    """They extend the period of a caught-up run over the slots that an edit skipped."""
 
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))

@@ -1,6 +1,7 @@
 """Decides whether the tables of an older version may be upgraded now.
 
 That needs a caller that allows it, and no live node that is too old to run beside this version.
+A starting node checks the nodes too, because not every release has a migration.
 """
 
 from __future__ import annotations
@@ -52,17 +53,18 @@ def announce_upgrade(
     if upgrade is None:
         message = f"{where} has schema version {schema}, and this needs version {newest}"
         raise DatabaseOutdated(message, hint=_HINT)
-    _refuse_older_nodes(where, live_nodes)
+    refuse_older_nodes(f"{where} can't be upgraded while it is used by", live_nodes)
     upgrade(
         f"upgrading {where} from schema version {schema} to {newest};"
         " older versions of Everbell can't open it afterwards"
     )
 
 
-def _refuse_older_nodes(where: str, live_nodes: Iterable[LiveNode]) -> None:
+def refuse_older_nodes(refusal: str, live_nodes: Iterable[LiveNode]) -> None:
     """Raise ConflictError if a node can't run beside this version. Agents of any version can.
 
-    After the upgrade, such a node can't start. One that is suspended beyond its lease isn't seen.
+    The message is ``refusal``, followed by the nodes. A node that is suspended beyond its lease
+    isn't seen.
     """
     too_old = VERSIONS[:OLDEST_NODE_FORMAT]
     names = [
@@ -73,7 +75,7 @@ def _refuse_older_nodes(where: str, live_nodes: Iterable[LiveNode]) -> None:
     if not names:
         return
     oldest = VERSIONS[OLDEST_NODE_FORMAT].rstrip(".")
-    message = f"{where} can't be upgraded while it is used by {', '.join(sorted(names))}"
+    message = f"{refusal} {', '.join(sorted(names))}"
     hint = (
         f"stop every node that is older than {oldest} with `everbell stop`, and try again;"
         " a node that was killed counts until its lease ends"

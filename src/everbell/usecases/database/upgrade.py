@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from everbell.compat.earlier.jobs import with_directory
 from everbell.core.lookup import all_jobs
 from everbell.domain import meta_keys
+from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.database.stored import is_readable
+from everbell.domain.database.upgrade import LiveNode, refuse_older_nodes
 from everbell.domain.errors import LimitError, NotFoundError, ScheduleError, StoreConflict
 from everbell.domain.job import Job
 from everbell.domain.jobs.carry_over import carry_over
@@ -21,6 +23,13 @@ from everbell.ports.store import JobFilter, Store
 from everbell.usecases.jobs.replanning import read_past
 
 log = logging.getLogger(__name__)
+
+
+async def require_compatible_nodes(store: Store, clock: Clock) -> None:
+    """Raise ConflictError if a live node is too old to run beside this one. Raises StoreError."""
+    older = older_nodes(await store.current_nodes(), clock.now_us())
+    live_nodes = [LiveNode(node.id, node.name, node.host, node.version) for node in older]
+    refuse_older_nodes("this node can't start beside", live_nodes)
 
 
 async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None:
