@@ -1,82 +1,20 @@
 """Whole nodes on virtual time: which seconds a receiver gets when the schedule is edited."""
 
-import dataclasses
 import random
-from urllib.parse import parse_qs, urlsplit
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import US, Definition, HttpAction, Misfire, Needs
-from everbell.shapes.job import Draft
+from everbell.domain.job import Needs
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.runs import runs
 from support.effort import EFFORT
-from support.engine_bench import BASE_US, passes
+from support.engine_bench import passes
+from support.period_export import STEPS, Export, pieces
 from support.small_cluster import DONE, FAILED, on_small_cluster
-
-URL = "https://shop.example/export?from=${run.previous_slot:unix}&to=${run.slot:unix}"
-STEPS = (2, 5, 12, 20, 30, 60)
-
-
-class Export:
-    """A job with periods. Times are seconds from the cluster's start, which is a whole minute."""
-
-    def __init__(self, small):
-        self.small = small
-
-    async def create(self, step):
-        await self.wait_until(0.5)
-        draft = self._draft(step)
-        [self.job] = await jobs.create(self.small.services, LOCAL, [draft])
-        return self
-
-    async def edit(self, step):
-        draft = self._draft(step)
-        self.job = await jobs.change(self.small.services, LOCAL, self.job.id, lambda _: draft)
-
-    def _draft(self, step):
-        seconds = ",".join(map(str, range(0, 60, step)))
-        definition = Definition(name="export", action=HttpAction(url=URL, template=True))
-        policies = {"misfire": Misfire(policy="all"), "overlap": "queue"}
-        return Draft(definition=replace(definition, schedule=f"{seconds} * * * * *", **policies))
-
-    def respond(self, outcome):
-        self.small.script["export", "check"] = [(0, outcome)]
-
-    async def wait_until(self, second):
-        await passes(second - (self.small.clock.now_us() - BASE_US) / US)
-
-    async def backfill(self, first, last, **options):
-        request = BackfillRequest(
-            from_us=BASE_US + first * US, to_us=BASE_US + last * US, **options
-        )
-        job = await self.small.store.get_job(self.job.id)
-        warnings = []
-        services = dataclasses.replace(self.small.services, warn=warnings.append)
-        await backfill(services, LOCAL, job, request)
-        await passes(10)
-        return " ".join(warnings)
-
-    async def retry_failed(self):
-        await self.small.retry_failed()
-        await passes(30)
-
-    def take_periods(self, until):
-        """Return the periods up to a time that were sent since the last call."""
-        queries = [parse_qs(urlsplit(work.action.url).query) for work in self.small.given]
-        self.small.given.clear()
-        base = BASE_US // US
-        periods = [(int(query["from"][0]) - base, int(query["to"][0]) - base) for query in queries]
-        return sorted(period for period in periods if period[1] <= until)
-
-
-def pieces(first, last, step):
-    return [(start, start + step) for start in range(first, last, step)]
 
 
 @pytest.mark.parametrize("choice", ["each", "once", "skip"])
@@ -218,3 +156,74 @@ async def test_a_planned_period_that_repeats_earlier_pieces_is_named(small):
     await export.backfill(60, 110)
 
     assert "repeats what an earlier backfill has sent" in await export.backfill(60, 120)
+
+
+async def with_skipped_slots(small, new_step, edit_at):
+    """Return an export of every ten seconds that was held from its start, and then edited."""
+    export = await Export(small).create(10)
+    await export.hold()
+    await export.wait_until(edit_at)
+    await export.edit(new_step)
+    return export
+
+
+@pytest.mark.parametrize("how", ["retry", "backfill"])
+@on_small_cluster()
+async def test_a_skipped_slot_that_a_person_runs_keeps_its_own_period(small, how):
+    export = await with_skipped_slots(small, 60, edit_at=45)
+    await export.release("each")
+
+    if how == "retry":
+        for row in await small.rows(export.job):
+            await export.retry(row)
+    else:
+        await export.edit(10)
+        await export.backfill(10, 40)
+
+    assert export.take_periods(40) == pieces(0, 40, 10)
+
+
+@pytest.mark.parametrize("edit_at", [45, 65], ids=["by a new slot", "by a slot that stayed due"])
+@on_small_cluster()
+async def test_a_slot_that_a_caught_up_run_has_covered_is_refused(small, edit_at):
+    export = await with_skipped_slots(small, 60, edit_at)
+    await export.wait_until(70)
+    await export.release("each")
+    *skipped, covering = await small.rows(export.job)
+    await export.edit(10)
+
+    for row in skipped:
+        with pytest.raises(ConflictError, match=covering.id):
+            await export.retry(row)
+    with pytest.raises(ConflictError, match=covering.id):
+        await export.backfill(10, 30)
+
+    assert export.take_periods(60) == [(0, 60)]
+
+
+@on_small_cluster()
+async def test_a_gap_that_a_node_of_1_8_left_can_be_filled(small):
+    export = await with_skipped_slots(small, 60, edit_at=65)
+    await export.release("each")
+    first, *_ = await small.rows(export.job)
+    [node] = await small.store.list_nodes()
+    small.store.list_nodes = AsyncMock(return_value=[replace(node, format=9)])
+    small.given.clear()
+
+    await export.retry(first)
+
+    assert export.take_periods(60) == [(0, 10)]
+
+
+@on_small_cluster()
+async def test_a_backfill_of_a_failed_run_leaves_out_the_slots_that_it_covers(small):
+    export = await with_skipped_slots(small, 60, edit_at=65)
+    export.respond(FAILED)
+    await export.release("each")
+    export.respond(DONE)
+    await export.edit(10)
+    small.given.clear()
+
+    await export.backfill(10, 60)
+
+    assert export.take_periods(60) == [(0, 60)]

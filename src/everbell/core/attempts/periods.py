@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Definition, Job, JobVersion
+from everbell.domain.job import US, Definition, Job, JobVersion
 from everbell.domain.jobs.run_values import (
     Period,
     depends_on_schedule,
@@ -24,12 +24,15 @@ from everbell.ports.store import RunFilter, Store
 
 _PAGE_ROWS = 50
 """One page is enough for the hours of a day, or the days of a month."""
+_CLAIMED_AHEAD_US = US
+"""A slot that was claimed shortly before an edit still runs, even if the new schedule lacks it."""
 
 
 def may_predate_schedule(job: Job, run: Run, slot_us: int) -> bool:
     """Return whether a run's values may come from an earlier version than the job's own."""
     # A moved run can start before its slot.
-    was_edited = job.version > 1 and job.updated_us > min(slot_us, run.key.slot_us)
+    claimed_us = min(slot_us, run.key.slot_us) - _CLAIMED_AHEAD_US
+    was_edited = job.version > 1 and job.updated_us > claimed_us
     return was_edited and depends_on_schedule(job.definition)
 
 
@@ -65,28 +68,45 @@ async def read_period(
         return None if version is None else Period(version.definition)
 
     chosen_versions = {} if run.key == work else await store.period_versions([run.key])
-    if run.key in chosen_versions:
-        version = numbered(versions, chosen_versions[run.key])
-    else:
-        version = await _version_of_slot(store, job, versions, work.slot_us)
+    if run.key not in chosen_versions:
+        return await read_planned_period(store, job, versions, work.slot_us)
+    version = numbered(versions, chosen_versions[run.key])
     if version is None:
         return None
-    start_us = _slot_before(job, version, work.slot_us)
-    if start_us is not None and has_periods(job.definition) and run.key not in chosen_versions:
-        start_us = await _before_skipped_slots(store, job, versions, start_us, work.slot_us)
-    return Period(version.definition, start_us)
+    return Period(version.definition, _slot_before(job, version, work.slot_us))
 
 
-async def _version_of_slot(
+async def read_planned_period(
     store: Store, job: Job, versions: Sequence[JobVersion], slot_us: int
+) -> Period | None:
+    """Return the period of a slot, which may be undecided; None = its schedule is gone."""
+    rows = await rows_of_slot(store, job, slot_us)
+    version = _version_of_slot(job, versions, rows, slot_us)
+    if version is None:
+        return None
+    own_start_us = _slot_before(job, version, slot_us)
+    # A person may run a slot that an edit skipped. It stands for no other skipped slots.
+    was_skipped = any(row.is_rescheduled for row in rows)
+    if own_start_us is None or was_skipped or not has_periods(job.definition):
+        return Period(version.definition, own_start_us)
+    start_us = await _before_skipped_slots(store, job, versions, own_start_us, slot_us)
+    return Period(version.definition, start_us, is_extended=start_us < own_start_us)
+
+
+async def rows_of_slot(store: Store, job: Job, slot_us: int) -> list[Run]:
+    """Return the runs of a slot, and the range that it is in."""
+    [latest_rows] = await store.slot_runs([(job.id, slot_us)])
+    return [row for row in latest_rows if (row.until_us or row.key.slot_us) >= slot_us]
+
+
+def _version_of_slot(
+    job: Job, versions: Sequence[JobVersion], rows: Sequence[Run], slot_us: int
 ) -> JobVersion | None:
     """Return the version whose schedule gave a job one of its slots; None = it is gone.
 
-    The slot's rows don't record that version. So this estimates it from the times of the job's
+    The slot's ``rows`` don't record that version. So this estimates it from the times of the job's
     edits, and then checks the estimate against the schedules.
     """
-    [latest_rows] = await store.slot_runs([(job.id, slot_us)])
-    rows = [row for row in latest_rows if (row.until_us or row.key.slot_us) >= slot_us]
     # A queued run takes its job's version when it starts, so each row is only an upper bound.
     highest = min((row.version for row in rows), default=job.version)
     is_only_backfilled = bool(rows) and all(row.key.trigger_id for row in rows)

@@ -37,6 +37,8 @@ class Period(NamedTuple):
     """The version with the schedule and the zone of the slot."""
     start_us: int | None = None
     """The run's previous slot; None = it follows from that schedule."""
+    is_extended: bool = False
+    """Whether it also covers slots that an edit skipped."""
 
 
 def is_template(action: Action | None) -> TypeGuard[HttpAction]:
@@ -116,14 +118,14 @@ def with_run_values(
     Without ``period``, the job still has the schedule and the zone of the slot.
     """
     definition = job.definition
-    planned_by, start_us = period or Period(definition)
-    schedule = compile_schedule(planned_by, job.uuid, job.created_us)
-    zone_name = schedule.tz if schedule else planned_by.timezone
+    period = period or Period(definition)
+    schedule = compile_schedule(period.planned_by, job.uuid, job.created_us)
+    zone_name = schedule.tz if schedule else period.planned_by.timezone
     get_zone(zone_name, zone_name, 0)  # raises ScheduleError if this machine lacks the zone
     zone = ZoneInfo(zone_name)
     times_us = {"slot": slot_us}
     if schedule is not None:
-        times_us["previous_slot"] = start_us or previous_slot_us(schedule, slot_us)
+        times_us["previous_slot"] = period.start_us or previous_slot_us(schedule, slot_us)
     day_before = aware(slot_us, zone).date() - timedelta(days=1)
     values = {"work_id": work_id, DAY_BEFORE: day_before.isoformat()}
     for name, at_us in times_us.items():

@@ -38,6 +38,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger import backfill_checks
 from everbell.usecases.ledger.backfill_periods import check_periods, spans_of, warn_of_sent_pieces
+from everbell.usecases.ledger.period_overlaps import refuse_covered
 from everbell.usecases.runs.runs import with_wait
 
 NAME = "backfill"
@@ -83,12 +84,14 @@ class BackfillRequest(Record, frozen=True):
 class _OpenSlot(Record, frozen=True):
     """A slot to run, and the number in the trigger id of its new run.
 
-    ``is_decided``: it has a row in the ledger, so no node catches it up.
+    ``is_decided``: it has a row in the ledger, so no node catches it up. ``is_rescheduled``: an
+    edit has skipped it.
     """
 
     slot: Slot
     number: int
     is_decided: bool
+    is_rescheduled: bool
     period_version: int | None = None
 
 
@@ -97,7 +100,7 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
 
     The runs start oldest first, as the overlap policy allows, and get their slot as their planned
     time. Raises ValidationError for an invalid range, LimitError, and ConflictError if the job
-    can't run or the work was done under an earlier schedule. ``services.warn`` receives warnings.
+    can't run or the work was done under another schedule. ``services.warn`` receives warnings.
     """
     actor.require("run")
     _check_range(services, request)
@@ -112,6 +115,8 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
         other_runs = _other_runs(slots, rows)
         is_mixed = await _check_earlier_schedules(services, job, request, open_slots, other_runs)
     unplanned = await _without_catch_ups(services, job, open_slots)
+    if has_periods(job.definition) and not is_mixed:
+        unplanned = await _without_covered(services, job, request, unplanned)
     waiting += len(open_slots) - len(unplanned)
     chosen = unplanned[: request.most]
     if is_mixed and chosen:
@@ -165,8 +170,14 @@ def _classify(
             waiting += 1
         else:
             slot = Slot(slot_us=slot_us, before=_before(runs, ranges.get(slot_us)))
-            is_decided = "" in runs or slot_us in ranges
-            open_slots.append(_OpenSlot(slot=slot, number=_next_try(runs), is_decided=is_decided))
+            planned = runs.get("") or ranges.get(slot_us)
+            open_slot = _OpenSlot(
+                slot=slot,
+                number=_next_try(runs),
+                is_decided=planned is not None,
+                is_rescheduled=planned is not None and planned.is_rescheduled,
+            )
+            open_slots.append(open_slot)
     return open_slots, done, waiting
 
 
@@ -238,6 +249,26 @@ async def _with_current_periods(
     covered = replace(request, from_us=spans[0].start_us, to_us=spans[-1].end_us)
     await check_periods(services, job, slots, spans, await _rows(services, job, covered))
     return [replace(open_slot, period_version=job.version) for open_slot in chosen]
+
+
+async def _without_covered(
+    services: Services, job: Job, request: BackfillRequest, open_slots: list[_OpenSlot]
+) -> list[_OpenSlot]:
+    """Leave out the skipped slots that another of these slots covers. Raises ConflictError."""
+    skipped_us = [open_slot.slot.slot_us for open_slot in open_slots if open_slot.is_rescheduled]
+    if not skipped_us:
+        return open_slots
+    versions = await services.store.job_versions(job.id)
+    open_us = {open_slot.slot.slot_us for open_slot in open_slots}
+    covered_us: set[int] = set()
+    for span in await services.offload.run(spans_of, _checked_schedule(job, request), skipped_us):
+        cover = await refuse_covered(services.store, job, versions, span.end_us)
+        if cover is not None and cover.slot_us in open_us:
+            first = bisect_right(skipped_us, cover.start_us)
+            covered_us.update(skipped_us[first : bisect_left(skipped_us, cover.slot_us)])
+        elif cover is not None:
+            services.warn(cover.warning)
+    return [open_slot for open_slot in open_slots if open_slot.slot.slot_us not in covered_us]
 
 
 async def _without_catch_ups(

@@ -10,22 +10,20 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from everbell.core.attempts.periods import read_period
 from everbell.core.projects import read_hint_project
 from everbell.domain.amounts import count
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import Job, JobVersion
+from everbell.domain.job import Job
 from everbell.domain.jobs.run_values import previous_slot_us
-from everbell.domain.jobs.slot_versions import schedule_of
-from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.run import Run
 from everbell.domain.runs.owed import is_undone
 from everbell.domain.runs.repair_advice import repair_command
 from everbell.domain.runs.work import deciding_run
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import time_text
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import Store
 from everbell.usecases.context import Services
+from everbell.usecases.ledger.period_overlaps import is_sent, period_start_us, sent_across
 
 
 class Span(NamedTuple):
@@ -67,8 +65,8 @@ async def check_periods(
         first = bisect_right(decided_slots, span.start_us)
         in_span = decided_slots[first : bisect_right(decided_slots, span.end_us)]
         inside += in_span
-        sent = next(filter(_is_sent, (decided[slot_us] for slot_us in in_span)), None)
-        sent = sent or await _sent_across(store, job, versions, span.end_us)
+        sent = next(filter(is_sent, (decided[slot_us] for slot_us in in_span)), None)
+        sent = sent or await sent_across(store, job, versions, span.end_us)
         if sent is not None:
             raise await _overlap_error(store, job, sent, slots_us[0])
 
@@ -83,8 +81,8 @@ async def check_periods(
     # A slot of both schedules counts as done after its piece, even if its period was longer.
     shared_us = next((slot_us for slot_us in undone if slot_us in backfilled), None)
     previous = decided.get(spans[0].start_us)
-    if shared_us is not None and not (previous and _is_sent(previous)):
-        start_us = await _start_us(store, job, versions, decided[shared_us], shared_us)
+    if shared_us is not None and not (previous and is_sent(previous)):
+        start_us = await period_start_us(store, job, versions, decided[shared_us], shared_us)
         if start_us < spans[0].start_us:
             services.warn(
                 f"the run of {time_text(shared_us)} also covered the time from"
@@ -100,51 +98,19 @@ async def warn_of_sent_pieces(
     pieces_us = {
         slot_us
         for slot_us, runs in rows.items()
-        if "" not in runs and any(map(_is_sent, runs.values()))
+        if "" not in runs and any(map(is_sent, runs.values()))
     }
     versions = await services.store.job_versions(job.id) if pieces_us else []
     for piece_us, slot_us in pairwise(sorted(rows)):
         planned = rows[slot_us].get("")
         if planned is None or piece_us not in pieces_us or slot_us not in slots_us:
             continue
-        start_us = await _start_us(services.store, job, versions, planned, slot_us)
+        start_us = await period_start_us(services.store, job, versions, planned, slot_us)
         if start_us < piece_us:
             services.warn(
                 f"the run of {time_text(slot_us)} keeps its planned period from"
                 f" {time_text(start_us)}, so it repeats what an earlier backfill has sent"
             )
-
-
-def _is_sent(run: Run) -> bool:
-    return run.state == "succeeded" or run.state not in FINAL
-
-
-async def _sent_across(
-    store: Store, job: Job, versions: Sequence[JobVersion], at_us: int
-) -> Run | None:
-    """Return a successful or unfinished run after a time whose period begins before it."""
-    # Of each schedule, only the next slot reaches back.
-    schedules = filter(None, (schedule_of(job, version) for version in versions))
-    next_slots = filter(None, (schedule.next_us(at_us) for schedule in schedules))
-    runs = await store.runs_at_slots([RunKey(slot_us, job.id) for slot_us in next_slots])
-    # So may a run that has caught up the slots that an edit skipped.
-    later = RunFilter(
-        job_id=job.id, from_us=at_us + 1, states=("succeeded",), future=None, oldest_first=True
-    )
-    runs += await store.list_runs(later, 1)
-    for run in runs:
-        is_candidate = is_of_slot(run.key) and _is_sent(run)
-        if is_candidate and await _start_us(store, job, versions, run, run.key.slot_us) < at_us:
-            return run
-    return None
-
-
-async def _start_us(
-    store: Store, job: Job, versions: Sequence[JobVersion], run: Run, slot_us: int
-) -> int:
-    """Return where the period of a slot's run begins; the slot itself if that is unknown."""
-    period = await read_period(store, job, versions, run, RunKey(slot_us, job.id))
-    return slot_us if period is None or period.start_us is None else period.start_us
 
 
 async def _overlap_error(store: Store, job: Job, sent: Run, since_us: int) -> ConflictError:
@@ -153,6 +119,6 @@ async def _overlap_error(store: Store, job: Job, sent: Run, since_us: int) -> Co
     state = "has succeeded" if sent.state == "succeeded" else "hasn't ended yet"
     return ConflictError(
         "the schedule has changed, so these periods would overlap that of the run of"
-        f" {time_text(sent.key.slot_us)}, which {state}",
+        f" {time_text(sent.key.slot_us)} ({sent.id}), which {state}",
         hint=f"choose a shorter range, or run the undone slots as they were planned: `{repair}`",
     )

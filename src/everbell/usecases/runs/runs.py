@@ -39,6 +39,7 @@ from everbell.usecases.audit import audited_store
 from everbell.usecases.context import LOCAL, Actor, Services, missing, require_on
 from everbell.usecases.ids import short_id
 from everbell.usecases.jobs.validate import run_problems
+from everbell.usecases.ledger.period_overlaps import check_retry
 from everbell.usecases.pipelines.slot_graph import downstream_of
 from everbell.usecases.rights import control
 from everbell.usecases.runs import lingering
@@ -179,6 +180,7 @@ async def _ended(services: Services, actor: Actor, run_id: str) -> tuple[Run, Jo
 async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunKey) -> Run:
     await control.require_for_retry(services.store, actor, job, run)
     work = await work_key(services.store, run)
+    await check_retry(services, job, run, work)
     new = await new_retry(services, job, run, key, work)
     new = msgspec.structs.replace(new, input=await services.store.read_input(run.key))
     _warn_of_unread_input(services, job, decode_input(new.input))

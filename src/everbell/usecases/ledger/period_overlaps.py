@@ -1,0 +1,158 @@
+"""Finds the runs whose periods overlap that of a retry or a backfill, after a schedule's edit.
+
+An edit skips the overdue slots that the new schedule lacks. The next slot that stayed due then
+*covers* them: its period begins where theirs did. All functions raise StoreError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.core.attempts.periods import read_period, read_planned_period, rows_of_slot
+from everbell.domain.cluster.formats import Since
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.run_values import has_periods
+from everbell.domain.jobs.slot_versions import schedule_of
+from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
+from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.times import time_text
+from everbell.ports.store import RunFilter, Store
+from everbell.usecases.context import Services
+
+_PAGE_ROWS = 200
+
+
+class Cover(NamedTuple):
+    """The next slot after skipped ones, whose period reaches back into theirs."""
+
+    slot_us: int
+    start_us: int
+
+    @property
+    def warning(self) -> str:
+        """What a person must know who runs the skipped slots anyway."""
+        return (
+            f"the run planned for {time_text(self.slot_us)} covers the time from"
+            f" {time_text(self.start_us)}, so the receiver can get that time twice"
+        )
+
+
+async def check_retry(services: Services, job: Job, run: Run, work: RunKey) -> None:
+    """Raise ConflictError if a caught-up run has covered the skipped slot that ``run`` belongs to.
+
+    ``services.warn`` receives any other overlap with the period of another slot.
+    """
+    was_edited = job.version > 1
+    if not (was_edited and has_periods(job.definition) and is_of_slot(work)):
+        return
+    store = services.store
+    versions = await store.job_versions(job.id)
+    slot_us = work.slot_us
+    was_skipped = any(row.is_rescheduled for row in await rows_of_slot(store, job, slot_us))
+    if was_skipped and (cover := await refuse_covered(store, job, versions, slot_us)):
+        services.warn(cover.warning)
+        return
+    start_us = await period_start_us(store, job, versions, run, slot_us)
+    sent = await sent_inside(store, job, start_us, slot_us)
+    sent = sent or await sent_across(store, job, versions, slot_us)
+    if sent is not None:
+        services.warn(f"this period overlaps that of run {sent.id}, so part of it is sent twice")
+
+
+async def refuse_covered(
+    store: Store, job: Job, versions: Sequence[JobVersion], skipped_us: int
+) -> Cover | None:
+    """Raise ConflictError if a caught-up run has sent the period of a slot that an edit skipped.
+
+    Otherwise return the slot whose period overlaps it, if there is one. That slot may have failed,
+    be undecided, or belong to the new schedule.
+    """
+    planned = await _next_planned_row(store, job, skipped_us)
+    slot_us = job.next_slot_us if planned is None else planned.key.slot_us
+    period = None if slot_us is None else await read_planned_period(store, job, versions, slot_us)
+    if slot_us is None or period is None or (period.start_us or slot_us) >= skipped_us:
+        return None
+
+    skipped = await read_planned_period(store, job, versions, skipped_us)
+    skipped_start_us = (skipped and skipped.start_us) or skipped_us
+    is_caught_up = period.is_extended or (planned is not None and planned.trigger == "catch_up")
+    runs = await store.runs_at_slots([RunKey(slot_us, job.id)]) if is_caught_up else []
+    for run in runs:
+        if not (is_of_slot(run.key) and is_sent(run)):
+            continue
+        is_whole = await period_start_us(store, job, versions, run, slot_us) <= skipped_start_us
+        if is_whole and not (period.is_extended and await _ran_without_extension(store, run)):
+            state = "has succeeded" if run.state == "succeeded" else "hasn't ended yet"
+            raise ConflictError(
+                f"an edit skipped the slot of {time_text(skipped_us)}, and run {run.id} covers its"
+                f" period; that run {state}",
+                hint=f"this would send the period twice; see `everbell run get {run.id}`",
+            )
+    return Cover(slot_us, period.start_us or slot_us)
+
+
+async def _ran_without_extension(store: Store, run: Run) -> bool:
+    """Return whether a run's node is known to be too old to cover skipped slots."""
+    nodes = await store.list_nodes()
+    return any(node.id == run.node and node.format < Since.EXTENDED_PERIODS for node in nodes)
+
+
+async def _next_planned_row(store: Store, job: Job, after_us: int) -> Run | None:
+    """Return the first planned slot after a time that no edit has skipped; None = it has no row."""
+    where = RunFilter(
+        job_id=job.id, triggers=("schedule", "catch_up"), future=None, oldest_first=True
+    )
+    while page := await store.list_runs(replace(where, from_us=after_us + 1), _PAGE_ROWS):
+        for row in page:
+            if not row.is_rescheduled:
+                return row
+        after_us = page[-1].key.slot_us
+    return None
+
+
+def is_sent(run: Run) -> bool:
+    """Return whether a run has delivered its period, or is about to."""
+    return run.state == "succeeded" or run.state not in FINAL
+
+
+async def sent_inside(store: Store, job: Job, start_us: int, end_us: int) -> Run | None:
+    """Return a successful or unfinished run of a slot between two times, which are left out."""
+    where = RunFilter(
+        job_id=job.id,
+        from_us=start_us + 1,
+        to_us=end_us - 1,
+        states=("succeeded", *UNFINISHED),
+        future=None,
+    )
+    runs = await store.list_runs(where, _PAGE_ROWS)
+    return next((run for run in runs if is_of_slot(run.key)), None)
+
+
+async def sent_across(
+    store: Store, job: Job, versions: Sequence[JobVersion], at_us: int
+) -> Run | None:
+    """Return a successful or unfinished run after a time whose period begins before it."""
+    # Of each schedule, only the next slot reaches back.
+    schedules = filter(None, (schedule_of(job, version) for version in versions))
+    next_slots = set(filter(None, (schedule.next_us(at_us) for schedule in schedules)))
+    # So may the slot that covers those which an edit skipped.
+    if planned := await _next_planned_row(store, job, at_us):
+        next_slots.add(planned.key.slot_us)
+    for run in await store.runs_at_slots([RunKey(slot_us, job.id) for slot_us in next_slots]):
+        if not (is_of_slot(run.key) and is_sent(run)):
+            continue
+        if await period_start_us(store, job, versions, run, run.key.slot_us) < at_us:
+            return run
+    return None
+
+
+async def period_start_us(
+    store: Store, job: Job, versions: Sequence[JobVersion], run: Run, slot_us: int
+) -> int:
+    """Return where the period of a slot's run begins; the slot itself if that is unknown."""
+    period = await read_period(store, job, versions, run, RunKey(slot_us, job.id))
+    return slot_us if period is None or period.start_us is None else period.start_us
