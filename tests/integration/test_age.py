@@ -18,6 +18,7 @@ from everbell.api.table import ENDPOINTS
 from everbell.bootstrap.assembly import Machine, assemble
 from everbell.bootstrap.node_api import create_api
 from everbell.bootstrap.node_start import start_watches
+from everbell.bootstrap.reading import undone_counter
 from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
 from everbell.domain.job import US
@@ -119,11 +120,16 @@ class Day:
     def __init__(self, store, start_us):
         self.costs = {}
         self._calls = Counter()
+        self._news = []
+        self._is_down = False
         self._store = store
         self._start_us = start_us
         self._clock = SimClock(start_us)
         settings = msgspec.convert(SETTINGS, Settings)
-        executors = build_executors(settings, self._clock, "test", None, store=store)
+        count_undone = undone_counter(store, self._clock, settings)
+        executors = build_executors(
+            settings, self._clock, "test", None, store=store, count_undone=count_undone
+        )
         machine = Machine(self._clock, SimEntropy("age"), SimLoad(), executors, lambda _: InPlace())
         secrets = Secrets("k" * 64)
         self._node = assemble(settings, secrets, (store, None), "", None, pid=1, machine=machine)
@@ -131,6 +137,10 @@ class Day:
 
     async def receive(self, request):
         """Fail each tenth callback, so that the alert has work."""
+        if request.path == "/news":
+            self._news.append((await request.json())["job"]["data"]["title"])
+        if request.path == "/work" and self._is_down:
+            return web.Response(status=404)
         if request.path == "/work":
             name = (await request.json())["job"]["name"]
             self._calls[name.partition("-")[0]] += 1
@@ -167,6 +177,7 @@ class Day:
             await self._change()
             await self._burst("small", SMALL_BURST, at_s=60)
             await self._burst("large", LARGE_BURST, at_s=70)
+            await self._recovery()
             assert not engine.failure
         finally:
             for watch in watches:
@@ -208,6 +219,19 @@ class Day:
         async with self._activity(f"{name} burst"):
             await self._sleep_until(at_s + 6)
         assert self._calls[name] == size
+
+    async def _recovery(self):
+        """Let the job with the long history owe each slot, fail once, and work again."""
+        alert = {"kind": "notify", "to": ["http://127.0.0.1:8000/news"], "on": ["recovered"]}
+        await self._request("POST", "/jobs", {"name": "news", "action": alert})
+        owing = {"enabled": True, "schedule": "* * * * *", "misfire": {"policy": "all"}}
+        await self._request("PATCH", "/jobs/1", owing)
+        async with self._activity("a recovery's message"):
+            self._is_down = True
+            await self._sleep_until(125)
+            self._is_down = False
+            await self._sleep_until(190)
+        assert self._news[0].endswith("works again, but 1 scheduled run is not done")
 
     async def _troubled_burst(self, name, size):
         """Make the calls of a node whose runs wait, return to the queue, fail, and get lost."""

@@ -11,7 +11,7 @@ from everbell.core.pipelines.repair import repair_of
 from everbell.domain.job import US, Misfire, Needs, OnFailure, Then
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
-from everbell.executors.notify import reader
+from everbell.executors.notify import reader, repairs, spell_runs
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
@@ -46,8 +46,8 @@ async def down_until(small, minute, receivers):
     receivers.connect(small.boot())
 
 
-async def type_twice(small, text):
-    """Type the one command of a text. Return the minutes that each job has received."""
+async def type_command(small, text):
+    """Type the one command of a text, and return its result."""
     [command] = re.findall(r"everbell (?:failed retry|run retry|job run|backfill) [^&`\n]*", text)
     assert command.startswith("everbell failed retry")
     options = dict(re.findall(r"--(\w+) (\S+)", command))
@@ -57,10 +57,20 @@ async def type_twice(small, text):
     to_us = until and int(datetime.fromisoformat(until).timestamp()) * US
     selection = WorkSelection(job=options.get("job"), from_us=from_us, to_us=to_us)
     include = re.findall(r"--include (\S+)", command)
+    cursor = Cursor(small.clock.now_us())
+    return await failed_work.retry(small.services, LOCAL, selection, cursor, include=include)
+
+
+async def named_earlier_slots(small, text):
+    handled = await type_command(small, text)
+    return {slots.job.name: slots.count for slots in handled.earlier}
+
+
+async def type_twice(small, text):
+    """Type the one command of a text twice. Return the minutes that each job has received."""
     small.given.clear()
     for _ in range(2):
-        cursor = Cursor(small.clock.now_us())
-        await failed_work.retry(small.services, LOCAL, selection, cursor, include=include)
+        await type_command(small, text)
         await passes(8)
     received = {}
     for work in small.given:
@@ -102,14 +112,47 @@ async def test_a_spell_can_begin_with_missed_slots(small, on, minutes):
 
 
 @on_small_cluster()
-async def test_a_job_that_catches_up_gets_no_advice(small):
+async def test_the_advice_for_a_job_that_catches_up_only_names_its_missed_slots(small):
     receivers = await alerted(small, on=("missed",))
-    await small.job("sync", **LATEST)
+    job = await small.job("sync", **LATEST)
     await down_until(small, 6, receivers)
     await passes(20)
 
     [text] = receivers.texts(A)
-    assert re.findall(r"everbell \w+", text) == ["everbell why"]
+    assert "Retry" not in text
+    assert "If each run covers its own period" in text
+    assert await named_earlier_slots(small, text) == {job.name: 5}
+    assert await type_twice(small, text) == {}
+
+
+@on_small_cluster()
+async def test_a_summary_names_the_missed_slots_of_all_jobs_that_caught_up(small):
+    receivers = Receivers(small)
+    await receivers.alert(A, on=("missed", "recovered"))
+    names = ["sync", "export", "mail"]
+    for name in names:
+        await small.job(name, schedule="*/10 * * * *")
+    await down_until(small, 31, receivers)
+    await passes(400)
+
+    summary = receivers.texts(A)[-1]
+    assert await named_earlier_slots(small, summary) == dict.fromkeys(names, 2)
+
+
+@pytest.mark.parametrize("streak_max", [2000, 1], ids=["short", "too long to read"])
+@on_small_cluster()
+async def test_a_recovery_counts_what_its_command_runs(small, monkeypatch, streak_max):
+    for module in (repairs, spell_runs):
+        monkeypatch.setattr(module, "STREAK_MAX", streak_max)
+    receivers = await alerted(small, on=("recovered",))
+    await small.job("export", **EACH)
+    await fail_until(small, 3, "export")
+    await fail_until(small, 4)
+    await fail_until(small, 6, "export")
+    await fail_until(small, 7)
+
+    assert receivers.titles(A)[-1] == "export works again, but 2 scheduled runs are not done"
+    assert await type_twice(small, receivers.texts(A)[-1]) == {"export": [5, 6]}
 
 
 @pytest.mark.parametrize(("listed", "of_last"), [(2, [2]), (20, [1, 2])])

@@ -20,16 +20,13 @@ class UndoneSlots(Record, frozen=True):
     """Slots that a hold or another run kept from running, which may be intended."""
     is_cut: bool = False
     """Whether the count stopped at its bound, so that there may be more."""
-    latest_us: int = 0
-    """The time of the latest counted slot."""
 
     @classmethod
     def of(cls, slots: Sequence[OwedSlot]) -> UndoneSlots:
         """Count the open slots that aren't under way."""
         undone = [slot for slot in slots if not slot.is_under_way]
         skipped = sum(slot.run.state == "skipped" for slot in undone)
-        latest_us = max((slot.key.slot_us for slot in undone), default=0)
-        return cls(failed=len(undone) - skipped, skipped=skipped, latest_us=latest_us)
+        return cls(failed=len(undone) - skipped, skipped=skipped)
 
     def __add__(self, other: UndoneSlots) -> UndoneSlots:
         """Return the count of both."""
@@ -37,7 +34,6 @@ class UndoneSlots(Record, frozen=True):
             failed=self.failed + other.failed,
             skipped=self.skipped + other.skipped,
             is_cut=self.is_cut or other.is_cut,
-            latest_us=max(self.latest_us, other.latest_us),
         )
 
     @property
@@ -71,5 +67,5 @@ class UndoneSlots(Record, frozen=True):
         return f"{prefix}{number:,} {singular if number == 1 else plural}"
 
 
-CountUndone = Callable[[Job], Awaitable[UndoneSlots]]
-"""Counts the undone slots of one job. Raises StoreError."""
+CountUndone = Callable[[Job, int], Awaitable[UndoneSlots]]
+"""Counts the undone slots of one job from a time (us) on. Raises StoreError."""

@@ -19,7 +19,7 @@ from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
 from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.repair_advice import Selection, SlotRetry, list_command
+from everbell.domain.runs.repair_advice import Selection, SlotRetry, covering, list_command
 from everbell.domain.runs.undone import UndoneSlots
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
@@ -31,6 +31,9 @@ LISTED = 20
 SUMMARY_LINES = 3
 """How many lines of a failed run's output a summary shows."""
 DESCRIPTION_MAX = 300
+OWN_PERIODS = "If each run covers its own period"
+_LABEL_MAX = 24
+"""A longer label gets its own line in plain text, so that it doesn't indent all commands."""
 _CONTROL = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 _PLURAL_VERBS = {
     "failure": "failed",
@@ -103,6 +106,8 @@ class Report(NamedTuple):
     """What repeats the undone work of the spell, and lets its pipeline continue."""
     slot_retry: SlotRetry | None = None
     """The slot that ``repair`` leaves out because its job runs at most once."""
+    passed_over: Selection | None = None
+    """The missed slots that the latest one has made up for. Their command only names them."""
     rerun: str = ""
     """The command for a run that ``repair`` can't repeat, such as a manual one."""
     is_parked: bool = False
@@ -222,7 +227,9 @@ class Message(NamedTuple):
 
     def text(self) -> str:
         """Return the message as plain text."""
-        width = max((len(name) for name, _ in (*self.facts, *self.commands)), default=0) + 2
+        names = [name for name, _ in self.facts]
+        names += [name for name, _ in self.commands if len(name) <= _LABEL_MAX]
+        width = max(map(len, names), default=0) + 2
         parts = [self.title]
         if self.note:
             parts.append(self.note)
@@ -236,7 +243,11 @@ class Message(NamedTuple):
             heading = "The output" if is_all else "The end of the output"
             parts.append(f"{heading}:\n\n{lines}")
         if self.commands:
-            parts.append("\n".join(f"{name:{width}}{line}" for name, line in self.commands))
+            rows = (
+                f"{name:{width}}{line}" if len(name) < width else f"{name}:\n{'':{width}}{line}"
+                for name, line in self.commands
+            )
+            parts.append("\n".join(rows))
         return "\n\n".join(parts) + "\n"
 
     def html(self) -> str:
@@ -380,6 +391,10 @@ def _repairs(
             commands.append(("Retry requests", f"everbell failed retry{project_flag(project)}"))
         if selection.may_miss_older:
             commands.append(("Not done", list_command(project, selection.job)))
+    passed_over = [report.passed_over for report in reports if report.passed_over]
+    only_job = passed_over[0].job if len({part.job for part in passed_over}) == 1 else None
+    if missed := covering(only_job, passed_over):
+        commands.append((OWN_PERIODS, missed.command(project, zone)))
     commands += [
         ("The cause", f"everbell why {repair.obstacle}") for repair in repairs if repair.obstacle
     ]

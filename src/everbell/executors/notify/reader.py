@@ -247,10 +247,12 @@ class AlertReader:
         selection = report.repair.selection
         if not report.may_owe_slots or selection is None or self._count_undone is None:
             return report
-        slots = await self._count_undone(job)
+        # Only the slots that the command selects: a count of the whole history would keep the
+        # scheduler from its database connection. `status` has the older ones.
+        assert selection.since_us is not None
+        slots = await self._count_undone(job, selection.since_us)
         report = report._replace(undone_slots=slots)
-        selects_slots = bool(slots.text) and slots.latest_us >= (selection.since_us or 0)
-        if selects_slots or slots.is_cut or report.undone.failed:
+        if slots.text or selection.may_miss_older or report.undone.failed:
             return report
         return report._replace(repair=report.repair._replace(selection=None))
 

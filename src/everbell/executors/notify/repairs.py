@@ -8,14 +8,15 @@ from everbell.core.owed import Debtors, origin_of, spell_start_us
 from everbell.core.pipelines.repair import Repair, is_in_pipeline, repair_after
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
 from everbell.domain.job import Job
-from everbell.domain.run import Run, RunKey
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.repair_advice import Selection, advise, can_repeat, covering
 from everbell.domain.runs.work import never_ran
 from everbell.executors.notify.message import Report
-from everbell.executors.notify.spell_runs import SpellRuns
-from everbell.ports.store import Store
+from everbell.executors.notify.spell_runs import STREAK_MAX, SpellRuns
+from everbell.ports.store import RunFilter, Store
 
 
 class Adviser:
@@ -77,7 +78,8 @@ class Adviser:
         if self._debtors is None:  # all jobs of a message have the same project
             self._debtors = await Debtors.read(self._store, [job])
         if self._debtors.can_owe(job) and self._debtors.owes_each_slot(job):
-            selection = Selection(job.name, spell.first_slot_us, any(map(never_ran, spell.undone)))
+            since_us = spell.first_slot_us or await self._start_of_long_failure(job, report.event)
+            selection = Selection(job.name, since_us, any(map(never_ran, spell.undone)))
             report = report._replace(may_owe_slots=True)
         elif report.undone.failed:  # this count includes the work of earlier spells
             selection = Selection(job.name)
@@ -85,11 +87,27 @@ class Adviser:
             return report
         return report._replace(repair=Repair(self._project, selection=selection))
 
+    async def _start_of_long_failure(self, job: Job, recovery: AlertEvent) -> int | None:
+        """Return when the failures before a recovery began, if they were too many to read."""
+        where = RunFilter(
+            job_id=job.id,
+            states=(*sorted(FAILED), "missed"),
+            triggers=tuple(sorted(PLANNED)),
+            to_us=recovery.at_us,
+        )
+        is_long = recovery.failures > STREAK_MAX
+        latest = await self._store.list_runs(where, 1) if is_long else []
+        return await spell_start_us(self._store, job, latest[0].key.slot_us) if latest else None
+
     async def _after_problem(self, report: Report, job: Job, run: Run, spell: SpellRuns) -> Report:
         pipeline = await repair_after(self._store, job, run)
         owes_each = owes_each_slot(job.definition)
         is_replaced = never_ran(run) and not owes_each and spell.latest_tried_us > run.key.slot_us
         has_other_remedy = pipeline.hint and pipeline.selection is None and not owes_each
+        if is_replaced:
+            # The latest slot makes up for them, unless the owner knows that each has its own work.
+            first_us = min(missed.key.slot_us for missed in (run, *spell.undone))
+            report = report._replace(passed_over=Selection(job.name, first_us))
         if is_replaced or has_other_remedy:
             return report._replace(repair=pipeline)
 

@@ -51,10 +51,10 @@ async def recent_count(
     )
 
 
-async def count_of_job(services: Services, job: Job) -> UndoneSlots:
-    """Count the slots of one job, without the cache."""
+async def count_of_job(services: Services, job: Job, from_us: int = 0) -> UndoneSlots:
+    """Count the slots of one job from a time on, without the cache."""
     counter = _Counter(services, _no_pause)
-    await counter.add([job])
+    await counter.add([job], from_us)
     return counter.total
 
 
@@ -120,21 +120,20 @@ class _Counter:
         self._services = services
         self._pause = pause
 
-    async def add(self, jobs: Sequence[Job]) -> None:
-        """Count the slots of those jobs that owe each slot."""
+    async def add(self, jobs: Sequence[Job], from_us: int = 0) -> None:
+        """Count the slots of those jobs that owe each slot, from a time on."""
         debtors = await Debtors.read(self._services.store, jobs)
         kept_from_us = await deleted_until_us(self._services.store)  # the list begins there too
         for job in jobs:
             if debtors.can_owe(job) and debtors.owes_each_slot(job):
-                self.total += await self._count(job, kept_from_us)
+                self.total += await self._count(job, max(from_us, kept_from_us))
 
-    async def _count(self, job: Job, kept_from_us: int) -> UndoneSlots:
+    async def _count(self, job: Job, from_us: int) -> UndoneSlots:
         # A count can outlast its request, so each job gets the CPU time of a request.
         services = dataclasses.replace(self._services, offload=self._services.background())
         store = services.store
         now_us = services.clock.now_us()
         counted = UndoneSlots()
-        from_us = kept_from_us
         for _ in range(0, min(JOB_SLOTS_MAX, self.slots_left), PAGE):
             try:
                 candidates = await read_candidates(services, [job], from_us, now_us, PAGE)
