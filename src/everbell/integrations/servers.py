@@ -17,11 +17,10 @@ import os
 import signal
 import sys
 import threading
-import traceback
 from collections.abc import Callable
-from types import FrameType
 from typing import Any, Literal, NamedTuple
 
+from everbell.core.forks import child_kind, modules_on_stack
 from everbell.core.libraries import loaded_module
 
 FORCE = "to run jobs here, call start_background(force=True)"
@@ -60,7 +59,7 @@ def this_process(*, force: bool) -> Process:
     if uwsgi is not None and not uwsgi.has_threads:
         return Process("helper", "uWSGI has disabled threads; add `enable-threads = true`")
 
-    callers = _modules_on_stack(sys._getframe())  # noqa: SLF001
+    callers = modules_on_stack(sys._getframe())  # noqa: SLF001
     if force or "gunicorn.workers.base" in callers:
         return Process("worker")
     if "gunicorn.arbiter" in callers:
@@ -85,14 +84,13 @@ def is_flask_reloader() -> bool:
         return False
     frames = sys._current_frames()  # noqa: SLF001
     main_frame = frames.get(threading.main_thread().ident or 0)
-    return "werkzeug._reloader" in _modules_on_stack(main_frame)
+    return "werkzeug._reloader" in modules_on_stack(main_frame)
 
 
 def forks_helper() -> bool:
     """Return, during a fork, whether the child is a program or a pool's process, not a worker."""
-    helpers = {"subprocess", "gevent.subprocess", "multiprocessing.process"}
-    callers = _modules_on_stack(sys._getframe())  # noqa: SLF001
-    return not helpers.isdisjoint(callers)
+    callers = modules_on_stack(sys._getframe())  # noqa: SLF001
+    return child_kind() == "program" or "multiprocessing.process" in callers
 
 
 def calls_hook_before_fork() -> bool:
@@ -181,8 +179,3 @@ def _extend_hook(owner: Any, name: str, after: Callable[[], None]) -> None:
         return result
 
     setattr(owner, name, both)
-
-
-def _modules_on_stack(innermost: FrameType | None) -> set[str]:
-    frames = () if innermost is None else traceback.walk_stack(innermost)
-    return {str(frame.f_globals.get("__name__")) for frame, _ in frames}

@@ -408,7 +408,8 @@ def _file(path: Path, checkup: Checkup) -> Iterable[Finding]:
     if checkup.locked_by is not None:
         pids = ", ".join(str(pid) for pid in checkup.locked_by) or "unknown"
         text = f"the database was locked for a second; processes that have it open: {pids}"
-        yield Finding(BAD, "lock", text, "stop the program that has a long transaction")
+        hint = "stop the program that has a long transaction, or resume a suspended Everbell"
+        yield Finding(BAD, "lock", text, hint)
 
 
 def _foreign_tables(path: Path, checkup: Checkup) -> Iterable[Finding]:

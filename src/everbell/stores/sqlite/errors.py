@@ -22,7 +22,10 @@ _UNAVAILABLE: tuple[tuple[type[apsw.Error], str, str], ...] = (
     (
         apsw.BusyError,
         "the database is locked by another process",
-        "a long transaction of another program holds it; end that program or raise busy_timeout",
+        (
+            "a long transaction of another program holds it, or a suspended process of Everbell;"
+            " end or resume that process, or raise busy_timeout"
+        ),
     ),
     (
         apsw.LockedError,

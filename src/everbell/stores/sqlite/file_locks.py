@@ -36,6 +36,7 @@ from weakref import WeakKeyDictionary
 import apsw
 
 from everbell.config.file_systems import is_network_device
+from everbell.core.forks import ChildKind, child_kind
 from everbell.domain.errors import StoreUnavailable
 
 Wait = Callable[[int], bool]
@@ -153,6 +154,7 @@ class Connection(apsw.Connection):
         self._files: dict[str, FileId | None] = {}
         self._has_wal = False
         with _process.mutex:
+            _process.close_idle_inherited()
             super().__init__(path, flags=flags, statementcachesize=200)
             database = file_id(self.filename)
             if database is None:
@@ -299,26 +301,45 @@ class Connection(apsw.Connection):
             self.close(force=True)
 
 
+class _Fork(threading.local):
+    """What the hooks of one fork share. Each thread has its own."""
+
+    def __init__(self) -> None:
+        self.child: ChildKind = "other"
+        self.held: list[threading.RLock] = []
+        """The locks that the fork holds, or has tried to take."""
+
+
 class _Process:
     """The connections of this process, and what happens to them at a fork.
 
     A child's SQLite believes that it has the parent's locks and WAL-index, even for a new
-    connection, until all inherited ones are closed. Closing them is safe between two transactions,
-    if it makes no checkpoint.
+    connection, until all inherited ones are closed. Closing them is safe for the files between two
+    transactions, if it makes no checkpoint. But it hangs if another thread of the parent held one
+    of SQLite's global mutexes, so a child closes them as late as it can:
+
+    child           | closes the inherited connections
+    --------------- | ---
+    program         | never, because it opens no database
+    multiprocessing | when it first opens a database
+    other           | at once, because a daemon closes all descriptors, and reuses their numbers
     """
 
     def __init__(self) -> None:
         self.mutex = threading.RLock()
         self._connections: WeakKeyDictionary[Connection, FileId] = WeakKeyDictionary()
         self._locks: dict[FileId, _ProcessLocks] = {}
-        self._paused: list[Connection] = []
+        self._fork = _Fork()
         self._inherited: dict[Connection, FileId] = {}
-        """The parent's connections that couldn't be closed. Their databases are unusable here."""
+        """The parent's connections that can't be closed. Their databases are unusable here."""
+        self._idle_inherited: dict[Connection, FileId] = {}
+        """The parent's connections that are still to be closed."""
+        self._witness: _Witness | None = None
 
     def add(self, db: Connection, database: FileId) -> _ProcessLocks:
         """Count a new connection, and return the locks of its database."""
         if database in self._inherited.values():
-            message = f"this process was forked during a long transaction on {db.filename}"
+            message = f"this process was forked, and can't close its parent's use of {db.filename}"
             raise StoreUnavailable(message, hint="start it again, or with the method `spawn`")
         locks = self._locks.setdefault(database, _ProcessLocks(database))
         locks.connections += 1
@@ -334,31 +355,80 @@ class _Process:
 
     def before_fork(self) -> None:
         """Wait until no connection is in a transaction, and begin no new one."""
+        self._fork.child = "program"  # if a signal ends this hook, the child touches nothing
+        child = child_kind()
+        if child == "program":
+            return
+        # Each lock is recorded first: a signal's exception can end this hook, but not the fork.
+        self._fork.held.append(self.mutex)
         self.mutex.acquire()
-        connections = list(self._connections)
-        self._paused = [db for db in connections if db.in_use.acquire(timeout=_FORK_WAIT_S)]
+        self._fork.child = child
+        for db in list(self._connections):
+            self._fork.held.append(db.in_use)
+            db.in_use.acquire(timeout=_FORK_WAIT_S)
 
     def after_fork_in_parent(self) -> None:
-        """Let the connections continue."""
-        while self._paused:
-            self._paused.pop().in_use.release()
-        self.mutex.release()
+        """Let the connections continue. It is safe to call twice."""
+        held = self._fork.held
+        while held:
+            with contextlib.suppress(RuntimeError):  # the wait for it has failed
+                held[-1].release()
+            held.pop()
 
     def after_fork_in_child(self) -> None:
-        """Close what was inherited, whose locks would otherwise outlive a killed parent."""
+        """Close our own descriptors, whose locks would otherwise outlive a killed parent."""
         self.mutex = threading.RLock()
-        for db, database in list(self._connections.items()):
+        connections = dict(self._connections)
+        self._connections.clear()
+        held = self._fork.held
+        self._fork.held = []
+        if self._fork.child == "program":  # its `exec` closes the descriptors
+            self._inherited |= connections
+            return
+        for db, database in connections.items():
             db.detach()
-            if db in self._paused and not db.in_transaction:
+            is_paused = db.in_use in held and db.in_use.acquire(blocking=False)
+            if is_paused and not db.in_transaction:
                 db.leave_wal_at_close()
-                db.close(force=True)
+                self._idle_inherited[db] = database
             else:
                 self._inherited[db] = database
         for locks in self._locks.values():
             locks.close()
         self._locks.clear()
-        self._connections.clear()
-        self._paused.clear()
+        if self._fork.child == "other":
+            self.close_idle_inherited()
+        elif self._idle_inherited and self._witness is None:
+            self._witness = _Witness()
+
+    def close_idle_inherited(self) -> None:
+        """Close the parent's connections, unless their descriptors may now name other files."""
+        if self._witness is not None and not self._witness.close_if_unchanged():
+            self._inherited |= self._idle_inherited
+            self._idle_inherited.clear()
+        self._witness = None
+        while self._idle_inherited:
+            db, _ = self._idle_inherited.popitem()
+            db.close(force=True)
+
+
+class _Witness:
+    """A descriptor that shows whether the process has closed all of its descriptors since."""
+
+    def __init__(self) -> None:
+        self._descriptor, other_end = os.pipe()
+        os.close(other_end)
+        self._status = os.fstat(self._descriptor)
+
+    def close_if_unchanged(self) -> bool:
+        """Close the descriptor if it still is the same pipe; return whether it was."""
+        try:
+            is_unchanged = os.path.samestat(os.fstat(self._descriptor), self._status)
+        except OSError:
+            return False
+        if is_unchanged:
+            os.close(self._descriptor)
+        return is_unchanged
 
 
 def _wal_files(path: str) -> list[str]:
@@ -417,3 +487,5 @@ os.register_at_fork(
     after_in_parent=_process.after_fork_in_parent,
     after_in_child=_process.after_fork_in_child,
 )
+# A signal that arrives during the fork raises its exception in the first hook, so add a second.
+os.register_at_fork(after_in_parent=_process.after_fork_in_parent)
