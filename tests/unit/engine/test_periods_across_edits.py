@@ -227,3 +227,19 @@ async def test_a_backfill_of_a_failed_run_leaves_out_the_slots_that_it_covers(sm
     await export.backfill(10, 60)
 
     assert export.take_periods(60) == [(0, 60)]
+
+
+@on_small_cluster()
+async def test_a_skipped_slot_is_not_owed_beside_the_run_that_covers_it(small):
+    export = await with_skipped_slots(small, 60, edit_at=65)
+    export.respond(FAILED)
+    await export.release("each")
+    first, *_ = await small.rows(export.job)
+    assert "twice" in await export.retry(first)
+    export.respond(DONE)
+    small.given.clear()
+
+    await export.retry_failed()
+    await export.retry_failed()
+
+    assert export.take_periods(60) == [(0, 60)]

@@ -19,6 +19,7 @@ from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.jobs.slot_versions import schedule_of
 from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.owed import OwedSlot
 from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.context import Services
@@ -31,6 +32,10 @@ class Cover(NamedTuple):
 
     slot_us: int
     start_us: int
+    is_extended: bool
+    """Whether it stayed due at the edit. Otherwise, the new schedule gives it this period."""
+    is_overdue: bool
+    """Whether it is caught up, instead of running at its time."""
 
     @property
     def warning(self) -> str:
@@ -46,8 +51,7 @@ async def check_retry(services: Services, job: Job, run: Run, work: RunKey) -> N
 
     ``services.warn`` receives any other overlap with the period of another slot.
     """
-    was_edited = job.version > 1
-    if not (was_edited and has_periods(job.definition) and is_of_slot(work)):
+    if not (_may_overlap(job) and is_of_slot(work)):
         return
     store = services.store
     versions = await store.job_versions(job.id)
@@ -71,28 +75,63 @@ async def refuse_covered(
     Otherwise return the slot whose period overlaps it, if there is one. That slot may have failed,
     be undecided, or belong to the new schedule.
     """
-    planned = await _next_planned_row(store, job, skipped_us)
-    slot_us = job.next_slot_us if planned is None else planned.key.slot_us
-    period = None if slot_us is None else await read_planned_period(store, job, versions, slot_us)
-    if slot_us is None or period is None or (period.start_us or slot_us) >= skipped_us:
-        return None
-
+    cover = await _read_cover(store, job, versions, skipped_us)
+    if cover is None or not cover.is_overdue:
+        return cover
     skipped = await read_planned_period(store, job, versions, skipped_us)
     skipped_start_us = (skipped and skipped.start_us) or skipped_us
-    is_caught_up = period.is_extended or (planned is not None and planned.trigger == "catch_up")
-    runs = await store.runs_at_slots([RunKey(slot_us, job.id)]) if is_caught_up else []
-    for run in runs:
+    for run in await store.runs_at_slots([RunKey(cover.slot_us, job.id)]):
         if not (is_of_slot(run.key) and is_sent(run)):
             continue
-        is_whole = await period_start_us(store, job, versions, run, slot_us) <= skipped_start_us
-        if is_whole and not (period.is_extended and await _ran_without_extension(store, run)):
+        is_whole = (
+            await period_start_us(store, job, versions, run, cover.slot_us) <= skipped_start_us
+        )
+        if is_whole and not (cover.is_extended and await _ran_without_extension(store, run)):
             state = "has succeeded" if run.state == "succeeded" else "hasn't ended yet"
             raise ConflictError(
                 f"an edit skipped the slot of {time_text(skipped_us)}, and run {run.id} covers its"
                 f" period; that run {state}",
                 hint=f"this would send the period twice; see `everbell run get {run.id}`",
             )
-    return Cover(slot_us, period.start_us or slot_us)
+    return cover
+
+
+async def without_covered(store: Store, slots: Sequence[OwedSlot]) -> list[OwedSlot]:
+    """Leave out the skipped slots whose manual run has failed, if a later slot owes their time."""
+    requested = [
+        slot
+        for slot in slots
+        if slot.run.key.trigger_id and not slot.is_under_way and _may_overlap(slot.job)
+    ]
+    times = [(slot.job.id, slot.key.slot_us) for slot in requested]
+    covered_keys = set()
+    for slot, rows in zip(requested, await store.slot_runs(times) if times else [], strict=True):
+        slot_us = slot.key.slot_us
+        if any(row.is_rescheduled and (row.until_us or row.key.slot_us) >= slot_us for row in rows):
+            versions = await store.job_versions(slot.job.id)
+            cover = await _read_cover(store, slot.job, versions, slot_us)
+            if cover is not None and cover.is_extended:
+                covered_keys.add(slot.key)
+    return [slot for slot in slots if slot.key not in covered_keys]
+
+
+def _may_overlap(job: Job) -> bool:
+    was_edited = job.version > 1
+    return was_edited and has_periods(job.definition)
+
+
+async def _read_cover(
+    store: Store, job: Job, versions: Sequence[JobVersion], skipped_us: int
+) -> Cover | None:
+    planned = await _next_planned_row(store, job, skipped_us)
+    slot_us = job.next_slot_us if planned is None else planned.key.slot_us
+    period = None if slot_us is None else await read_planned_period(store, job, versions, slot_us)
+    if slot_us is None or period is None or period.start_us is None:
+        return None
+    if period.start_us >= skipped_us:
+        return None
+    is_catch_up = planned is not None and planned.trigger == "catch_up"
+    return Cover(slot_us, period.start_us, period.is_extended, period.is_extended or is_catch_up)
 
 
 async def _ran_without_extension(store: Store, run: Run) -> bool:

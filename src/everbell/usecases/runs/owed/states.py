@@ -21,6 +21,7 @@ from everbell.domain.runs.work import (
 )
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import SlotEnd
+from everbell.usecases.ledger.period_overlaps import without_covered
 from everbell.usecases.runs.owed.candidates import Candidate
 
 LATEST_ROWS = 5
@@ -59,7 +60,8 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Owed
         for key, of_work in runs_by_work.items():
             if of_work and not any(map(is_done, of_work)):
                 slots.append(OwedSlot(job=candidate.job, key=key, run=deciding_run(of_work)))
-    return await _without_repeated_leaders(store, [slot for slot in slots if is_open(slot.run)])
+    slots = await without_covered(store, [slot for slot in slots if is_open(slot.run)])
+    return await _without_repeated_leaders(store, slots)
 
 
 async def _without_repeated_leaders(store: Store, slots: list[OwedSlot]) -> list[OwedSlot]:
