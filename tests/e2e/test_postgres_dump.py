@@ -6,6 +6,8 @@ from contextlib import closing
 
 import pytest
 
+from everbell.domain.cluster.formats import FORMAT
+from support.next_release import NextRelease
 from support.nodes import STEADY_NODE, NodeProcess, until
 from support.postgres_server import programs
 from support.web_servers import rows
@@ -63,9 +65,11 @@ class Site:
 
 
 @pytest.fixture
-def site(postgres_server, tmp_path):
+def site(postgres_server, tmp_path, request):
     site = Site(postgres_server, tmp_path)
     with closing(site.node):
+        if getattr(request, "param", "") == "newer tables":
+            NextRelease(site.node.directory, site.url).migrate(oldest_format=FORMAT)
         site.server.sql("CREATE INDEX of_an_administrator ON everbell.jobs (id)", site.database)
         site.node.start()
         site.server.sql("DROP INDEX CONCURRENTLY everbell.of_an_administrator", site.database)
@@ -89,7 +93,9 @@ def in_parallel_with_a_pause(site):
 
 
 @pytest.mark.parametrize(
-    ("dump_format", "load"), [("plain", with_psql), ("custom", in_parallel_with_a_pause)]
+    ("site", "dump_format", "load"),
+    [("own tables", "plain", with_psql), ("newer tables", "custom", in_parallel_with_a_pause)],
+    indirect=["site"],
 )
 def test_a_node_continues_after_a_current_dump(site, dump_format, load):
     site.dump_and_empty(dump_format)

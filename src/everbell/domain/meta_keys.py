@@ -29,6 +29,10 @@ DJANGO_GUEST_JOBS = MetaKey("django_guest_jobs")
 HOLD_REPORTS = MetaKey("hold_reports")
 """A JSON object: for the digest of each address, the start (us) of the global hold that it was
 notified of; see ``bootstrap.forgotten_hold``."""
+OLDEST_FORMAT = MetaKey("oldest_format")
+"""The oldest format that may use the tables. Each migration stores it in its own transaction."""
+UNREADABLE_JOBS = MetaKey("unreadable_jobs")
+"""A JSON object with the result of the last search; see ``usecases.health.unreadable``."""
 
 # --- what earlier releases left behind ---
 

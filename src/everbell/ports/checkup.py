@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from everbell.domain.database.upgrade import allows_this_version
 from everbell.domain.job import Record
 from everbell.domain.records import Node
 
@@ -65,3 +66,11 @@ class Checkup(Record, frozen=True):
     owner_repair: str = ""
     primaries: int = 1
     interpreters: tuple[UsedInterpreter, ...] = ()
+    oldest_format: str | None = None
+    """What newer tables record about the releases that may use them."""
+
+    @property
+    def has_usable_tables(self) -> bool:
+        """Whether this version can read the tables as they are. Otherwise, little was checked."""
+        is_allowed = self.schema > self.newest and allows_this_version(self.oldest_format)
+        return self.schema == self.newest or is_allowed

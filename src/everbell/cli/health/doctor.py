@@ -48,7 +48,9 @@ from everbell.config.secrets import (
     secrets_path,
     wrong_key,
 )
+from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, release_of
 from everbell.domain.cluster.programs import start_like
+from everbell.domain.database.upgrade import needed_release
 from everbell.domain.errors import EverbellError, StoreError, UserError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.machines.machines import labels_of, matches
@@ -264,7 +266,7 @@ def _database(loaded: Loaded) -> Iterable[Finding]:
         yield from port(loaded.settings, ())
         return
     yield from _file(path, checkup)
-    if checkup.schema == checkup.newest:
+    if checkup.has_usable_tables:
         now_us = SystemClock().now_us()  # the check may have taken long
         yield from _content(loaded, checkup, now_us)
 
@@ -289,7 +291,7 @@ def _missing(loaded: Loaded, where: str) -> Finding:
 
 
 def _content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Finding]:
-    """Check the content of a database. Only one with the current schema has been read."""
+    """Check the content of a database. Only one with usable tables has been read."""
     yield from _key(loaded, checkup.secret_check)
     secrets = _readable_secrets(loaded)
     if other := left_behind.find_beside_existing(loaded, secrets, checkup.database_id):
@@ -342,7 +344,7 @@ def _server(loaded: Loaded) -> Iterable[Finding]:
         text = f"the database server's clock differs by {checkup.clock_offset_s:+.3f} s"
         hint = f"synchronize both (NTP); above node.max_clock_offset ({limit_s:g} s) no node starts"
         yield Finding(BAD, "clock", text, hint)
-    if checkup.schema == checkup.newest:
+    if checkup.has_usable_tables:
         yield from _content(loaded, checkup, SystemClock().now_us())
 
 
@@ -433,14 +435,18 @@ def _library() -> Iterable[Finding]:
 
 
 def _schema(checkup: Checkup) -> Iterable[Finding]:
-    if checkup.schema > checkup.newest:
+    if checkup.schema > checkup.newest and checkup.has_usable_tables:
+        yield Finding(OK, "schema", f"{checkup.schema}, from a later release that allows this one")
+    elif checkup.schema > checkup.newest:
         text = f"version {checkup.schema}, but this Everbell only knows {checkup.newest}"
-        yield Finding(BAD, "schema", text, "install the newer Everbell that wrote it")
+        yield Finding(BAD, "schema", text, needed_release(checkup.oldest_format))
     elif checkup.schema < checkup.newest:
         text = (
             f"version {checkup.schema}; the next node that starts upgrades it to {checkup.newest}"
         )
-        yield Finding(WARN, "schema", text, "back up first: the upgrade can't be undone")
+        oldest = release_of(OLDEST_NODE_FORMAT)
+        hint = f"back up first: versions before {oldest} can't open it afterwards"
+        yield Finding(WARN, "schema", text, hint)
     else:
         yield Finding(OK, "schema", str(checkup.schema))
 
@@ -468,7 +474,7 @@ def _jobs(checkup: Checkup, *, has_live_node: bool) -> Iterable[Finding]:
         orphan_hint = start_like(node.labels for node in checkup.nodes)
     rows = (
         (checkup.quarantined, BAD, "quarantined: no live node can read the definition",
-         "`everbell job get NAME` shows why; upgrade Everbell or tzdata, or edit the job"),
+         "`everbell job get NAME` shows why; upgrade Everbell or tzdata, or replace it"),
         (checkup.ahead, ahead_level, "planned too far ahead, by a clock that was wrong",
          ahead_hint),
         (checkup.early, WARN, "started too early, because a clock was ahead",

@@ -115,6 +115,11 @@ SENT_IF_GIVEN = 8
 servers refuse even its default, and a program that doesn't know the field must not reset it."""
 
 
+def release_of(format_number: int) -> str:
+    """Return the first release with a format, such as "1.9". Each one since 1.0 has raised it."""
+    return f"1.{format_number - 1}"
+
+
 class Since:
     """What nodes can do, each with the first format that can. ``VERSIONS`` names their releases.
 

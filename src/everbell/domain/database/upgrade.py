@@ -1,7 +1,9 @@
-"""Decides whether the tables of an older version may be upgraded now.
+"""Decides whether this version may upgrade older tables now, or use newer ones.
 
-That needs a caller that allows it, and no live node that is too old to run beside this version.
-A starting node checks the nodes too, because not every release has a migration.
+An upgrade needs a caller that allows it, and no live node that is too old to run beside this
+version. A starting node checks the nodes too, because not every release has a migration.
+
+Newer tables are used as they are, if their migration has recorded that this version may.
 """
 
 from __future__ import annotations
@@ -9,9 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from everbell.domain import meta_keys
 from everbell.domain.agents.agents import is_session_id
-from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, VERSIONS
-from everbell.domain.errors import ConflictError, DatabaseOutdated
+from everbell.domain.cluster.formats import FORMAT, OLDEST_NODE_FORMAT, VERSIONS, release_of
+from everbell.domain.digits import whole_number
+from everbell.domain.errors import ConflictError, DatabaseOutdated, StoreCorrupt
 
 Announce = Callable[[str], object]
 """Shows a person that an upgrade begins. Where it is optional, None = don't upgrade."""
@@ -20,6 +24,13 @@ _HINT = (
     "back it up, then upgrade it with `everbell start` or `everbell init` in the node's directory"
     " (Django: `manage.py migrate`)"
 )
+
+READ_OLDEST_FORMAT = f"SELECT value FROM meta WHERE key = '{meta_keys.OLDEST_FORMAT}'"  # noqa: S608
+STORE_OLDEST_FORMAT = (
+    f"INSERT INTO meta (key, value) VALUES ('{meta_keys.OLDEST_FORMAT}', '{OLDEST_NODE_FORMAT}')"  # noqa: S608
+    " ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+)
+"""Statements for all databases."""
 
 
 class LiveNode(NamedTuple):
@@ -34,6 +45,28 @@ class LiveNode(NamedTuple):
 def needs_upgrade(schema: int, newest: int) -> bool:
     """Return whether a database has older tables. Schema version 0 has no tables at all."""
     return 0 < schema < newest
+
+
+def allows_this_version(oldest_format: str | None) -> bool:
+    """Return whether newer tables may be used, given the result of ``READ_OLDEST_FORMAT``."""
+    number = whole_number(oldest_format or "")
+    return number is not None and number <= FORMAT
+
+
+def needed_release(oldest_format: str | None) -> str:
+    """Return which release to use for newer tables that don't allow this one."""
+    number = whole_number(oldest_format or "")
+    if number is None:
+        return "use the newer Everbell that has upgraded it"
+    return f"use Everbell {release_of(number)} or later"
+
+
+def check_newer_tables(where: str, schema: int, newest: int, oldest_format: str | None) -> None:
+    """Raise StoreCorrupt unless the tables of a later version allow this one."""
+    if not allows_this_version(oldest_format):
+        message = f"{where} has schema version {schema}, this Everbell knows {newest}"
+        hint = f"{needed_release(oldest_format)}, or restore a backup from before the upgrade"
+        raise StoreCorrupt(message, hint=hint)
 
 
 def announce_upgrade(
@@ -56,7 +89,7 @@ def announce_upgrade(
     refuse_older_nodes(f"{where} can't be upgraded while it is used by", live_nodes)
     upgrade(
         f"upgrading {where} from schema version {schema} to {newest};"
-        " older versions of Everbell can't open it afterwards"
+        f" versions before {release_of(OLDEST_NODE_FORMAT)} can't open it afterwards"
     )
 
 
@@ -74,7 +107,7 @@ def refuse_older_nodes(refusal: str, live_nodes: Iterable[LiveNode]) -> None:
     ]
     if not names:
         return
-    oldest = VERSIONS[OLDEST_NODE_FORMAT].rstrip(".")
+    oldest = release_of(OLDEST_NODE_FORMAT)
     message = f"{refusal} {', '.join(sorted(names))}"
     hint = (
         f"stop every node that is older than {oldest} with `everbell stop`, and try again;"

@@ -14,7 +14,13 @@ from everbell.stores.postgres import ownership
 from everbell.stores.postgres.connection import Target, Tls, connect
 from everbell.stores.postgres.errors import translate, translate_refusal
 from everbell.stores.postgres.pool import FAILURES
-from everbell.stores.postgres.schema import check_schema, migrations, own_names, require_rights
+from everbell.stores.postgres.schema import (
+    check_schema,
+    migrations,
+    own_names,
+    read_oldest_format,
+    require_rights,
+)
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.postgres.writable_servers import list_writable_servers
 
@@ -52,7 +58,8 @@ async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
         clock_offset_s=(at_us - (before + now) / 2) / US,
         wrong_owner=Names(count=len(strays), names=tuple(stray.name for stray in strays[:NAMES])),
         owner_repair=ownership.repair_hint(strays),
+        oldest_format=await read_oldest_format(con, where) if schema_version > newest else None,
     )
-    if schema_version != newest:  # its tables are from another version, or missing
+    if not known.has_usable_tables:
         return known
     return await examine(PostgresSql(con), known, now)

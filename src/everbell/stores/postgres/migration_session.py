@@ -98,7 +98,7 @@ class MigrationSession:
         newest = migrations()[-1][0]
         if schema > newest:
             message = f"{self.where} has schema version {schema}, this Everbell knows {newest}"
-            raise StoreCorrupt(message, hint="use the newer everbell")
+            raise StoreCorrupt(message, hint="move it with the newer Everbell that upgraded it")
         return schema
 
     async def _lock(self) -> list[str]:

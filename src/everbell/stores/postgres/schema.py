@@ -11,9 +11,12 @@ from typing import Any
 import asyncpg
 
 from everbell.domain.database.upgrade import (
+    READ_OLDEST_FORMAT,
+    STORE_OLDEST_FORMAT,
     Announce,
     LiveNode,
     announce_upgrade,
+    check_newer_tables,
     needs_upgrade,
     unannounced,
 )
@@ -124,7 +127,7 @@ async def prepare(
     If nothing needs to change, the role doesn't need the right to change tables. Raises
     DatabaseMissing (there are no tables, and ``create`` is not set), StoreUnavailable (a missing
     right), StoreCorrupt (the server is too old or not UTF-8, or the schema belongs to another
-    program or a newer version), DatabaseOutdated, ConflictError (an older node must stop first)
+    program or is too new), DatabaseOutdated, ConflictError (an older node must stop first)
     and errors of the driver.
     """
     await _check_server(con, where)
@@ -133,9 +136,7 @@ async def prepare(
     newest = migrations()[-1][0]
     version = await _version(con, where)
     if version > newest:
-        message = f"{where} has schema version {version}, this Everbell knows {newest}"
-        hint = "use the newer everbell, or name another database in database.url (database.name)"
-        raise StoreCorrupt(message, hint=hint)
+        check_newer_tables(where, version, newest, await read_oldest_format(con, where))
     if not version and not create:
         message = f"no Everbell database at {where}: it has no tables yet"
         raise DatabaseMissing(message, hint="`everbell init` creates them")
@@ -146,6 +147,13 @@ async def prepare(
     if version < newest:
         await _upgrade(con, where, version)
     await require_rights(con, where)
+
+
+async def read_oldest_format(con: Any, where: str) -> str | None:
+    """Return the oldest format that may use the tables. Raises StoreUnavailable."""
+    await require_rights(con, where)  # its error has the repair, unlike that of the query
+    oldest_format: str | None = await con.fetchval(READ_OLDEST_FORMAT)
+    return oldest_format
 
 
 async def require_rights(con: Any, where: str) -> None:
@@ -282,6 +290,7 @@ async def _try_migration(con: Any, where: str, number: int, sql: str) -> None:
         if number == 1:
             await con.execute("CREATE TABLE schema_version (number bigint PRIMARY KEY)")
         await con.execute(sql, timeout=MIGRATION_S)
+        await con.execute(STORE_OLDEST_FORMAT)
         await con.execute("INSERT INTO schema_version VALUES ($1)", number)
         grants = await con.fetchval(_GRANTS_OF_SAME_RIGHTS, list(own_names()))
         if grants:

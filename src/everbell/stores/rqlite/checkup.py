@@ -6,6 +6,7 @@ from everbell.ports.checkup import Checkup
 from everbell.stores.checkup import examine
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import Replay
+from everbell.stores.rqlite.schema import read_oldest_format
 from everbell.stores.sqlite.connection import migrations
 from everbell.stores.sqlite.shared import run_shared
 
@@ -15,8 +16,11 @@ async def check_up(client: Client) -> Checkup:
     [version_result] = await client.query([["PRAGMA user_version"]])
     version = int(version_result.rows()[0][0])
     newest = migrations()[-1][0]
-    checkup = Checkup(schema=version, newest=newest, server=client.where)
-    if version != newest:
+    oldest_format = await read_oldest_format(client) if version > newest else None
+    checkup = Checkup(
+        schema=version, newest=newest, server=client.where, oldest_format=oldest_format
+    )
+    if not checkup.has_usable_tables:
         return checkup
     now_us = client.clock.now_us()
     return await Replay(client).call(lambda sql: run_shared(sql, examine, checkup, now_us))

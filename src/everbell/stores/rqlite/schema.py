@@ -10,9 +10,12 @@ from __future__ import annotations
 
 from everbell.domain.database.migration import STATISTICS_TABLES, decode_move, refuse_marked
 from everbell.domain.database.upgrade import (
+    READ_OLDEST_FORMAT,
+    STORE_OLDEST_FORMAT,
     Announce,
     LiveNode,
     announce_upgrade,
+    check_newer_tables,
     needs_upgrade,
     unannounced,
 )
@@ -50,7 +53,7 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
     """Check the database and apply missing migrations; with ``create``, also to an empty one.
 
     Raises DatabaseMissing, ConfigError (rqlited runs without ``-fk``, or the mark of a migration),
-    StoreCorrupt (another program's, or a newer version's), StoreUnavailable, DatabaseOutdated,
+    StoreCorrupt (another program's, or too new), StoreUnavailable, DatabaseOutdated,
     ConflictError (an older node must stop first).
     """
     [state] = await client.query([[_STATE]], level="strong")
@@ -68,8 +71,8 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
         raise DatabaseMissing(f"no database in rqlite ({where})", hint=hint)
     newest = migrations()[-1][0]
     if version > newest:
-        message = f"rqlite has schema version {version}, this Everbell knows {newest} ({where})"
-        raise StoreCorrupt(message, hint="use the newer everbell")
+        oldest_format = await read_oldest_format(client)
+        check_newer_tables(f"the database in rqlite ({where})", version, newest, oldest_format)
     if tables:
         [mark] = await client.query([[moved.READ_MARK]], level="strong")
         for (text,) in mark.rows():
@@ -83,7 +86,14 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
     for number, sql in migrations():
         if number > version:
             pragmas = f"PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {number}"
-            await _execute(client, [[_migration_guard(number)], [f"{sql};{pragmas}"]])
+            script = f"{sql};{STORE_OLDEST_FORMAT};{pragmas}"
+            await _execute(client, [[_migration_guard(number)], [script]])
+
+
+async def read_oldest_format(client: Client) -> str | None:
+    """Return the oldest format that may use the tables. Raises StoreUnavailable."""
+    [result] = await client.query([[READ_OLDEST_FORMAT]], level="strong")
+    return next((str(value) for (value,) in result.rows()), None)
 
 
 async def remove_statistics(client: Client) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import apsw
 from msgspec.structs import replace
 
+from everbell.domain.database.upgrade import READ_OLDEST_FORMAT
 from everbell.domain.errors import StoreCorrupt
 from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.stores.checkup import examine
@@ -53,8 +54,9 @@ def check_up(path: Path, now_us: int) -> Checkup:
             size_bytes=size,
             wal_bytes=wal.stat().st_size if wal.exists() else 0,
             integrity=integrity,
+            oldest_format=db.execute(READ_OLDEST_FORMAT).get if version > newest else None,
         )
-        if version != newest:  # its tables are from another version
+        if not of_file.has_usable_tables:
             return of_file
         checkup = run_shared(db.cursor(), examine, of_file, now_us)
         return replace(
@@ -62,7 +64,8 @@ def check_up(path: Path, now_us: int) -> Checkup:
             nodes=tuple(Presence(str(path)).as_seen(checkup.nodes)),
             spare_bytes=spare_bytes(db),
             locked_by=_lockers(db, path),
-            foreign_tables=_foreign_tables(db),
+            # The tables of a later version would look like another program's.
+            foreign_tables=_foreign_tables(db) if version == newest else Names(),
         )
 
 

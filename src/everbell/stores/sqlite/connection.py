@@ -15,9 +15,12 @@ import apsw
 
 from everbell.config.service import keep_owner
 from everbell.domain.database.upgrade import (
+    READ_OLDEST_FORMAT,
+    STORE_OLDEST_FORMAT,
     Announce,
     LiveNode,
     announce_upgrade,
+    check_newer_tables,
     needs_upgrade,
     unannounced,
 )
@@ -263,7 +266,7 @@ def _prepare(
 
 
 def _check_header(db: apsw.Connection, path: str) -> None:
-    """Raise StoreCorrupt if a file is another program's, or has a newer schema."""
+    """Raise StoreCorrupt if a file is another program's, or its tables are too new."""
     with db:  # one query: another process may be creating the tables
         version = moved.schema_of(db.pragma("user_version"))
         owner = db.pragma("application_id")
@@ -271,15 +274,19 @@ def _check_header(db: apsw.Connection, path: str) -> None:
     if owner != APPLICATION_ID and (owner != 0 or version != 0 or tables):
         message = f"{path} is the database of another program"
         raise StoreCorrupt(message, hint="name another file in the configuration")
+    refuse_too_new(db, path, version)
+
+
+def refuse_too_new(db: apsw.Connection, path: str, version: int) -> None:
+    """Raise StoreCorrupt if a later version has upgraded the tables, and doesn't allow this one."""
     newest = migrations()[-1][0]
     if version > newest:
-        message = f"{path} has schema version {version}, this Everbell knows {newest}"
-        raise StoreCorrupt(message, hint="use the newer everbell, or a backup from before it")
+        check_newer_tables(path, version, newest, db.execute(READ_OLDEST_FORMAT).get)
 
 
 def _is_checked(db: apsw.Connection, path: str) -> bool:
     """Return whether a running node has checked the file, and no upgrade is about to change it."""
-    is_current = db.pragma("user_version") == migrations()[-1][0]
+    is_current = db.pragma("user_version") >= migrations()[-1][0]
     return is_current and Presence(path).has_node()
 
 
@@ -312,6 +319,7 @@ def migrate(db: apsw.Connection, upto: int | None = None) -> None:
             for number, sql in steps:
                 if db.pragma("user_version") < number:
                     db.execute(sql)
+                    db.execute(STORE_OLDEST_FORMAT)
                     db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
                     db.execute(f"PRAGMA user_version = {number}")
             db.execute("COMMIT")

@@ -81,7 +81,7 @@ def _schema(sql: apsw.Cursor, path: str) -> int:
     version = moved.schema_of(sql.execute("PRAGMA user_version").get)
     if version > newest:
         message = f"{path} has schema version {version}, this Everbell knows {newest}"
-        raise StoreCorrupt(message, hint="use the newer everbell that wrote it")
+        raise StoreCorrupt(message, hint="move it with the newer Everbell that upgraded it")
     return version
 
 
