@@ -25,7 +25,8 @@ from everbell.ports.store import Page, Store
 from everbell.telemetry.disk import Reserve
 from everbell.usecases.alerts.alerts import watch as watch_alerts
 from everbell.usecases.context import Services
-from everbell.usecases.health.doctor import check_publications
+from everbell.usecases.health.doctor import check_publications, check_unreadable
+from everbell.usecases.health.unreadable import search_after_rollback
 from everbell.usecases.machines import container_labels
 from everbell.usecases.machines.machines import keep_copies
 from everbell.usecases.rights.credentials import has_exec_without_admin, with_exec
@@ -122,6 +123,9 @@ async def _warn_about_setup(services: Services) -> None:
         findings += await check_alert_libraries(services.store, services.keys_of_values)
         for finding in findings:
             log.warning("%s; %s", finding.found, finding.hint)
+        await search_after_rollback(services.store)
+        for finding in await check_unreadable(services.store):
+            log.warning("jobs and alerts: %s; %s", finding.found, finding.hint)
 
 
 async def _watch_primaries(primaries: Primaries, clock: Clock) -> None:

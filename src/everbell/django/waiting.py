@@ -18,7 +18,7 @@ from everbell.core.attempts.functions import instant
 from everbell.django.models import RequestedRun
 from everbell.domain.amounts import span
 from everbell.domain.job import US, Record
-from everbell.domain.run_input import decode_input
+from everbell.domain.run_input import shown_input
 from everbell.domain.runs.keys import LATER
 from everbell.shapes.times import iso
 
@@ -76,7 +76,8 @@ class Request(Record, frozen=True):
     @property
     def call(self) -> dict[str, Any] | None:
         """The stored call of a task, with its ``args`` and ``kwargs``."""
-        return decode_input(self.input).args[0] if self.input else None
+        arguments = shown_input(self.input).args
+        return arguments[0] if arguments else None
 
 
 class Requests(Record, frozen=True):

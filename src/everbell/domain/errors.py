@@ -362,6 +362,7 @@ def node_alive(name: str, node_id: str) -> ConflictError:
 
 
 def unreadable_definition() -> ConflictError:
-    """Return the error for a change that would keep an unreadable definition."""
+    """Return the error for changing only a part of an unreadable definition."""
     message = "the stored definition of this job can't be read"
-    return ConflictError(message, hint="give it a whole new definition, or delete it")
+    hint = "upgrade Everbell, replace the whole definition with `everbell apply`, or delete the job"
+    return ConflictError(message, hint=hint)

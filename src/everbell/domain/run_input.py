@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.errors import FieldProblem, LimitError, ValidationError
+from everbell.domain.errors import ConflictError, FieldProblem, LimitError, ValidationError
 from everbell.domain.job import ContainerAction, Definition, HttpAction, Record
 from everbell.domain.jobs import shell_arguments
 from everbell.domain.jobs.action_rules import METHODS_WITH_BODY
@@ -22,6 +22,10 @@ _HOW_TO_READ = (
     'a shell line receives arguments as "$@", so add that with `everbell job edit`, as in'
     """ sh -c 'backup "$@" | gzip' sh (keep the last word: the shell takes it as its own name)"""
 )
+
+
+class UnreadableInput(ConflictError):
+    """A run's parameters are damaged, or have a field of a later release."""
 
 
 class RunInput(
@@ -85,8 +89,20 @@ def encode_input(run_input: RunInput) -> str:
 
 
 def decode_input(text: str) -> RunInput:
-    """Return a stored input."""
-    return msgspec.json.decode(text, type=RunInput) if text else NO_INPUT
+    """Return a stored input. Raises UnreadableInput."""
+    try:
+        return msgspec.json.decode(text, type=RunInput) if text else NO_INPUT
+    except msgspec.MsgspecError as error:
+        message = f"this version can't read the run's parameters ({error})"
+        raise UnreadableInput(message, hint="upgrade Everbell, or cancel the run") from None
+
+
+def shown_input(text: str) -> RunInput:
+    """Return a stored input for a page or a warning; an unreadable one is empty."""
+    try:
+        return decode_input(text)
+    except UnreadableInput:
+        return NO_INPUT
 
 
 def with_input(definition: Definition, run_input: RunInput) -> Definition:

@@ -20,12 +20,14 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import (
     OLDER_NODE,
     ConflictError,
     NotFoundError,
     StoreConflict,
     ValidationError,
+    unreadable_definition,
 )
 from everbell.domain.job import OUTPUT_TAG, Job, PythonAction
 from everbell.domain.jobs.edits import with_stored_parts
@@ -142,13 +144,18 @@ class StoredJobs:
 
     def _compare(self, stored: Mapping[str, Job], drafts: Mapping[str, Draft]) -> Report:
         for name, job in stored.items():
-            self._refuse_taken_name(job, drafts[name])
+            if is_readable(job):
+                self._refuse_taken_name(job, drafts[name])
+            elif action_of(drafts[name]).of:  # the caller must know that its schedule isn't stored
+                raise unreadable_definition()
+            else:  # a later release has stored it, so it stays whole for the next upgrade
+                log.warning("job %s waits for a newer Everbell: %s", name, job.quarantined)
         created = []
         changed = []
         for name, draft in drafts.items():
             if name not in stored:
                 created.append(name)
-            elif differs(stored[name], draft):
+            elif is_readable(stored[name]) and differs(stored[name], draft):
                 changed.append(name)
         unchanged = len(drafts) - len(created) - len(changed)
         return Report(tuple(created), tuple(changed), unchanged=unchanged)

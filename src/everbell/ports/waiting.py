@@ -46,6 +46,13 @@ class WaitingStore(Protocol):
         """
         ...
 
+    async def postpone(self, claim: Run, due_us: int) -> None:
+        """Store a later due time for a run that still has its token. Skip a locked row.
+
+        The run keeps that time when it is returned to the queue.
+        """
+        ...
+
     async def add_lingering(self, work: Lingering) -> None:
         """Store lingering work, unless its attempt is stored already."""
         ...

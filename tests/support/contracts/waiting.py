@@ -142,6 +142,19 @@ class WaitingContract:
         await store.finish([Finish(run, "succeeded", NOW, NOW)], NOW)
         assert (await store.get_run(run.key)).waited_for == "rate"
 
+    async def test_a_postponed_claim_keeps_its_time_and_attempt_in_the_queue(self, store):
+        job = await add_job(store)
+        await store.decide("n1", [decision(job, marks=(mark(NOW, "queued"),))], NOW)
+        [run] = await store.take_queued("n1", NOW, 1)
+
+        await store.postpone(run, NOW + 5)
+        await store.postpone(replace(run, token=run.token + 1), NOW + 9)
+        await store.hand_back([run], NOW)
+
+        assert await store.take_queued("n1", NOW + 4, 1) == []
+        [again] = await store.take_queued("n1", NOW + 5, 1)
+        assert again.attempt == 1
+
     async def test_a_result_stores_what_its_run_waited_for(self, store):
         # Without a start, a result takes the slower path of each store.
         for name, started_us in (("ordinary", NOW), ("without a start", None)):

@@ -30,6 +30,10 @@ class MemoryWaiting:
             if stored := self._data.fenced(run, ACTIVE):
                 self._data.put(replace(stored, waited_for=run.waited_for))
 
+    async def postpone(self, claim, due_us):
+        if stored := self._data.fenced(claim, ACTIVE):
+            self._data.put(replace(stored, due_us=due_us))
+
     async def add_lingering(self, work):
         _keep(self._data, work)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
@@ -13,9 +13,17 @@ from everbell.cli.messages import UsageError, plain, plain_json, say
 from everbell.cli.output import count, print_json, print_yaml
 from everbell.cli.progress import progress
 from everbell.cli.runs.future_runs import count_future
+from everbell.domain.errors import ConflictError
 from everbell.domain.fields import FILE_FORMAT
 
 SHOWN_NAMES = 5
+
+
+class _Jobs(NamedTuple):
+    bodies: list[dict[str, Any]]
+    """The jobs as a file has them."""
+    unreadable: list[str]
+    """The names of those that are left out."""
 
 
 @click.command("export", cls=Command)
@@ -45,11 +53,11 @@ def export(
     has_user = user is not None
     if (has_user and system) or ((has_user or system) and not crontab):
         raise UsageError("give --crontab with either --user or --system")
-    head: dict[str, Any] = {"format_version": FILE_FORMAT}
-    if owner:
-        head["owner"] = owner
     api = connect(state())
-    bodies = _bodies(api, project, owner)
+    bodies, unreadable = _read_jobs(api, project, owner)
+    head: dict[str, Any] = {"format_version": FILE_FORMAT}
+    if owner and not unreadable:  # with an owner, `apply` would delete the missing jobs
+        head["owner"] = owner
     if project is not None:
         # The option may be an id, which means another project on another server.
         head["project"] = api.call("projects_get", project)["data"]["name"]
@@ -57,12 +65,19 @@ def export(
         from everbell.cli.files.export_crontab import print_crontab
 
         print_crontab(api, bodies, user)
-        return
-    if crontab:
+    elif crontab:
         from everbell.compat.crontab import crontab_text
 
         click.echo(crontab_text(bodies), nl=False)
-        return
+    else:
+        _print_file(head, bodies, form)
+    if unreadable:
+        message = f"the file lacks {count(len(unreadable), 'job')} that the server can't read"
+        hint = "upgrade Everbell, and export again; this file names no owner, so it deletes nothing"
+        raise ConflictError(f"{message}: {_listed(unreadable)}", hint=hint)
+
+
+def _print_file(head: dict[str, Any], bodies: list[dict[str, Any]], form: str | None) -> None:
     _warn_of_ids(head, bodies)
     if form is None:
         form = state().form if state().form in {"json", "yaml"} else "toml"
@@ -81,12 +96,12 @@ def export(
     say(f"exported {count(len(bodies), 'job')}")
 
 
-def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, Any]]:
-    """Return the jobs as a file has them."""
+def _read_jobs(api: Api, project: str | None, owner: str | None) -> _Jobs:
     from everbell.shapes.job import JobIn
     from everbell.usecases.files.exports import JobNames, without_defaults
 
     bodies = []
+    unreadable = []
     unanchored = []
     resting = []
     ids = set[int]()
@@ -98,8 +113,11 @@ def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, 
         for page in api.each_page("jobs_list", {"project": project}):
             for job in page["data"]:
                 names.add(job)
-                # A job that runs on each machine makes its own copies.
-                if "copy_of" not in job and owner in {None, job["owner"]}:
+                if "copy_of" in job:  # a job that runs on each machine makes its own copies
+                    continue
+                if _is_placeholder(job):  # its owner is unknown too
+                    unreadable.append(job["name"])
+                elif owner in {None, job["owner"]}:
                     body = without_defaults(job, JobIn)
                     if project is None:
                         body = {"name": body.pop("name"), "project": job["project"], **body}
@@ -119,14 +137,24 @@ def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, 
         starting = f"{count(len(resting), 'job')} would start to run"
         say(f"warning: on another server, {starting}: {_listed(resting)}")
         say("hint: a file doesn't say that a job is on hold, is parked, or has had its one run")
+    _warn_of_future_runs(api, project, None if owner is None else ids)
+    return _Jobs(bodies, unreadable)
+
+
+def _warn_of_future_runs(api: Api, project: str | None, ids: set[int] | None) -> None:
+    """Warn about the deferred runs of the exported jobs. ``ids`` None = all jobs are exported."""
     future = count_future(api, {"project": project})
-    if future and owner is not None:
+    if future and ids is not None:
         pages = api.each_page("runs_list", {"project": project, "future": True})
         future = sum(run["job_id"] in ids for page in pages for run in page["data"])
     if future:
         say(f"warning: the file doesn't have the {count(future, 'future run')} of these jobs")
         say("hint: `everbell run list --future` lists them, and `everbell run get ID` shows one")
-    return bodies
+
+
+def _is_placeholder(job: dict[str, Any]) -> bool:
+    """Return whether the server shows an empty command, because it can't read the definition."""
+    return bool(job["quarantined"]) and job["action"].get("argv") == []
 
 
 def _warn_of_ids(head: dict[str, Any], bodies: list[dict[str, Any]]) -> None:

@@ -90,9 +90,9 @@ class Preparation:
     async def prepare(
         self, run: Run, job: Job, project: Project, *, has_secrets: bool, labels: Collection[str]
     ) -> Prepared:
-        """Return what an attempt runs, or why it must not. Only reads; raises StoreError.
+        """Return what an attempt runs, or why it must not. Only reads.
 
-        ``labels`` are those of the machine that would run it.
+        ``labels`` are those of the machine that would run it. Raises StoreError, UnreadableInput.
         """
         definition = job.definition
         timeout_s = timeout_of(definition, self._defaults)

@@ -108,7 +108,7 @@ async def _renamed_follower(store: Store, job: Job, link: Then) -> Job | None:
 
 
 async def receive(store: Store, run: Run) -> Received:
-    """Return the parameters of a run and the run that it follows. Raises StoreUnavailable."""
+    """Return a run's parameters and its parent. Raises StoreUnavailable, UnreadableInput."""
     run_input = decode_input(await store.read_input(run.key))
     parent = await read_parent(store, run.parent) if run.parent else None
     return Received(run_input, parent)

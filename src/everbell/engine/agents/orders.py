@@ -14,6 +14,7 @@ import msgspec
 
 from everbell.config.schema import Settings
 from everbell.core.attempts.preparation import Preparation, Prepared
+from everbell.core.attempts.unreadable_inputs import UnreadableInputs
 from everbell.core.defaults import job_defaults
 from everbell.core.waiting import must_queue_again
 from everbell.domain.agents.agents import Agent, may_be_sent
@@ -22,6 +23,7 @@ from everbell.domain.job import Job
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Hold, Project
 from everbell.domain.run import Run
+from everbell.domain.run_input import UnreadableInput
 from everbell.domain.runs.run_rules import awaits_retry, holding
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.base.dependencies import NodeDependencies
@@ -63,6 +65,7 @@ class OrderWriter:
         self._results = results
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
         self._preparation = Preparation(dependencies.store, keys, job_defaults(settings))
+        self._unreadable_inputs = UnreadableInputs(dependencies.store)
 
     async def write(self, agent: Agent, due: Sequence[Run]) -> OrderBatch:
         """Return the orders for as many due runs as fit into one reply. Raises StoreError."""
@@ -106,9 +109,14 @@ class OrderWriter:
                 refused.append(run)
                 continue
             has_secrets = self._catalog.has_secrets(job)
-            work = await self._preparation.prepare(
-                run, job, project, has_secrets=has_secrets, labels=agent.node_labels
-            )
+            try:
+                work = await self._preparation.prepare(
+                    run, job, project, has_secrets=has_secrets, labels=agent.node_labels
+                )
+            except UnreadableInput as error:
+                await self._unreadable_inputs.postpone(run, error, self._clock.now_us())
+                refused.append(run)
+                continue
             if work.unmet is not None:  # the jobs in its ``needs`` haven't succeeded
                 await self._results.end_without_agent(run, job, work.unmet)
                 continue

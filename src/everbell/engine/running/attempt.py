@@ -29,6 +29,7 @@ from everbell.core.attempts.outcomes import (
 from everbell.core.attempts.preparation import Preparation, Prepared, reads_database
 from everbell.core.attempts.sequence import Worker, perform
 from everbell.core.attempts.stop_signals import StopSignals
+from everbell.core.attempts.unreadable_inputs import UnreadableInputs
 from everbell.core.defaults import job_defaults
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.core.waiting import must_queue_again
@@ -39,6 +40,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
+from everbell.domain.run_input import UnreadableInput
 from everbell.domain.runs.run_rules import holding
 from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.base.dependencies import NodeDependencies, RunEvents
@@ -88,6 +90,7 @@ class AttemptRunner:
         defaults = job_defaults(settings)
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
         self._preparation = Preparation(store, keys, defaults)
+        self._unreadable_inputs = UnreadableInputs(store)
         self._secret_key = dependencies.secret_key
         self._defaults = defaults
         self._retry_turns = (
@@ -118,12 +121,8 @@ class AttemptRunner:
                 return Outcome(state="cancelled")
         has_secrets = self._catalog.has_secrets(job)
         if reads_database(run, job, has_secrets=has_secrets):
-            prepare = until_available(self._clock, run, self._preparation.prepare)
-            prepared = await prepare(
-                run, job, project, has_secrets=has_secrets, labels=self._labels
-            )
-            await self._wait_for_turn()
-            if not await self.may_continue(attempt):
+            prepared = await self._prepare_with_reads(run, job, project, has_secrets=has_secrets)
+            if prepared is None or not await self.may_continue(attempt):
                 return Outcome(state="cancelled")
         else:
             prepared = await self._preparation.prepare(
@@ -165,6 +164,24 @@ class AttemptRunner:
             on_interrupted=partial(attempt.stop, "node_stopped"),
         )
         return await perform(worker, work, check, job.definition.expect)
+
+    async def _prepare_with_reads(
+        self, run: Run, job: Job, project: Project, *, has_secrets: bool
+    ) -> Prepared | None:
+        """Prepare an attempt that needs the database; None = the run was returned for later."""
+        prepare = until_available(self._clock, run, self._preparation.prepare)
+        try:
+            prepared = await prepare(
+                run, job, project, has_secrets=has_secrets, labels=self._labels
+            )
+        except UnreadableInput as error:
+            postpone = until_available(self._clock, run, self._unreadable_inputs.postpone)
+            await postpone(run, error, self._clock.now_us())
+            self._inflight.give_up([run])
+            self._events.on_unverified()
+            return None
+        await self._wait_for_turn()
+        return prepared
 
     async def _skip_stored_output(self, local: LocalRun) -> None:
         """Let new output follow what an earlier claim of this attempt has stored."""

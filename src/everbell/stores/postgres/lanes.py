@@ -43,6 +43,15 @@ _SET_WAITED_FOR = f"""
     UPDATE runs r SET waited_for = a.waited_for FROM locked a WHERE {lookups.IS_GIVEN_RUN}
 """
 
+_POSTPONE = f"""
+    WITH locked AS MATERIALIZED (
+        SELECT a.* FROM (VALUES ($1::bigint, $2::bigint, $3::text, $4::bigint))
+            AS a (slot, job, trigger, token)
+        {lookups.locked_run(_IS_STILL_CLAIMED)}
+    )
+    UPDATE runs r SET due_us = $5 FROM locked a WHERE {lookups.IS_GIVEN_RUN}
+"""
+
 
 async def set_lanes(sql: PostgresSql, lanes: Mapping[int, Lane]) -> None:
     """See WaitingStore.set_lanes."""
@@ -54,3 +63,8 @@ async def set_waited_for(sql: PostgresSql, runs: Sequence[Run]) -> None:
     """See WaitingStore.set_waited_for."""
     waits = ((*rows.key_of(run), run.token, run.waited_for) for run in runs)
     await sql.change(_SET_WAITED_FOR, *arrays.columns(waits, 5))
+
+
+async def postpone(sql: PostgresSql, claim: Run, due_us: int) -> None:
+    """See WaitingStore.postpone."""
+    await sql.change(_POSTPONE, *rows.key_of(claim), claim.token, due_us)

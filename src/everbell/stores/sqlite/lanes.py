@@ -26,6 +26,11 @@ _SET_WAITED_FOR = f"""
     AND +state IN {rows.ACTIVE_STATES}  -- `+`: by key, not by the partial index
 """
 
+_POSTPONE = f"""
+    UPDATE runs SET due_us = ?
+    WHERE ({rows.KEY}) = (?, ?, ?) AND token = ? AND +state IN {rows.ACTIVE_STATES}
+"""
+
 
 def set_lanes(sql: apsw.Cursor, lanes: Mapping[int, Lane]) -> None:
     """See WaitingStore.set_lanes."""
@@ -42,3 +47,8 @@ def set_waited_for(sql: apsw.Cursor, runs: Sequence[Run]) -> None:
     """See WaitingStore.set_waited_for."""
     waits = rows.json_list((*rows.key_of(run), run.token, run.waited_for) for run in runs)
     sql.execute(_SET_WAITED_FOR, (waits,))
+
+
+def postpone(sql: apsw.Cursor, claim: Run, due_us: int) -> None:
+    """See WaitingStore.postpone."""
+    sql.execute(_POSTPONE, (due_us, *rows.key_of(claim), claim.token))

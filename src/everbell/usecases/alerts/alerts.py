@@ -25,6 +25,7 @@ from everbell.domain.alerts.alerts import (
     reports,
 )
 from everbell.domain.cluster.formats import oldest_format, without_new_choices
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import ConflictError, NotFoundError, RefusedError, StoreError, UserError
 from everbell.domain.job import NEW_ALERT_ON, US, AlertOn, Definition, Job, NotifyAction
 from everbell.domain.jobs.action_rules import alert_problems
@@ -153,7 +154,7 @@ async def keep_alert(
     if not stored_alerts and to:
         with contextlib.suppress(ConflictError):
             await jobs.create(services, MACHINES, [Draft(definition=wanted, project=project.id)])
-    for job in stored_alerts:
+    for job in filter(is_readable, stored_alerts):
         action = job.definition.action
         assert isinstance(action, NotifyAction)
         if job.enabled and action.to == configured:

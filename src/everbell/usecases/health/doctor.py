@@ -30,7 +30,7 @@ from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.alerts import coverage
 from everbell.usecases.alerts.alerts import unsent
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.health import job_health
+from everbell.usecases.health import job_health, unreadable
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.health.lost_machines import lost_machine_problems, reserve_warning
 from everbell.usecases.jobs import job_warnings
@@ -89,6 +89,17 @@ async def check_undone_slots(services: Services, actor: Actor) -> list[Finding]:
         return [Finding(OK, "runs", NOT_COUNTED, hint)]
     level = WARN if undone.failed else OK
     return [Finding(level, "runs", undone.text, hint)] if undone.text else []
+
+
+async def check_unreadable(store: Store) -> list[Finding]:
+    """Find the jobs and alerts whose definitions this version can't read."""
+    names = [job.name for job in await unreadable.unreadable_jobs(store)]
+    if not names:
+        return []
+    text = f"{len(names)} can't be read by this version, so they neither run nor report"
+    if len(names) == 1:
+        text = "1 can't be read by this version, so it neither runs nor reports"
+    return [Finding(BAD, "jobs", f"{text}: {_name_list(names, len(names))}", unreadable.HINT)]
 
 
 async def check_alerts(store: Store, settings: Settings) -> list[Finding]:
@@ -235,7 +246,8 @@ async def check_work(
 
     ``rules`` are the access rules, whose people count like keys.
     """
-    findings = await _attention(store, now_us)
+    findings = await check_unreadable(store)
+    findings += await _attention(store, now_us)
     for problem in await second_instances(store, now_us):
         findings.append(
             Finding(WARN, "agents", f"{problem.node} {problem.trouble}", problem.detail)

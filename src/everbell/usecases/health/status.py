@@ -20,6 +20,7 @@ from everbell.usecases.cluster import nodes
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health, server
 from everbell.usecases.health.long_runs import long_runs
+from everbell.usecases.health.unreadable import unreadable_jobs
 from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
 from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.rights import credentials
@@ -68,6 +69,14 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     late = await overdue(services, actor, held)
     attention = await job_health.search(store, now_us, project_ids)
     totals |= {"stalled": attention.stall_count, "attention": attention.total, "overdue": len(late)}
+    parked = await jobs("parked", JobFilter(project_ids=project_ids, parked=True))
+    # An unreadable job is only stored as quarantined once it has come due.
+    parked_ids = {job.id for job in parked}
+    unlisted = [
+        job for job in await unreadable_jobs(store, project_ids) if job.id not in parked_ids
+    ]
+    parked += tuple(await views.jobs(services, actor, unlisted[: JOBS - len(parked)]))
+    totals["parked"] = max(totals["parked"], len(parked_ids) + len(unlisted))
     return StatusOut(
         timezone=services.settings.server.timezone,
         nodes=tuple(map(views.node, (await nodes.survey(services, actor)).members)),
@@ -87,7 +96,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         stalled=await views.stalls(services, attention.stalls),
         failing=await jobs("failing", attention.where),
         attention=await views.stalls(services, attention.problems),
-        parked=await jobs("parked", JobFilter(project_ids=project_ids, parked=True)),
+        parked=parked,
         overdue=tuple(await views.jobs(services, actor, late[:JOBS])),
         totals=totals,
         server_problems=tuple(

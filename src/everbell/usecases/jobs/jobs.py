@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from everbell.core import rights
 from everbell.core.health.health import Examiner, with_problems
 from everbell.core.health.records import note_resolved
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -20,6 +21,7 @@ from everbell.domain.errors import (
     NotFoundError,
     StoreConflict,
     StoreError,
+    unreadable_definition,
 )
 from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.edits import (
@@ -282,6 +284,8 @@ async def _edited(
     if not is_approved:
         [seen] = await control.as_seen(services, actor, [job])
     requested = await services.offload.run(edit, seen)
+    if not is_readable(job) and requested.definition.action == job.definition.action:
+        raise unreadable_definition()  # that is the placeholder's action
     draft = await services.offload.run(settled_draft, requested, seen)
     new = draft.definition
     if new.start_by_url and not job.definition.start_by_url:

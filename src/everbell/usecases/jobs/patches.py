@@ -7,6 +7,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
+from everbell.domain.database.stored import is_readable
+from everbell.domain.errors import unreadable_definition
 from everbell.domain.job import Job
 from everbell.shapes.job import Draft, Fallbacks, to_change
 from everbell.usecases import views
@@ -39,6 +41,8 @@ async def change(
     [shown] = await views.jobs(services, actor, [job])
 
     def edit(current: Job) -> Draft:
+        if merge and not is_readable(current):  # the patch would be merged into a placeholder
+            raise unreadable_definition()
         draft = to_change(body, current, shown, merge=merge, fallbacks=fallbacks(services))
         whole = with_hidden_choices(draft.definition, current.definition, caller_format)
         return replace(draft, definition=whole)

@@ -27,6 +27,7 @@ from everbell.domain.machines.takers import is_live_worker
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, Attempt, Run, RunKey
+from everbell.domain.run_input import UnreadableInput, decode_input
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
 from everbell.domain.runs.turns import TOO_MANY_REQUESTS
@@ -75,6 +76,8 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
     store = services.store
     if run.cancel_requested or not is_unstarted(run):
         return Explanation(reason_text(run))
+    if unreadable := await _unreadable_input_text(store, run):
+        return Explanation(unreadable)
     if is_waiting(run, now_us):
         return _waiting_for(Wait.NEEDED_JOBS, await waits_text(store, job, run, now_us))
     if run.due_us > now_us + SOON_US or awaits_retry(run, now_us):
@@ -87,6 +90,16 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
     if needs_place and await _has_left_queue(store, run.key):
         obstacle = Explanation("")
     return _with_time_of_retry(run, _or_stored(run, job, obstacle, now_us))
+
+
+async def _unreadable_input_text(store: Store, run: Run) -> str:
+    """Return why this version can't start a run with these parameters; "" = it can."""
+    try:
+        if run.key.trigger_id:  # only a request has parameters
+            decode_input(await store.read_input(run.key))
+    except UnreadableInput as error:
+        return f"waiting, because {error.message}; {error.hint}"
+    return ""
 
 
 class _ReadOnce:

@@ -24,9 +24,9 @@ from everbell.domain.run_input import (
     NO_INPUT,
     RunInput,
     data_problems,
-    decode_input,
     encode_input,
     input_warnings,
+    shown_input,
 )
 from everbell.domain.runs.keys import is_future, is_of_slot, repair_key, retry_key
 from everbell.domain.runs.repair_advice import advise, repair_command
@@ -183,7 +183,7 @@ async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunK
     await check_retry(services, job, run, work)
     new = await new_retry(services, job, run, key, work)
     new = msgspec.structs.replace(new, input=await services.store.read_input(run.key))
-    _warn_of_unread_input(services, job, decode_input(new.input))
+    _warn_of_unread_input(services, job, shown_input(new.input))
     return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
 
 
@@ -238,7 +238,7 @@ async def _queue(services: Services, job: Job, new: NewRun, store: Store) -> Run
     if job.quarantined:
         raise ConflictError(
             f"job {job.id} is quarantined: {job.quarantined}",
-            hint="it runs again when a node can read it; upgrade Everbell or tzdata, or edit it",
+            hint="it runs again when a node can read it; upgrade Everbell or tzdata",
         )
     run = await store.enqueue(new, services.clock.now_us())
     services.hints.changed(Change())
@@ -348,4 +348,4 @@ async def output(
 async def input_of(services: Services, actor: Actor, run: Run) -> RunInput:
     """Return the parameters of a run."""
     require_on(actor, "read", run)
-    return decode_input(await services.store.read_input(run.key))
+    return shown_input(await services.store.read_input(run.key))

@@ -1,0 +1,64 @@
+"""Finds the jobs and alerts that this version can't read, usually after a rollback.
+
+No index shows them, and most never come due to be quarantined. So a node reads all definitions
+once after a later release has used the database, and records the result. Otherwise, only the
+alerts and the first few hundred jobs are read. All functions raise StoreError.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from everbell.core.lookup import all_jobs
+from everbell.domain import meta_keys
+from everbell.domain.cluster.formats import FORMAT
+from everbell.domain.database.stored import is_readable
+from everbell.domain.job import Job, Record
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+
+ALWAYS_READ = 500
+"""How many jobs, and how many alerts, each call reads. That is all of most installations."""
+RECORDED_MAX = 1000
+HINT = "upgrade Everbell, or replace each whole definition with `everbell apply`"
+
+
+class _Search(Record, frozen=True):
+    """The result of reading all definitions."""
+
+    until_us: int = 0
+    """The last heartbeat of a later release's node before the search."""
+    job_ids: tuple[int, ...] = ()
+
+
+async def unreadable_jobs(store: Store, project_ids: tuple[int, ...] | None = None) -> list[Job]:
+    """Return the unreadable jobs and alerts of projects (None = all) by id, from bounded reads."""
+    page = Page(limit=ALWAYS_READ, max_bytes=PAGE_BYTES, most_counted=1)
+    alerts, _ = await store.list_jobs(JobFilter(project_ids=project_ids, notifies=True), page)
+    first_jobs, _ = await store.list_jobs(JobFilter(project_ids=project_ids), page)
+    recorded_ids = (await _last_search(store)).job_ids
+    recorded = await store.get_jobs(recorded_ids) if recorded_ids else []
+    jobs = {
+        job.id: job
+        for job in (*alerts, *first_jobs, *recorded)
+        if not is_readable(job)
+        if project_ids is None or job.project_id in project_ids
+    }
+    return [jobs[job_id] for job_id in sorted(jobs)]
+
+
+async def search_after_rollback(store: Store) -> None:
+    """Read all definitions, if a node of a later release has run since the last search."""
+    later_nodes = [node for node in await store.list_nodes() if node.format > FORMAT]
+    until_us = max((node.heartbeat_us for node in later_nodes), default=0)
+    if not later_nodes or until_us <= (await _last_search(store)).until_us:
+        return
+    job_ids = [job.id async for job in all_jobs(store, JobFilter()) if not is_readable(job)]
+    search = _Search(until_us=until_us, job_ids=tuple(job_ids[:RECORDED_MAX]))
+    await store.overwrite_meta(meta_keys.UNREADABLE_JOBS, msgspec.json.encode(search).decode())
+
+
+async def _last_search(store: Store) -> _Search:
+    try:
+        return msgspec.json.decode(await store.read_meta(meta_keys.UNREADABLE_JOBS), type=_Search)
+    except msgspec.MsgspecError:  # there was none, or a later release has stored another form
+        return _Search()
