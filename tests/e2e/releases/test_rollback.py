@@ -1,0 +1,371 @@
+"""The third promise: going back one release, and forward again, loses and repeats nothing.
+
+Two projects have the same waiting work. The previous release does that of one. That of the other
+waits through the rollback, until this version is back. Holds keep the work waiting, so the speed of
+the machine doesn't decide which release does it.
+
+If a new column or field is reported as unused, add waiting work that depends on it.
+"""
+
+import json
+import math
+import re
+import sqlite3
+import subprocess
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from support.nodes import BUSY, until
+from support.releases import PREVIOUS, ReleasedNode, ask, checkout, environment
+from support.rqlite_cluster import RqliteCluster
+from support.stored_additions import (
+    APP_COMMAND,
+    Tables,
+    stored_fields,
+    unused_new_columns,
+    unused_new_fields,
+)
+
+pytestmark = [pytest.mark.e2e]
+
+PROJECTS = ("during", "after")
+"""Named for when their work is done: during the rollback, or after it."""
+HOUR_S = 3600
+LEAD_S = 4
+"""The time until the first slot. Even on a busy machine, one command stores the jobs sooner."""
+STARTED_EARLY = ("flaky", "leader", "broken")
+"""The jobs whose end leaves work: a retry, a follower and an alert's message."""
+LEFT_WAITING = {
+    "deferred": 1,
+    "flaky": 1,
+    "held": 2,
+    "export": 3,
+    "check": 1,
+    "dependent": 1,
+    "follower": 1,
+    "alert": 1,
+    "once": 1,
+}
+"""How many requests each path gets from a project's waiting work. The check finds nothing to do."""
+
+
+class Call(NamedTuple):
+    """A request without what differs between two installations: ids, tokens and absolute times."""
+
+    project: str
+    path: str
+    query: str
+    content: str
+
+
+class Receiver(ThreadingHTTPServer):
+    """Records requests, and answers them once ``may_answer`` is set."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.calls = []
+        self.may_answer = threading.Event()
+        self.first_slot_s = 0
+
+    def record(self, target, body):
+        """Record a request, and return the status of its response."""
+        location, _, query = target.partition("?")
+        _, project, path = location.split("/")
+        query = re.sub(r"\d+", lambda time_s: str(int(time_s[0]) - self.first_slot_s), query)
+        run = body.get("run", {})
+        parent = body.get("parent", {})
+        content = {
+            "trigger": run.get("trigger"),
+            "attempt": run.get("attempt"),
+            "parent": [parent.get("job"), parent.get("state")],
+            "data": None if path == "alert" else body.get("data"),  # a message has ids and times
+        }
+        self.calls.append(Call(project, path, query, json.dumps(content)))
+        if path == "broken" or (path == "flaky" and run["attempt"] == 1):
+            return 500
+        return 204 if path == "check" else 200
+
+    def paths(self, project):
+        return Counter(call.path for call in self.calls if call.project == project)
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        status = self.server.record(self.path, json.loads(body))
+        self.server.may_answer.wait()
+        self.send_response(status)
+        self.send_header("content-length", "0")
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def iso(time_s):
+    return datetime.fromtimestamp(time_s, UTC).isoformat()
+
+
+def jobs_of(project, receiver):
+    """Return the jobs of a project."""
+    address = f"http://127.0.0.1:{receiver.server_port}/{project}"
+    first_s = receiver.first_slot_s
+
+    def job(name, query="", **fields):
+        action = {"kind": "http", "url": f"{address}/{name}?{query}", "template": bool(query)}
+        return {"name": name, "project": project, "action": action, "timeout": 300, **fields}
+
+    slot = "slot=${run.slot:unix}"
+    period = "from=${run.previous_slot:unix}&to=${run.slot:unix}"
+    # The first slot of an interval comes one interval after its start.
+    hourly = {"schedule": "@every 1h", "start_at": iso(first_s - 8 * HOUR_S)}
+    two_slots = {"schedule": "@every 1s", "start_at": iso(first_s - 1), "end_at": iso(first_s + 1)}
+    catches_up = {"misfire": {"policy": "all"}, "overlap": "queue"}
+    misses = {"misfire": {"policy": "all", "window": 0}, "overlap": "queue"}
+    check = {"kind": "http", "url": f"{address}/check"}
+    alert = {"kind": "notify", "to": [f"{address}/alert"], "on": ["failure"], "jobs": ["broken"]}
+    return [
+        job("deferred"),
+        job("flaky", retry={"max": 1, "delay": 1}),
+        job("held", slot, **two_slots, **catches_up),
+        job("export", period, **hourly, **misses),
+        job("checked", slot, check=check, **hourly, **misses),
+        job("dependent", slot, needs={"jobs": ["held"]}, **hourly, **catches_up),
+        job("follower"),
+        job("leader", then=[{"job": "follower", "delay": 1}]),
+        job("broken", retry={"max": 0}),
+        {"name": "alert", "project": project, "action": alert},
+        job("once", slot, schedule=f"@at {iso(first_s)}"),
+    ]
+
+
+class Installation:
+    """A database that the previous release has set up, a node of this version, and a receiver."""
+
+    def __init__(self, directory, url):
+        self.directory = directory
+        self.node = ReleasedNode(PREVIOUS, directory, url).sibling()
+        self.tables = Tables(directory, url)
+        self.previous_columns = self.tables.columns()
+        for project in PROJECTS:
+            self.node.cli("project", "create", project)
+        self.receiver = Receiver()
+        threading.Thread(target=self.receiver.serve_forever, args=(0.05,), daemon=True).start()
+
+    def close(self):
+        self.node.close()
+        self.receiver.may_answer.set()
+        self.receiver.shutdown()
+        self.receiver.server_close()
+
+    def leave_waiting_work(self):
+        """Let this version leave each kind of waiting work in both projects, and stop it."""
+        self._create_jobs_and_pass_their_slots()
+        self.node.start()
+        for project in PROJECTS:
+            self._start_early_runs_and_hold(project)
+        self.receiver.may_answer.set()
+        for project in PROJECTS:
+            self._request_work(project)
+        until(lambda: self._count_runs("state IN ('claimed', 'running')") == 0, 20, "runs end")
+        for project in PROJECTS:
+            for job in ("flaky", "dependent", "follower", "alert"):
+                self._wait_for_run(project, job, "queued")
+        assert self.node.stop() == 0
+        for project in PROJECTS:
+            assert self.receiver.paths(project) == Counter(STARTED_EARLY)
+        self.receiver.calls.clear()
+
+    def _create_jobs_and_pass_their_slots(self):
+        first_slot_s = math.ceil(time.time()) + LEAD_S
+        self.receiver.first_slot_s = first_slot_s
+        jobs = [job for project in PROJECTS for job in jobs_of(project, self.receiver)]
+        (self.directory / "jobs.json").write_text(json.dumps(jobs))
+        self.node.cli("job", "import", "jobs.json")
+        for project in PROJECTS:
+            for job in ("held", "once", "alert"):
+                self.node.cli("hold", "job", job, "--project", project)
+        # A node that starts later than `engine.misfire_grace` has missed the first slot.
+        until(lambda: time.time() > first_slot_s + 1.1, 10, "the slots are overdue")
+
+    def _start_early_runs_and_hold(self, project):
+        self._wait_for_run(project, "export", "missed")
+        self._wait_for_run(project, "checked", "missed")
+        self._wait_for_run(project, "dependent", "queued")
+        for job in STARTED_EARLY:
+            self.node.make(f"/jobs/{job}/runs?project={project}", {})
+        until(lambda: set(STARTED_EARLY) <= set(self.receiver.paths(project)), 20, "runs start")
+        self.node.make("/holds", {"scope": "project", "target": project, "pause_retries": True})
+
+    def _request_work(self, project):
+        first_slot_s = self.receiver.first_slot_s
+        deferred = {"at": iso(time.time() + 2), "data": {"order": 7}}
+        self.node.make(f"/jobs/deferred/runs?project={project}", deferred)
+
+        edit = {"schedule": "@every 2h"}
+        status, answer = self.node.call("PATCH", f"/jobs/export?project={project}", edit)
+        assert status == 200, answer
+        backfill = {"from": iso(first_slot_s - 5 * HOUR_S), "to": iso(first_slot_s + 1)}
+        self.node.make(f"/jobs/export/backfill?project={project}", backfill)
+
+        repair = {"project": project, "job": "checked", "include": ["scheduled", "never_ran"]}
+        self.node.make("/failed-work/retry", repair)
+        self._wait_for_run(project, "checked", "queued")
+
+    def _wait_for_run(self, project, job, state):
+        query = f"&project={project}&job={job}&state={state}"
+        until(lambda: self.node.runs(query), 10, f"{project}/{job} has a {state} run")
+
+    def _count_runs(self, condition):
+        [[count]] = self.tables.query(f"SELECT count(*) FROM runs WHERE {condition}")
+        return count
+
+    def _project_id(self, project):
+        [[project_id]] = self.tables.query(f"SELECT id FROM projects WHERE name = '{project}'")
+        return project_id
+
+    def _release_commands(self, project):
+        project_id = self._project_id(project)
+        holds = self.tables.query(f"""
+            SELECT id FROM holds
+            WHERE scope = 'project' AND target_id = {project_id}
+            OR scope = 'job' AND target_id IN (SELECT id FROM jobs WHERE project_id = {project_id})
+        """)
+        return [f"hold release {hold_id} --missed each" for (hold_id,) in holds]
+
+    def _is_done(self, project):
+        """One query reads both tables, because a slot moves from its job to a run."""
+        project_id = self._project_id(project)
+        next_hour_us = (self.receiver.first_slot_s + HOUR_S) * 1_000_000
+        return not self.tables.query(f"""
+            SELECT 1 FROM jobs WHERE project_id = {project_id} AND next_slot_us < {next_hour_us}
+            UNION ALL
+            SELECT 1 FROM runs
+            WHERE project_id = {project_id} AND state IN ('queued', 'claimed', 'running')
+            -- An alert's summary of further failures is due only after minutes.
+            AND trigger_id NOT LIKE '%-rest'
+        """)
+
+    def work_in_application(self, release):
+        """Let an application that embeds a release do the first project's work."""
+        ask(release, self._release_commands("during"), self.directory)
+        with embedded(release, self.directory) as application:
+            until(lambda: application.poll() is not None or self._is_done("during"), 20, "work")
+
+    def work_in_this_version(self):
+        """Let this version do the rest."""
+        for command in self._release_commands("after"):
+            self.node.cli(*command.split())
+        self.node.start()
+        until(lambda: all(map(self._is_done, PROJECTS)), 20, "all work is done")
+        assert self.node.stop() == 0
+
+
+@contextmanager
+def embedded(release, directory):
+    """Run an application with a release, and check that it ends well. None = this version."""
+    with subprocess.Popen(
+        APP_COMMAND,
+        cwd=directory,
+        env=environment(release),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as application:
+        try:
+            yield application
+            printed, _ = application.communicate(timeout=BUSY * 30)
+        finally:
+            application.kill()
+    assert application.returncode == 0
+    source = Path(printed.splitlines()[0])
+    assert source.is_relative_to(checkout(release) / "src"), "another version has run"
+
+
+@pytest.fixture
+def install(request, database, tmp_path):
+    """Return a function that makes an installation with a database of its own."""
+
+    def make(name):
+        url = ""
+        if database == "postgres":
+            server = request.getfixturevalue("postgres_server")
+            url = server.url(server.new_database())
+        if database == "rqlite":
+            cluster = RqliteCluster()
+            request.addfinalizer(cluster.close)
+            url = cluster.url
+        installation = Installation(tmp_path / name, url)
+        request.addfinalizer(installation.close)
+        return installation
+
+    return make
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
+def test_the_receiver_gets_the_same_requests_as_without_a_rollback(database, install):
+    control = install("control")
+    rolled_back = install("rolled-back")
+    both = (control, rolled_back)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(Installation.leave_waiting_work, both))
+        unused_columns = unused_new_columns(rolled_back.tables, rolled_back.previous_columns)
+        unused_fields = unused_new_fields(rolled_back.tables, stored_fields(PREVIOUS))
+
+        list(pool.map(Installation.work_in_application, both, (None, PREVIOUS)))
+        assert rolled_back.receiver.paths("after") == {}
+        list(pool.map(Installation.work_in_this_version, both))
+
+    for project in PROJECTS:
+        assert control.receiver.paths(project) == LEFT_WAITING
+    expected = Counter(control.receiver.calls)
+    received = Counter(rolled_back.receiver.calls)
+    lost = expected - received
+    added = received - expected
+    assert received == expected, f"lost: {list(lost)}\nadded: {list(added)}"
+    assert unused_columns == set()
+    assert unused_fields == set()
+    rolled_back.node.cli("verify")
+
+
+def test_new_columns_with_only_their_default_are_found(tmp_path):
+    tables = Tables(tmp_path, url="")
+    with closing(sqlite3.connect(tmp_path / "everbell.db")) as connection:
+        connection.executescript("CREATE TABLE runs (id, old); INSERT INTO runs (id) VALUES (1)")
+        earlier_columns = tables.columns()
+
+        connection.executescript("""
+            ALTER TABLE runs ADD COLUMN nullable;
+            ALTER TABLE runs ADD COLUMN unused DEFAULT 'no';
+            ALTER TABLE runs ADD COLUMN used DEFAULT 0;
+            INSERT INTO runs (id, used) VALUES (2, 1);
+            CREATE TABLE empty (id);
+        """)
+
+    assert unused_new_columns(tables, earlier_columns) == {
+        "runs.nullable",
+        "runs.unused",
+        "empty.id",
+    }
+
+
+def test_new_fields_with_only_their_default_are_found(new_node):
+    node = new_node()
+    tables = Tables(node.directory, url="")
+    used = {"Definition.retry", "Retry.max", "CommandAction.argv", "RunInput.args"}
+    unused = {"Definition.needs", "Retry.multiplier", "HttpAction.url", "RunInput.env"}
+    earlier_fields = stored_fields(None) - used - unused
+
+    node.cli("job", "create", "greet", "--retries", "2", "--", "echo")
+    node.cli("job", "run", "greet", "--arg", "hello")
+
+    assert unused_new_fields(tables, earlier_fields) == unused
