@@ -70,7 +70,7 @@ def test_what_is_refused_is_said(server: PostgresServer, home: Path) -> None:
         f"postgresql://x@127.0.0.1:{free_port()}/x": (7, "can't be reached", "database.addr"),
         "postgresql://x@no-such-host.invalid/x": (7, "can't be reached", "database.url"),
         server.url("latin"): (1, "LATIN1", "ENCODING 'UTF8'"),
-        server.url(newer): (1, "schema version 999", "database.url"),
+        server.url(newer): (1, "schema version 999", "use the newer Everbell"),
         server.url(name, "plain"): (2, "has no tables yet", "everbell init"),
         "postgresql://x@h:port/x": (2, "database.url", "postgresql://USER"),
         "postgresql://x:secret-word@more@h/x": (2, "database.url", "%40"),
@@ -95,6 +95,7 @@ async def _make_newer(url: str) -> None:
     await _make_tables(url)
     con = await asyncpg.connect(url)
     await con.execute("INSERT INTO everbell.schema_version VALUES (999)")
+    await con.execute("DELETE FROM everbell.meta WHERE key = 'oldest_format'")
     await con.close()
 
 

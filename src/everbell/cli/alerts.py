@@ -25,6 +25,7 @@ from everbell.cli.messages import (
 from everbell.cli.output import Column, count, print_answer, some
 from everbell.cli.values import default_help
 from everbell.client.errors import BadRequest, Conflict, Invalid
+from everbell.domain.errors import unreadable_definition
 from everbell.domain.job import NEW_ALERT_ON, AlertOn, NotifyAction
 from everbell.domain.jobs.selectors import covered_text
 from everbell.domain.projects.hints import project_flag
@@ -48,7 +49,7 @@ COLUMNS: list[Column] = [
     ("TAGS", "action.tags"),
     ("ENABLED", "enabled"),
     ("LAST", "last_run"),
-    ("STATUS", "last_status"),
+    ("STATUS", "quarantined|last_status"),
 ]
 LISTED: list[Column] = [*COLUMNS, ("COVERS", "covers")]
 
@@ -152,6 +153,8 @@ def _warn_about_other_projects(api: Api, own_project: str) -> None:
 def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:
     """Return an alert. Raises NotFoundError, and UsageError for any other job."""
     job = get_job(api, key, project)
+    if job["action"]["kind"] != "notify" and job["quarantined"]:
+        raise unreadable_definition()
     if job["action"]["kind"] != "notify":
         raise UsageError(f"job `{job['name']}` is not an alert", hint="see `everbell alert list`")
     return job

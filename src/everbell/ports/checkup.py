@@ -72,5 +72,6 @@ class Checkup(Record, frozen=True):
     @property
     def has_usable_tables(self) -> bool:
         """Whether this version can read the tables as they are. Otherwise, little was checked."""
-        is_allowed = self.schema > self.newest and allows_this_version(self.oldest_format)
-        return self.schema == self.newest or is_allowed
+        return self.schema == self.newest or (
+            self.schema > self.newest and allows_this_version(self.oldest_format)
+        )

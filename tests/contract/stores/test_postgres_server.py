@@ -317,6 +317,7 @@ async def test_a_newer_schema_and_another_programs_are_refused(
     store = await PostgresStore.open(postgres_server.url(name))
     await store.close()
     postgres_server.sql("INSERT INTO everbell.schema_version VALUES (999)", name)
+    postgres_server.sql("DELETE FROM everbell.meta WHERE key = 'oldest_format'", name)
     with pytest.raises(StoreCorrupt, match="999"):
         await PostgresStore.open(postgres_server.url(name))
     foreign = postgres_server.new_database()

@@ -106,6 +106,8 @@ def test_what_this_version_cannot_read_stays_whole_and_visible(node, database, u
         assert "newer" in shown
         assert "pager" in shown
 
+    assert "can't be read" in command(node, "alert", "list").stdout
+
     for edit in (["--", "true"], ["--tag", "x"]):
         assert command(node, "job", "edit", "newer", *edit).returncode == CONFLICT
     exported = command(node, "export", "--owner", "team")

@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.e2e]
 PROJECTS = ("during", "after")
 """Named for when their work is done: during the rollback, or after it."""
 HOUR_S = 3600
-LEAD_S = 4
+LEAD_S = 8
 """The time until the first slot. Even on a busy machine, one command stores the jobs sooner."""
 STARTED_EARLY = ("flaky", "leader", "broken")
 """The jobs whose end leaves work: a retry, a follower and an alert's message."""

@@ -25,12 +25,13 @@ echo start >> "$0.log"
 until [ -e "$0.gate" ]; do sleep 0.2; done
 echo end >> "$0.log"
 """
+GO_BACK = "Go back with a backup"
 RAN_ONCE = ["start", "end"]
 
 
 def guide(heading, start, **values):
     """Return the arguments of a section's first such command, with its placeholders filled in."""
-    name = "reference/upgrade-archive.md" if heading == "Go back with a backup" else "how-to/upgrade.md"
+    name = "reference/upgrade-archive.md" if heading == GO_BACK else "how-to/upgrade.md"
     page = (ROOT / "docs" / name).read_text()
     section = page.partition(f"\n## {heading}\n")[2].partition("\n#")[0]
     command = re.search(rf"`everbell ({re.escape(start)}[^`]*)`", section)
@@ -116,15 +117,15 @@ def check_upgrade(machine, kept):
 def restore(machine, kept, done_run_id):
     machine.installed = PREVIOUS
     shutil.copy(kept / ".everbell", machine.directory)
-    machine.run([*guide("Go back with a backup", "restore", FILE=str(kept / "before.db")), "--yes"])
+    machine.run([*guide(GO_BACK, "restore", FILE=str(kept / "before.db")), "--yes"])
     machine.start()
-    waiting = json.loads(machine.run([*guide("Go back with a backup", "run list"), "--json"]))["data"]
+    waiting = json.loads(machine.run([*guide(GO_BACK, "run list"), "--json"]))["data"]
     assert [run["id"] for run in waiting] == [done_run_id]
-    machine.run(guide("Go back with a backup", "run cancel", ID=done_run_id))
-    holds = json.loads(machine.run([*guide("Go back with a backup", "hold list"), "--json"]))["data"]
+    machine.run(guide(GO_BACK, "run cancel", ID=done_run_id))
+    holds = json.loads(machine.run([*guide(GO_BACK, "hold list"), "--json"]))["data"]
     assert {hold["scope"] for hold in holds} == {"all", "job"}
     for hold in holds:
-        machine.run(guide("Go back with a backup", "hold release", ID=str(hold["id"])))
+        machine.run(guide(GO_BACK, "hold release", ID=str(hold["id"])))
 
 
 def test_the_upgrade_and_the_way_back_neither_kill_nor_repeat_a_job(tmp_path, monkeypatch):
@@ -145,7 +146,7 @@ def test_the_upgrade_and_the_way_back_neither_kill_nor_repeat_a_job(tmp_path, mo
         assert len(machine.node.runs("&state=succeeded")) == 1
         check_upgrade(machine, tmp_path)
 
-        machine.run(guide("Go back with a backup", "stop"))
+        machine.run(guide(GO_BACK, "stop"))
         machine.finish_after_grace("pay", new)
         restore(machine, tmp_path, payment["id"])
         machine.start_job("later")

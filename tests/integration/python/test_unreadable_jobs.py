@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import json
+import os
 
 from msgspec.structs import replace
 
@@ -10,6 +12,7 @@ from everbell.domain.cluster.formats import FORMAT
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.health import unreadable
 from support import aged
+from support.cli import everbell
 from support.contracts.making import add_job, node
 
 
@@ -62,3 +65,15 @@ async def test_all_jobs_are_read_only_once_after_a_rollback(sqlite_file, monkeyp
         await unreadable.search_after_rollback(store)
 
         assert [job.name for job in await unreadable.unreadable_jobs(store)] == ["second"]
+
+
+def test_an_import_replaces_its_unreadable_job_instead_of_adding_another(tmp_path):
+    (tmp_path / "lines").write_text("0 3 * * * echo hi\n")
+    for words in (["init", "."], ["import", "crontab", "lines"]):
+        assert everbell(tmp_path, os.environ, *words).returncode == 0
+    add_newer_field(next(tmp_path.glob("*.db")), 1)
+
+    everbell(tmp_path, os.environ, "import", "crontab", "lines")
+
+    [job] = json.loads(everbell(tmp_path, os.environ, "job", "list", "--json").stdout)["data"]
+    assert job["schedule"] == "0 3 * * *"

@@ -115,7 +115,8 @@ def _read_jobs(api: Api, project: str | None, owner: str | None) -> _Jobs:
                 names.add(job)
                 if "copy_of" in job:  # a job that runs on each machine makes its own copies
                     continue
-                if _is_placeholder(job):  # its owner is unknown too
+                is_of_others = owner is not None and job["owner"] not in {owner, ""}
+                if _is_placeholder(job) and not is_of_others:  # its owner may be unknown
                     unreadable.append(job["name"])
                 elif owner in {None, job["owner"]}:
                     body = without_defaults(job, JobIn)

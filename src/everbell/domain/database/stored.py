@@ -72,14 +72,19 @@ def outline(definition: Definition) -> Definition:
     return msgspec.structs.replace(definition, action=CommandAction(argv=()), check=None, data=None)
 
 
-def placeholder(name: str) -> Definition:
+def placeholder(name: str, owner: str = "") -> Definition:
     """Return the placeholder for an unreadable definition: a command without arguments."""
-    return Definition(name=name, action=CommandAction(argv=()))
+    return Definition(name=name, action=CommandAction(argv=()), owner=owner)
+
+
+def is_placeholder(definition: Definition, name: str) -> bool:
+    """Return whether a definition only stands in for the unreadable one of the job ``name``."""
+    return definition == placeholder(name, definition.owner)
 
 
 def is_readable(job: Job) -> bool:
     """Return whether this process could read the job's definition; other nodes may differ."""
-    return not job.quarantined or job.definition != placeholder(job.name)
+    return not job.quarantined or not is_placeholder(job.definition, job.name)
 
 
 def decode(text: str | None, name: str) -> tuple[Definition, str]:
@@ -90,7 +95,22 @@ def decode(text: str | None, name: str) -> tuple[Definition, str]:
     try:
         return _decode(text or ""), ""
     except msgspec.MsgspecError as error:
-        return placeholder(name), f"the stored definition can't be read: {error}"
+        stand_in = placeholder(name, _owner_in(text or ""))
+        return stand_in, f"the stored definition can't be read: {error}"
+
+
+class _Owned(msgspec.Struct):
+    """Unlike a ``Record``, it ignores other fields."""
+
+    owner: str = ""
+
+
+def _owner_in(text: str) -> str:
+    """Return the owner of an unreadable job. Without it, an import would create the job again."""
+    try:
+        return msgspec.json.decode(text, type=_Owned).owner
+    except msgspec.MsgspecError:
+        return ""
 
 
 def fitting(items: Iterable[T], size: Callable[[T], int], max_bytes: int | None) -> list[T]:

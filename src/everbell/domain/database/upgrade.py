@@ -25,9 +25,10 @@ _HINT = (
     " (Django: `manage.py migrate`)"
 )
 
-READ_OLDEST_FORMAT = f"SELECT value FROM meta WHERE key = '{meta_keys.OLDEST_FORMAT}'"  # noqa: S608
+_KEY = meta_keys.OLDEST_FORMAT
+READ_OLDEST_FORMAT = f"SELECT value FROM meta WHERE key = '{_KEY}'"  # noqa: S608
 STORE_OLDEST_FORMAT = (
-    f"INSERT INTO meta (key, value) VALUES ('{meta_keys.OLDEST_FORMAT}', '{OLDEST_NODE_FORMAT}')"  # noqa: S608
+    f"INSERT INTO meta (key, value) VALUES ('{_KEY}', '{OLDEST_NODE_FORMAT}')"  # noqa: S608
     " ON CONFLICT (key) DO UPDATE SET value = excluded.value"
 )
 """Statements for all databases."""

@@ -46,6 +46,8 @@ FAILURES = (
     OverflowError,
 )
 """What the driver raises if a connection or a statement fails."""
+_TERMINATED = (asyncpg.AdminShutdownError, asyncpg.ConnectionDoesNotExistError)
+"""What a login raises if its session is ended, depending on how far it had come."""
 
 
 class Pool:
@@ -77,6 +79,7 @@ class Pool:
         self._pause_s = 0.0
         self._pause_ends_at = 0.0
         self._refusal: BaseException | None = None
+        self._was_login_terminated = False
 
     # --- calls ---
 
@@ -222,6 +225,7 @@ class Pool:
             return
         if error is None:
             self._end_pause()
+            self._was_login_terminated = False
             self._size.on_accepted()
             self._idle.append(login.result())
             if len(self._idle) + len(self._busy) == self.size:
@@ -238,6 +242,9 @@ class Pool:
         elif self._logins and isinstance(error, asyncpg.PostgresError):
             # The server responds, so another login may have taken its last free connection.
             self._size.on_refused(self._open_count())
+        elif isinstance(error, _TERMINATED) and not self._was_login_terminated:
+            # An administrator has ended all sessions, including this one. That is no refusal.
+            self._was_login_terminated = True
         else:
             self._pause_after(error)
 

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from starlette.responses import Response
 
 from everbell.domain.alerts.alerts import REST
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.fields import MASK
 from everbell.domain.job import Definition, Job, NotifyAction
@@ -62,17 +63,18 @@ async def _row(visit: Visit, job: Job) -> Row:
     return Row(job, masked_addresses(_action(job).to), last)
 
 
-async def _rows(visit: Visit, where: JobFilter, part: Page) -> tuple[list[Row], int]:
-    listed_jobs, total = await jobs.list_all(visit.services, visit.actor, where, part)
+async def _rows(visit: Visit, listed_jobs: list[Job]) -> list[Row]:
     alerts = [job for job in listed_jobs if kind_of(job.definition.action).sends_messages]
-    return await asyncio.gather(*(_row(visit, job) for job in alerts)), total
+    return await asyncio.gather(*(_row(visit, job) for job in alerts))
 
 
 async def failing(visit: Visit) -> list[Row]:
     """Return the enabled alerts whose last message didn't arrive."""
 
     async def search(_: Pause) -> list[Row]:
-        rows, _total = await _rows(visit, JobFilter(notifies=True, enabled=True), Page(limit=SHOWN))
+        where = JobFilter(notifies=True, enabled=True)
+        listed, _total = await jobs.list_all(visit.services, visit.actor, where, Page(limit=SHOWN))
+        rows = await _rows(visit, listed)
         return [row for row in rows if row.last and row.last.error]
 
     key = ("failing alerts", visit.actor.project_id)
@@ -104,10 +106,15 @@ async def covers_any_job(visit: Visit) -> bool:
 @Route("GET", "alerts")
 async def list_alerts(visit: Visit) -> Response:
     """List alerts, each with its last message."""
-    rows, total = await _rows(visit, JobFilter(notifies=True, order="name"), wanted(visit))
+    where = JobFilter(notifies=True, order="name")
+    listed, total = await jobs.list_all(visit.services, visit.actor, where, wanted(visit))
+    rows = await _rows(visit, listed)
+    unreadable = [job for job in listed if not is_readable(job)]
     owners = (row.job.project_id for row in rows)
     covered = {row.job.id: await _covered(visit, row.job) for row in rows}
-    return await show_list(visit, "alerts.html", total, owners, rows=rows, covered=covered)
+    return await show_list(
+        visit, "alerts.html", total, owners, rows=rows, covered=covered, unreadable=unreadable
+    )
 
 
 @Route("GET", "alerts/{id}")

@@ -101,6 +101,7 @@ def test_a_damaged_database(ready):
 @pytest.mark.parametrize(("version", "level", "code"), [(99, "bad", 1), (1, "warn", 0)])
 def test_schemas_of_other_versions(ready, version, level, code):
     change(f"PRAGMA user_version = {version}")
+    change("DELETE FROM meta WHERE key = 'oldest_format'")
     assert levels(ready, "schema", code) == [level]
 
 

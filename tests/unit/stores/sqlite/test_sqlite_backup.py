@@ -88,6 +88,7 @@ async def test_a_copy_that_cannot_be_trusted_is_refused(store, tmp_path, what):
     elif what in {"foreign", "newer"}:
         db = apsw.Connection(str(copy))
         db.execute("PRAGMA application_id = 7" if what == "foreign" else "PRAGMA user_version = 99")
+        db.execute("DELETE FROM meta WHERE key = 'oldest_format'")
         db.close()
     else:
         raw = bytearray(copy.read_bytes())

@@ -99,9 +99,10 @@ async def test_a_page_of_flipped_bits_is_refused(file: Path, place: float) -> No
 
 async def test_a_newer_schema_is_refused_with_a_next_step(file: Path) -> None:
     change(file, f"PRAGMA user_version = {migrations()[-1][0] + 1}")
+    change(file, "DELETE FROM meta WHERE key = 'oldest_format'")
     error = await refused(file)
     assert isinstance(error, StoreCorrupt)
-    assert "newer everbell" in error.hint
+    assert "newer Everbell" in error.hint
 
 
 async def test_the_database_of_another_program_is_refused(tmp_path: Path) -> None:
