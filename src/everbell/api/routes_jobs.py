@@ -32,6 +32,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.job import Job
+from everbell.domain.jobs.notes import note_fields
 from everbell.domain.jobs.order import KEY_TYPES
 from everbell.domain.jobs.selectors import split_tags
 from everbell.domain.run import RunKey, State
@@ -144,7 +145,7 @@ async def create_jobs(call: Call) -> Response:
     shown = await views.jobs(call.services, call.actor, created, are_new=not is_replay)
     notes += await job_warnings.of_jobs(call.services, call.actor, created)
     notes += await job_warnings.of_new(call.services, [job.definition for job in created])
-    extra: dict[str, Any] = {"notes": notes} if notes else {}
+    extra = note_fields(notes)
     if is_earlier_route and not is_array:
         extra |= earlier_routes.created_fields(created[0].id)
     sent = _readable(call, shown, created)

@@ -32,6 +32,7 @@ _ADVICE_IN_EXPLANATION = re.compile(
     r"(?:is parked until|is disabled until|on hold until|is drained; see|no explanation \(see)"
     r" `everbell\s[^`]*`"
     r"|has its function; start one with `[^`]*`(?:, or start your application)?"
+    r"|(?:as a daemon|empty directory); to change that: `everbell\s[^`]*`$"
     r"|^after your fix: `everbell\s[^`]*`"
     r"|; see `everbell\sfailed list --job [0-9]+`"
 )

@@ -49,8 +49,8 @@ GUESSES: dict[str, str] = {
         " `everbell job disable NAME` stops planning new ones"
     ),
     "retry|rerun, job retry|rerun, run rerun, run retry --failed|--all|--job": (
-        "`everbell run retry ID` repeats one run,"
-        " `everbell failed retry --include scheduled` repeats all failed work"
+        "`everbell job run NAME` runs a job again, `everbell run retry ID` repeats one run,"
+        " `everbell failed retry --include scheduled` repeats failed scheduled runs and requests"
     ),
     # Changing jobs.
     "edit|update|patch, job set|patch|modify": "use `everbell job edit NAME`",

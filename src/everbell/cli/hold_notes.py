@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 NOTES_MAX = 3
 """More notes would push the command's own output off the screen."""
+JOBS_READ = 50
+"""How many commands of each kind show whether a release can change their order."""
 _RELEASE_EFFECTS = {
     "once": "run once for each job",
     "each": "run each of them",
@@ -134,3 +136,27 @@ def release_choices(command: str, held: str) -> str:
     for choice, effect in _RELEASE_EFFECTS.items():
         lines.append(f"  {effect}: {command} --missed {choice}")
     return "\n".join(lines)
+
+
+def choices_for(api: Api, hold: dict[str, Any]) -> str:
+    """Return ``release_choices`` for an active hold, and what they do to the order of commands."""
+    from everbell.domain.runs.start_order import START_TOGETHER
+
+    choices = release_choices(f"everbell hold release {hold['id']}", held_text(hold))
+    if hold["scope"] != "job" and _has_ordered_commands(api, hold):
+        return f"{choices}\n  with `once` or `each`, {START_TOGETHER}"
+    return choices
+
+
+def _has_ordered_commands(api: Api, hold: dict[str, Any]) -> bool:
+    """Return whether a hold pauses commands with different schedules and no shared limit."""
+    from everbell.domain.runs.start_order import PROGRAM_KINDS, Timing, can_overtake
+
+    project = hold["target_id"] if hold["scope"] == "project" else None
+    query = {"project": project, "enabled": True, "limit": JOBS_READ}
+    try:
+        pages = [api.call("jobs_list", query=query | {"kind": kind}) for kind in PROGRAM_KINDS]
+    except ClientError:  # such as an older server, or a key that can only write
+        return False
+    jobs = [job for page in pages for job in page["data"] if not job.get("needs")]
+    return can_overtake(Timing(job["override"] or job["schedule"], job["limits"]) for job in jobs)

@@ -12,7 +12,12 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import LazyGroup, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, get_project
-from everbell.cli.hold_notes import held_text, hold_text, planned_holds, release_choices
+from everbell.cli.hold_notes import (
+    choices_for,
+    hold_text,
+    planned_holds,
+    release_choices,
+)
 from everbell.cli.messages import UsageError, note, say, show_notes
 from everbell.cli.output import Column, local_time, print_answer, print_record
 from everbell.cli.values import TIME, PlannedEnd, default_help
@@ -125,8 +130,7 @@ def _create(api: Api, body: dict[str, Any], job_zone: str | None = None) -> None
     if start:
         say(f"cancel it with: everbell hold release {created['id']}")
     else:
-        choices = release_choices(f"everbell hold release {created['id']}", held_text(created))
-        say(f"to release the hold, {choices}")
+        say(f"to release the hold, {choices_for(api, created)}")
 
 
 def _window(row: dict[str, Any], zone: str) -> str:
@@ -222,8 +226,7 @@ def release(hold_id: str | None, missed: str | None, project: str | None) -> Non
     except Invalid:
         if missed is not None:
             raise
-        hint = release_choices(f"everbell hold release {hold_id}", _held_by(api, hold_id))
-        raise UsageError("missing option '--missed'", hint=hint) from None
+        raise UsageError("missing option '--missed'", hint=_choices(api, hold_id)) from None
     released = answer["data"]
     if released.get("starts_at"):
         say(f"planned hold {hold_id} cancelled")
@@ -237,13 +240,13 @@ def release(hold_id: str | None, missed: str | None, project: str | None) -> Non
             _show_remaining_hold(api, scope, released["target_id"])
 
 
-def _held_by(api: Api, hold_id: str) -> str:
-    """Name what an active hold pauses."""
+def _choices(api: Api, hold_id: str) -> str:
+    """Return the ways to release an active hold."""
     with contextlib.suppress(ApiError):  # the credential may not read
         for row in api.call("holds_list")["data"]:
             if str(row["id"]) == hold_id:
-                return held_text(row)
-    return f"hold {hold_id}"
+                return choices_for(api, row)
+    return release_choices(f"everbell hold release {hold_id}", f"hold {hold_id}")
 
 
 def _active_hold_id(api: Api, name: str | None, project: str | None) -> str:

@@ -91,7 +91,7 @@ def why(key: str, project: str | None, at: str | None) -> None:
     failed_run = data["slot"]["run"] if data["state"] == "failed" else None
     if failed_run and failed_run["reason"] == NEEDS and not failed_run["started_at"]:
         opening = "failed at {at}"  # without having run
-    opening = opening.format(at=short_time(data["at"], zone))
+    opening = opening.format(at=_time_of_verdict(data, zone))
     # What a failed run has printed stays as it is, so that people can search for it.
     has_printed = data["state"] in FAILED and data["slot"]["run"]["started_at"]
     detail = data["detail"] if has_printed else _for_people(data["detail"], zone)
@@ -107,6 +107,17 @@ def why(key: str, project: str | None, at: str | None) -> None:
             print_wrapped(f"{name:<6}  {short_time(slot['at'], zone)}  {words}", indent=0, hang=8)
     if data["hint"]:
         print_wrapped(as_typed(data["hint"]))
+
+
+def _time_of_verdict(data: dict[str, Any], zone: str) -> str:
+    """Return when the run really started; for a retry, also when its work was planned."""
+    run = data["slot"]["run"] if data["state"] in _STARTED else None
+    if run is None or not run["started_at"]:
+        return short_time(data["at"], zone)
+    started = short_time(run["started_at"], zone)
+    if run["trigger"] in {"retry", "backfill"}:
+        return f"{started} (planned for {short_time(data['at'], zone)})"
+    return started
 
 
 def _for_people(explanation: str, zone: str) -> str:
@@ -129,6 +140,7 @@ def _show_backlog(backlog: dict[str, Any] | None) -> None:
         print_wrapped(f"in the outbox: {backlog['summary']}", indent=2)
 
 
+_STARTED = frozenset({"succeeded", "failed", "timed_out", "running"})
 _OPENINGS = {
     "succeeded": "ran at {at} and succeeded",
     "failed": "ran at {at} and failed",

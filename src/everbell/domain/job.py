@@ -248,7 +248,7 @@ Action = (
 
 
 WEEK_S = 7 * DAY_S
-"""How long after its time a missed slot can still run, as with anacron: if a machine was off, its
+"""How long after its time a missed slot can still run: if a machine was off, its
 daily and weekly jobs run when it is back. Runs are stored for longer (``engine.history_days``)."""
 
 

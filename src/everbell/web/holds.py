@@ -11,6 +11,7 @@ from starlette.responses import Response
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold, ReleaseChoice
+from everbell.domain.runs.start_order import START_TOGETHER, may_lose_order
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import missing
 from everbell.usecases.health import overview
@@ -193,4 +194,8 @@ async def release_hold(visit: Visit) -> Response:
     rows = await asyncio.gather(
         *(job_row(visit, axis, job, held) for job, _ in passed.jobs[:SHOWN])
     )
-    return await page(visit, "release.html", passed=passed, axis=axis, rows=rows)
+    has_order = may_lose_order(job.definition for job, _ in passed.jobs)
+    order_warning = START_TOGETHER if has_order else ""
+    return await page(
+        visit, "release.html", passed=passed, axis=axis, rows=rows, order_warning=order_warning
+    )

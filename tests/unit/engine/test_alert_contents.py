@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from everbell.bootstrap.node_start import log_errors
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import Definition, Needs, NotifyAction, OnFailure, Then
+from everbell.domain.job import CommandAction, Definition, Needs, NotifyAction, OnFailure, Then
 from everbell.domain.run import Outcome
 from everbell.shapes.job import Draft
 from everbell.usecases.alerts import alerts, deliveries
@@ -302,3 +302,23 @@ async def test_quiet_hours_of_a_whole_day_are_refused_unless_they_are_stored(sma
     await receivers.run(await small.job("a"), FAILED)
     [summary] = await small.rows(alert)
     assert summary.state == "queued"
+
+
+@on_small_cluster()
+async def test_a_silent_failure_names_its_log_file_and_an_interrupted_attempt(small):
+    receivers = Receivers(small)
+    await receivers.alert(A)
+    action = CommandAction(argv=("sh", "-c", "rsync -a /a /b >> /var/log/sync.log 2>&1"))
+    draft = Draft(definition=Definition(name="sync", action=action))
+    [job] = await jobs.create(small.services, LOCAL, [draft])
+    small.script["sync", "work"] = [(100, FAILED), (0, FAILED)]
+    await small.start(job)
+    await passes(3)
+
+    small.cluster.crash(small.cluster.lives[0], "test")
+    receivers.connect(small.boot())
+    await passes(30)
+
+    [text] = receivers.texts(A)
+    assert "redirects output to /var/log/sync.log" in text
+    assert "was interrupted when its node died" in text

@@ -400,3 +400,22 @@ async def test_the_advice_about_a_sure_failure_repeats_no_doubtful_job_of_its_pi
 
     assert "--include at_most_once" not in text
     assert "pay" not in await type_twice(small, text)
+
+
+@on_small_cluster()
+async def test_a_summary_has_commands_in_the_order_of_their_slots(small):
+    receivers = Receivers(small)
+    await receivers.alert(A, on=("missed",))
+    for name, minute in (("copy", 4), ("reboot", 5), ("dump", 3)):
+        await small.job(name, schedule=f"{minute} * * * *", misfire=Misfire(policy="skip"))
+    await down_until(small, 12, receivers)
+    await passes(500)
+
+    text = "".join(receivers.texts(A))
+    assert re.findall(r"one by one .*--job (\w+)", text) == ["copy", "reboot"]
+    warnings = []
+    services = replace(small.services, warn=warnings.append)
+    cursor = Cursor(small.clock.now_us())
+    include = ("scheduled", "never_ran")
+    await failed_work.retry(services, LOCAL, WorkSelection(), cursor, include=include, dry_run=True)
+    assert "start together" in warnings[0]

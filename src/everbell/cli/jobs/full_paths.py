@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import pwd
 import stat
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from everbell.cli.messages import note
+from everbell.cli.messages import note, plain, warn
 
 if TYPE_CHECKING:
     from everbell.config.loader import Loaded
+
+PATHS_CHECKED = 200
 
 
 def use_full_paths(body: dict[str, Any], stored: dict[str, Any], loaded: Loaded) -> None:
     """Make relative paths of programs and directories absolute, and print them.
 
-    Prints a note if an argument names a file of this directory, which the command won't find.
+    Warns if the command names a file of this directory, which it won't find.
     ``stored`` is the job that ``body`` changes; it is empty for a new job.
     """
     for field in ("action", "check"):
@@ -43,10 +47,25 @@ def use_full_paths(body: dict[str, Any], stored: dict[str, Any], loaded: Loaded)
             program = Path(typed)
             argv[0] = str(_full_directory(program.parent, account) / program.name)
             _note_completed(typed, argv[0])
-        for word in argv[1:]:
-            if word and not os.path.isabs(word) and os.path.isfile(word):  # noqa: PTH113, PTH117
-                note(f"the job runs in an empty directory, without `{word}`; add --cwd .")
-                break
+        if field == "action":
+            _warn_of_local_paths(body.get("name") or stored["name"], argv)
+
+
+def _warn_of_local_paths(job_name: str, argv: list[str]) -> None:
+    from everbell.domain.jobs import directory_notes  # --help can do without it
+
+    paths = list(islice(directory_notes.possible_paths(argv), PATHS_CHECKED))
+    if any(map(directory_notes.is_dot_path, paths)):
+        return  # the server warns of those
+    if path := next(filter(_begins_here, paths), ""):
+        warn(directory_notes.empty_directory_warning(job_name, plain(path), "."))
+
+
+def _begins_here(path: str) -> bool:
+    """Return whether the first part of a relative path or pattern exists in this directory."""
+    first_part = path.partition(os.sep)[0]
+    # Unlike `Path.glob`, `iglob` accepts any text, such as an empty or a very long one.
+    return bool(first_part) and any(glob.iglob(first_part))  # noqa: PTH207
 
 
 def _note_completed(typed: str, full: str) -> None:

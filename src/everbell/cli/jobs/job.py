@@ -269,6 +269,9 @@ def get(key: str, project: str | None) -> None:
         if data.get("on_failure") == {"park_after": 0}:  # never
             data["on_failure"] = None
         data["report"] = _ping_command(data)
+        if data["action"]["kind"] in {"command", "script"} and not data["action"]["cwd"]:
+            data["directory"] = "an empty one; --cwd sets another"
+            columns.insert(columns.index(("ACTION", "action")) + 1, ("DIRECTORY", "directory"))
         data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
         for name, in_words in RULE_WORDS.items():
             if data.get(name):

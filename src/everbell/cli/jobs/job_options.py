@@ -28,6 +28,11 @@ from everbell.cli.jobs.full_paths import use_full_paths
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
 from everbell.cli.jobs.job import schedule_in_words, show_changed_with_holds, show_urls
 from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place
+from everbell.cli.jobs.one_time_notes import (
+    daily_schedule,
+    note_misplaced_schedule,
+    note_single_run,
+)
 from everbell.cli.jobs.repeated_options import when_option
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.takes_command import TakesCommand
@@ -319,6 +324,7 @@ def create(
     schedule_note = _with_schedule(api, body, project, {})
     answer = api.call("jobs_create", body=body)
     _show_created(api, answer)
+    note_single_run(api, options, answer["data"])
     if schedule_note:
         note(schedule_note)
     elif "timezone" not in body:
@@ -339,6 +345,7 @@ def create(
         note(f"`{program}` is not {where}; {advice}")
     has_schedule = "schedule" in body or "override" in body
     if not has_schedule and not options["start_url"] and not options["external"]:
+        note_misplaced_schedule(command)
         say(f"no schedule; start it with `everbell job run {job_in_hint(api, answer['data'])}`")
     if not options["external"]:
         note_if_no_node(api)
@@ -416,6 +423,7 @@ def edit(
             show_urls(changed["data"])
     if schedule_note:
         note(schedule_note)
+    note_single_run(api, options, changed["data"], before=job)
     is_labeled = (job.get("owner") or "").startswith(OWNER_PREFIX)
     if is_labeled and body.keys() - {"override", "start_url_number"}:
         note("this job comes from a container's labels, which undo your change within a minute")
@@ -618,7 +626,10 @@ def _schedule_text(options: dict[str, Any], names: tuple[str, ...]) -> str | Non
         return None
     if len(named) > 1:
         flags = " and ".join(f"--{name.replace('_', '-')}" for name in named)
-        raise UsageError(f"{flags} can't be combined", hint="use one of them")
+        hint = "use one of them"
+        if "at" in named:
+            hint = f"--at is for one run; to repeat, use --schedule {daily_schedule(options['at'])}"
+        raise UsageError(f"{flags} can't be combined", hint=hint)
     value = str(options[named[0]])
     kind = named[0].split("_")[-1]
     if kind in {"cron", "schedule"} and re.fullmatch(r"[\d*/,-]+", value.strip()):
@@ -628,7 +639,8 @@ def _schedule_text(options: dict[str, Any], names: tuple[str, ...]) -> str | Non
         try:
             value = duration_text(parse_duration(value), days=False)
         except ValueError as error:
-            raise UsageError(f"--every: `{value}` {error}") from None
+            hint = f"for days and times of day, use --schedule {daily_schedule('')}"
+            raise UsageError(f"--every: `{value}` {error}", hint=hint) from None
     elif kind == "at":
         value = _time(value, options, "--at")
     return value if value.startswith("@") else _PREFIX.get(kind, "") + value

@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
-from everbell.cli.connection import connect, get_job
+from everbell.cli.connection import connect, get_job, job_in_hint
 from everbell.cli.messages import confirm, note, plain, say
 from everbell.cli.output import (
     Column,
@@ -28,6 +28,8 @@ from everbell.cli.runs.owed_slots import (
     state_text,
 )
 from everbell.cli.values import CUTOFF, PERIOD_END, PERIOD_START, Time
+from everbell.client.errors import ClientError
+from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.runs.owed import SCHEDULED, includes_slots
 from everbell.domain.runs.work import OBSTACLES, FailedCount, Included, Risk
 
@@ -46,6 +48,7 @@ COLUMNS: list[Column] = [
 COLUMNS_WITH_SLOT: list[Column] = [*COLUMNS[:2], ("SLOT", "slot"), *COLUMNS[2:]]
 COUNTED = 2000
 """How many items are read to count the slots below a table. An outage can leave millions."""
+FAILING_READ = 5
 PREVIEWS = 50
 """How many rows of a table show their input. Each takes a request."""
 _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
@@ -134,6 +137,25 @@ def list_(limit: int, **options: Any) -> None:
         lines.append(_pointer_to_slots("list", options))
     for line in lines:
         say(plain(line))
+    if not works:
+        _mention_manual_runs(api, options)
+
+
+def _mention_manual_runs(api: Api, options: dict[str, Any]) -> None:
+    """Explain an empty answer to someone whose job has failed in a manual run."""
+    query = {"project": options["project"], "failing": True, "limit": FAILING_READ}
+    with suppress(ClientError):  # the key may not read
+        for job in api.call("jobs_list", query=query)["data"]:
+            is_selected = options["job_key"] in {None, job["name"], str(job["id"])}
+            if is_selected and _has_failed_manually(api, job):
+                again = f"everbell job run {job_in_hint(api, job)}"
+                note(f"a manual run without parameters isn't listed; to repeat it: `{again}`")
+                return
+
+
+def _has_failed_manually(api: Api, job: dict[str, Any]) -> bool:
+    runs = api.call("runs_list", query={"job": job["id"], "limit": 1})["data"]
+    return any(run["trigger"] == "manual" and run["state"] in FAILED for run in runs)
 
 
 def _pointer_to_slots(verb: str, options: dict[str, Any]) -> str:
@@ -245,7 +267,7 @@ def _change(
         preview = _send(api, operation, body | {"dry_run": True}, "counted", shown_notes)
         if dry_run or not preview.count:
             _show(api, preview, options, f"to {verb}")
-            _point_to_slots(verb, preview, options)
+            _point_to_slots(api, verb, preview, options)
             return
         report = SlotReport(api, preview, options)
         _show_left_out(preview, report)
@@ -255,11 +277,13 @@ def _change(
         body["cursor"] = preview.first_cursor
     change = _send(api, operation, body, outcome, shown_notes)
     _show(api, change, options, outcome)
-    _point_to_slots(verb, change, options)
+    _point_to_slots(api, verb, change, options)
 
 
-def _point_to_slots(verb: str, change: FailedChange, options: dict[str, Any]) -> None:
-    """Name the command for slots, if its user may believe that they were included."""
+def _point_to_slots(api: Api, verb: str, change: FailedChange, options: dict[str, Any]) -> None:
+    """Name the commands for other runs, if the user may believe that those were included."""
+    if verb == "retry" and not (change.count or change.retrying or wants_document()):
+        _mention_manual_runs(api, options)
     if wants_document() or includes_slots(options["include"]):
         return
     is_retry_of_all = verb == "retry" and not options["ids"]

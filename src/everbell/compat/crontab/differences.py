@@ -23,7 +23,7 @@ def _note(code: str, message: str, hint: str = "") -> Finding:
 
 MISSED = _note(
     "missed",
-    "cron never catches up; here the latest missed run starts late, as with anacron",
+    "cron never catches up; here the latest missed run starts late",
     "to get cron's behavior: --misfire skip",
 )
 MAIL_HINT = (
@@ -68,7 +68,7 @@ def of_entry(entry: Entry, schedule: Schedule | None, now_us: int) -> list[Findi
             _note("run_parts", text, "to see each result, create a job for each script")
         )
     if "anacron" in command:
-        text = "anacron does this work if it is installed; Everbell itself runs missed jobs late"
+        text = "anacron does this work if it is installed, and runs its missed jobs in turn"
         findings.append(_note("anacron", text))
     if "sudo " in command:
         findings.append(_note("sudo", "sudo can't ask for a password here, as under cron"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import islice, takewhile
 
 SEARCHED_LINES = 10
 """An error further from the end may be one that the program survived.
@@ -26,6 +27,10 @@ _SUMMARY = re.compile(
     re.IGNORECASE,
 )
 """What tools print after the error: that they gave up, their version, or where their help is."""
+_LABELLED = re.compile(r"(psql:\S{0,300} )?(fatal|FATAL|ERROR):")
+_OWN_MESSAGE = re.compile(r"^(?!DETAIL|HINT|CONTEXT)\S{1,300}: |(?i:exception\b(?! for))")
+"""A line that begins with a program's or an exception's name is an error of its own."""
+_RULE = re.compile(r"[-=_*#~ ]+")
 _TRACEBACK = "Traceback (most recent call last)"
 _FRAME = re.compile(r"\s++at \S")
 """A frame in a stack trace of Java, JavaScript or .NET. The exception is above the frames."""
@@ -55,7 +60,32 @@ def cause_line(lines: Sequence[str]) -> str:
     A tool's closing summary counts only if there is nothing else. An indented line is a detail of
     another line, and what precedes a traceback is older than its exception.
     """
-    written = [line.rstrip() for line in lines if line.strip()]
+    written = _without_statistics([line.rstrip() for line in lines if line.strip()])
+    last_error = _last_error(written)
+    if _OWN_MESSAGE.search(last_error[:_SEARCHED_LENGTH]):
+        return last_error
+    # It may be advice that only has a word such as "not", below the real error.
+    recent = takewhile(lambda line: not line.startswith(_TRACEBACK), reversed(written))
+    labelled = filter(_is_labelled_error, islice(recent, SEARCHED_LINES))
+    return next(labelled, last_error)
+
+
+def _is_labelled_error(line: str) -> bool:
+    text = line[:_SEARCHED_LENGTH]
+    return bool(_LABELLED.match(text)) and not _SUMMARY.search(text)
+
+
+def _without_statistics(written: list[str]) -> list[str]:
+    """Leave out rules of dashes, and a closing table between them if it names no error."""
+    rules = [at for at, line in enumerate(written) if _RULE.fullmatch(line[:_SEARCHED_LENGTH])]
+    if rules and rules[0] > 0 and rules[-1] == len(written) - 1:
+        is_harmless = not any(map(_names_error, written[rules[0] :]))
+        if is_harmless and len(rules) > 1 and _names_error(written[rules[0] - 1]):
+            return written[: rules[0]]
+    return [line for line in written if not _RULE.fullmatch(line[:_SEARCHED_LENGTH])]
+
+
+def _last_error(written: list[str]) -> str:
     fallback = ""
     searched = 0
     following = ""

@@ -18,9 +18,10 @@ class NoteCode(StrEnum):
     RUN_DOUBLED = "run_doubled"
     RUN_DROPPED = "run_dropped"
     HOLD_SKIPS_RUNS = "hold_skips_runs"
+    EMPTY_DIRECTORY = "empty_directory"
 
 
-_WARNINGS = frozenset({NoteCode.RUN_DOUBLED, NoteCode.RUN_DROPPED, NoteCode.HOLD_SKIPS_RUNS})
+_WARNINGS = frozenset(NoteCode)
 
 
 class _CodedNote(str):
@@ -47,7 +48,7 @@ def code_of(note: str) -> str | None:
 
 
 def is_warning(note: str) -> bool:
-    """Return whether a note says that a change or a hold doubles or drops a run."""
+    """Return whether a note says that a run is doubled or dropped, or lacks its files."""
     return code_of(note) in _WARNINGS
 
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from everbell.domain.job import Action, Definition
+from everbell.domain.job import Definition
 from everbell.domain.jobs.job_rules import actions_of
-from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, interpreter_of
-from everbell.domain.jobs.shell_arguments import WITH_INPUT
+from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, command_with_text
 from everbell.domain.shell.calls import shell_calls
 from everbell.domain.shell.lines import read_line
 
@@ -31,7 +28,7 @@ def redirection_notes(old: Definition | None, new: Definition) -> list[str]:
 def _misread_operators(definition: Definition) -> set[str]:
     operators: set[str] = set()
     for _, action in actions_of(definition):
-        calls = shell_calls(_argv(action))
+        calls = shell_calls(command_with_text(action))
         text = "\n".join(call.line for call in calls if call.shell_name in {"sh", "dash"})
         if "&>" not in text:  # much faster than parsing
             continue
@@ -39,15 +36,3 @@ def _misread_operators(definition: Definition) -> set[str]:
         for command in line.commands if line.is_sure else ():
             operators.update(redirection.operator for redirection in command.redirections)
     return operators & _PORTABLE.keys()
-
-
-def _argv(action: Action) -> Sequence[str]:
-    """Return a command in which the action's text follows the shell that reads it."""
-    if text := getattr(action, "text", ""):
-        interpreter = getattr(action, "interpreter", "") or interpreter_of(text)
-        return [*interpreter.split(), "-c", text]
-    argv: Sequence[str] = getattr(action, "argv", ())
-    match argv:
-        case [_, "-c", wrapper, shell, line, _] if wrapper == WITH_INPUT:
-            return [shell, "-c", line]
-    return argv

@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 
 from everbell.domain.job import Action
 from everbell.domain.jobs.action_rules import SECRET_REFERENCE
+from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.secrets.shell_text import shell_texts
 from everbell.domain.shell.lines import Command, read_line, shell_syntax
 
@@ -46,6 +47,18 @@ def program_of(action: Action | Mapping[str, Any]) -> Program | None:
         return None
     line = fields.get("interpreter") or interpreter_of(text)
     return Program(line, list(shell_texts([*line.split(), "-c", text])), variables)
+
+
+def command_with_text(action: Action) -> Sequence[str]:
+    """Return a command in which the action's text follows the shell that reads it."""
+    if text := getattr(action, "text", ""):
+        interpreter = getattr(action, "interpreter", "") or interpreter_of(text)
+        return [*interpreter.split(), "-c", text]
+    argv: Sequence[str] = getattr(action, "argv", ())
+    match argv:
+        case [_, "-c", wrapper, shell, line, _] if wrapper == WITH_INPUT:
+            return [shell, "-c", line]
+    return argv
 
 
 def interpreter_of(script: str) -> str:

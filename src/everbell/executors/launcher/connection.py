@@ -55,6 +55,8 @@ class Launch:
         self.is_lost = False
         self.terminated_s: float | None = None
         """When ``TERMINATED`` arrived, as a time of ``now_s``."""
+        self.detached: tuple[str, ...] = ()
+        """The names from ``DETACHED``."""
 
 
 class _Connection:
@@ -149,6 +151,8 @@ class _Connection:
                 self.launches[mark].sink.write(kind, value)
             elif kind == messages.TERMINATED:
                 self.launches[mark].terminated_s = messages.now_s()
+            elif kind == messages.DETACHED:
+                self.launches[mark].detached = value
             else:
                 launch = self.launches.pop(mark)
                 if kind == messages.ENDED:

@@ -51,6 +51,7 @@ class Run:
         self.keep_background = order.keep_background
         self.leftovers = order.leftovers
         self.reports_sigterm = order.reports_sigterm
+        self.reports_detached = order.reports_detached
         self.pipes = {child.out: messages.OUT, child.err: messages.ERR}
         self.phase = "running"
         self.until_s = math.inf
@@ -251,11 +252,19 @@ class Launcher:
             return
         were_working = is_working and bool(members)
         run.report = run.report._replace(stopped=_names(members), were_working=were_working)
+        self._report_detached(run, members)
         self._terminate(run)
+
+    def _report_detached(self, run: Run, members: list[Member]) -> None:
+        """Name the daemons among the processes that are about to be stopped."""
+        detached = [member for member in members if _has_left_session(member, run.child.pid)]
+        if detached and run.reports_detached:
+            self._replies.append(encode(messages.DETACHED, run.mark, _names(detached)))
 
     def _interrupt(self, run: Run, *, kill: bool) -> None:
         if run.phase == "running":
             run.report = run.report._replace(interrupted=True)
+            self._report_detached(run, self._members(run))
             self._terminate(run)
         elif run.phase == "finishing" and run.keep_background:
             self._end(run)
@@ -317,6 +326,13 @@ class Launcher:
             self._advance()
         for pipe in self._kept_pipes:
             spawning.discard_output(pipe)
+
+
+def _has_left_session(member: Member, session: int) -> bool:
+    try:
+        return os.getsid(member.pid) != session
+    except OSError:  # it has just ended
+        return False
 
 
 def _names(members: list[Member]) -> tuple[str, ...]:

@@ -33,6 +33,8 @@ has expired, and nothing was started."""
 TERMINATED = "terminated"
 """From the launcher: the program has ended with one of ``SIGTERM_CODES``. ``ENDED`` may follow much
 later, because it waits for the program's children."""
+DETACHED = "detached"
+"""From the launcher, with names: it stops processes that have left their program's session."""
 
 SIGTERM_CODES = (-15, 143)
 """Death by SIGTERM, and the exit code with which shells and many programs report it."""
@@ -45,7 +47,7 @@ class Order(NamedTuple):
     the report are followed by those of ``Used``. ``searches``: ``program`` is a name to look
     up as a shell would, and the program's full path becomes the first of ``argv``. ``fallback``:
     the full path of the program to start if that search fails.
-    ``reports_sigterm``: the node understands ``TERMINATED``.
+    ``reports_sigterm``: the node understands ``TERMINATED``; ``reports_detached``: ``DETACHED``.
     """
 
     program: bytes
@@ -63,6 +65,7 @@ class Order(NamedTuple):
     searches: bool = False
     fallback: bytes = b""
     reports_sigterm: bool = False
+    reports_detached: bool = False
 
 
 class Report(NamedTuple):

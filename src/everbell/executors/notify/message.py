@@ -16,10 +16,12 @@ from everbell.domain.agents.takeover import MAY_STILL_RUN
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.health.server import ServerCode, ServerProblem
 from everbell.domain.job import US, Definition
+from everbell.domain.jobs.script_hints import silence_hint
 from everbell.domain.ledger.why import summarize
 from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.repair_advice import Selection, SlotRetry, covering, list_command
+from everbell.domain.runs.start_order import may_lose_order
 from everbell.domain.runs.undone import UndoneSlots
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
@@ -418,7 +420,23 @@ def _about(report: Report) -> list[tuple[str, str]]:
             facts.append(action_fact)
         if report.run is not None and report.run.state == "timed_out":
             facts.append(("Time limit", timeout_advice(report.definition)))
+        facts += _about_failure(report, report.definition)
     return [(name, _CONTROL.sub("", value)) for name, value in facts if value]
+
+
+def _about_failure(report: Report, definition: Definition) -> list[tuple[str, str]]:
+    """Return why a failed program may have no output, or may have met its own stale lock."""
+    run = report.run
+    if run is None or run.started_us is None or run.state not in {"failed", "timed_out"}:
+        return []
+    facts = []
+    if not report.output:
+        facts.append(("No output", silence_hint(definition.action, run.state)))
+    if (run.crashes or run.interruptions) and not report.was_taken_over:
+        cause = "its node died" if run.crashes else "its node stopped"
+        text = f"was interrupted when {cause}, so it may have left a lock or partial files"
+        facts.append(("Earlier attempt", text))
+    return facts
 
 
 def _kind(event: AlertEvent) -> str:
@@ -467,7 +485,7 @@ def several_events(
     facts = []
     outputs = []
     mailed = []
-    for report in reports:
+    for report in _in_order_of_slots(reports):
         event = report.event
         run = report.run
         error = f": {_error(run, report.last_line)}" if run is not None and run.error else ""
@@ -484,6 +502,7 @@ def several_events(
     project_option = project_flag(project)
     commands = [
         *_repairs(reports, selection, project, zone),
+        *_repairs_in_turn(reports, project, zone),
         ("Failing jobs", f"everbell job list --failing{project_option}"),
     ]
     return Message(
@@ -496,6 +515,32 @@ def several_events(
         is_whole=all(report.is_whole for report in reports),
         unlisted_levels=frozenset(level_of(event.on) for event in events[len(reports) :]),
     )
+
+
+def _in_order_of_slots(reports: Sequence[Report]) -> list[Report]:
+    """Return reports about commands in the order of their slots, and others as they happened."""
+    if not may_lose_order(report.definition for report in reports if report.definition):
+        return list(reports)
+    slots_us: dict[int, int] = {}
+    for report in reports:  # the events of one job keep their order
+        if report.run is not None:
+            slots_us.setdefault(report.event.job_id, report.run.until_us or report.run.key.slot_us)
+    return sorted(reports, key=lambda report: slots_us.get(report.event.job_id, report.event.at_us))
+
+
+def _repairs_in_turn(
+    reports: Sequence[Report], project: str, zone: ZoneInfo
+) -> list[tuple[str, str]]:
+    """Return a retry for each job, if the summary's one command would start commands together."""
+    retried = [report for report in _in_order_of_slots(reports) if report.repair.selection]
+    if not may_lose_order(report.definition for report in retried if report.definition):
+        return []
+    selections_by_job: dict[str, list[Selection]] = {}
+    for report in retried:
+        assert report.repair.selection is not None
+        selections_by_job.setdefault(report.event.job, []).append(report.repair.selection)
+    selections = (covering(job, parts) for job, parts in selections_by_job.items())
+    return [("Or one by one", part.command(project, zone)) for part in selections if part]
 
 
 def _summary_title(reports: Sequence[Report], events: Sequence[AlertEvent]) -> str:

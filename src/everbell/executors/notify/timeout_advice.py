@@ -30,6 +30,7 @@ def timeout_advice(definition: Definition) -> str:
 
 def _edit_advice(definition: Definition, command: str) -> str:
     advice = f"raise it with `{command}` and --timeout, such as 90s, 30m or 2h"
-    if definition.owner:
+    is_from_crontab = definition.owner.startswith("crontab:")  # another import keeps the limit
+    if definition.owner and not is_from_crontab:
         return f"{advice}; applying or importing {definition.owner} again sets the limit from there"
     return advice

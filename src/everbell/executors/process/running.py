@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import logging
 import os
 import signal
 from collections import Counter
@@ -12,6 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from everbell.domain.attempts.detached import detached_note
 from everbell.domain.job import Record
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_STARTED, Deadline, SharedTimer
@@ -26,6 +28,8 @@ from everbell.ports.executor import (
     LeaseInDoubt,
     OutputSink,
 )
+
+log = logging.getLogger(__name__)
 
 ORDER_VALID_S = 0.5
 """If the launcher can't start a program within this time, the node checks its lease again."""
@@ -63,6 +67,7 @@ class ProcessRunner:
         self._grace_s = grace_s
         self._launcher = Launcher()
         self._shared_timer = SharedTimer()
+        self._jobs_with_daemons: set[str] = set()
 
     async def run(
         self, spawn: Spawn, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink
@@ -102,7 +107,8 @@ class ProcessRunner:
                 if deadline.timed_out:
                     return Outcome(state="timed_out", error=f"not started within {timeout_s:g} s")
                 continue
-            _write_notes(report, sink)
+            _write_notes(report, launch.detached, sink)
+            self._log_daemons_once(work, () if report.interrupted else launch.detached)
             if report.failed_step:
                 return _not_started(spawn, report.failed_step, report.errno)
             outcome = _outcome(
@@ -113,6 +119,13 @@ class ProcessRunner:
     async def close(self) -> None:
         """End the launcher. May be called twice."""
         await self._launcher.close()
+
+    def _log_daemons_once(self, work: AttemptRequest, names: tuple[str, ...]) -> None:
+        if names and work.job_uuid not in self._jobs_with_daemons:
+            self._jobs_with_daemons.add(work.job_uuid)
+            text = "stopped %s, which job %s had left running as a daemon; %s"
+            advice = "to keep daemons, set `keep_background` (--keep-background)"
+            log.warning(text, _list(names), work.job_name, advice)
 
     def _order(self, spawn: Spawn, work: AttemptRequest) -> Order:
         encode = os.fsencode
@@ -133,6 +146,7 @@ class ProcessRunner:
             leftovers="wait" if spawn.keep_background else work.leftovers,
             measures=True,
             reports_sigterm=True,
+            reports_detached=True,
         )
 
     async def _stop(self, launch: Launch, kill: asyncio.Event) -> None:
@@ -163,10 +177,13 @@ async def _wait(event: asyncio.Event, seconds: float) -> None:
         await asyncio.wait_for(event.wait(), seconds)
 
 
-def _write_notes(report: Report, sink: OutputSink) -> None:
-    if report.stopped:
-        note = f"everbell: stopped what the program left running: {_list(report.stopped)}."
+def _write_notes(report: Report, detached: tuple[str, ...], sink: OutputSink) -> None:
+    if attached := tuple((Counter(report.stopped) - Counter(detached)).elements()):
+        note = f"everbell: stopped what the program left running: {_list(attached)}."
         note += " Use `wait` in the script, or set `keep_background` (--keep-background)\n"
+        sink.write("err", note.encode())
+    if detached:
+        note = detached_note(_list(detached), is_interrupted=report.interrupted)
         sink.write("err", note.encode())
     if report.survivors:
         sink.write("err", f"everbell: could not kill {_list(report.survivors)}\n".encode())

@@ -14,6 +14,7 @@ from typing import Any, Literal, NamedTuple
 
 from everbell.compat.crontab import Line, Owner, Stored, settle_names
 from everbell.compat.crontab.environment import CronEnvironment
+from everbell.compat.crontab.late_lines import has_several_times, only_halts
 from everbell.compat.crontab.mail import alert_body, set_mail_tag
 from everbell.compat.crontab.moved import TAG
 from everbell.compat.crontab.programs import programs
@@ -73,6 +74,7 @@ def fit(  # noqa: PLR0913  (the options of an import)
     recorded_names: Mapping[int, str] | None = None,
     reserved: Collection[str] = (),
     without_zone: Collection[int] = (),
+    new_misfire: str = "",
 ) -> Fitted:
     """Return the jobs to apply. Raises SameCrontab if ``take_over`` must be decided.
 
@@ -80,6 +82,7 @@ def fit(  # noqa: PLR0913  (the options of an import)
     ``recorded_names``: the job of a line, by the line's index, if a move has recorded it.
     ``reserved``: the jobs whose line a move has switched off; no other line gets them.
     ``without_zone``: the indexes of the lines whose time zone is only a default.
+    ``new_misfire``: the misfire policy of new jobs; stored ones keep theirs.
     """
     bodies = [dict(line) for line in lines]
     remarks = list[Remark]()
@@ -88,6 +91,7 @@ def fit(  # noqa: PLR0913  (the options of an import)
     )
     remarks += _keep_zones([bodies[index] for index in without_zone], jobs)
     remarks += _identical_lines(bodies)
+    remarks += _set_misfire(bodies, jobs, new_misfire)
     for index, line in enumerate(bodies):
         check_budget()
         # A job keeps what a crontab can't set, such as a timeout.
@@ -216,6 +220,25 @@ def _keep_zones(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> list[Remark]
             text = f"`{body['name']}` has its times in {zone}, like the crontab's stored jobs"
             remarks.append(Remark("note", text, option=f"--tz {body['timezone']} changes that"))
             body["timezone"] = zone
+    return remarks
+
+
+def _set_misfire(bodies: Sequence[Body], jobs: Mapping[str, Any], chosen: str) -> list[Remark]:
+    """Give new lines the chosen misfire policy; without a choice, say what the default does."""
+    undecided = [body for body in bodies if body["name"] not in jobs and "misfire" not in body]
+    remarks = []
+    for body in undecided:
+        check_budget()
+        if chosen:
+            body["misfire"] = {"policy": chosen}
+        elif body["schedule"] and only_halts(command_of(body)):
+            body["misfire"] = {"policy": "skip"}
+            text = f"`{body['name']}` reboots or shuts down, so it skips missed runs, as under cron"
+            remarks.append(Remark("note", text))
+    has_default = any("misfire" not in body for body in undecided)
+    if has_default and has_several_times(body["schedule"] for body in bodies):
+        text = "after an outage, missed lines would start together, not in the order of their times"
+        remarks.append(Remark("warning", text, "to skip them as cron does, add --misfire skip"))
     return remarks
 
 

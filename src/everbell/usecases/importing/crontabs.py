@@ -63,6 +63,8 @@ class Paste(Record, frozen=True):
     run_on: str = ""
     cwd: str = ""
     take_over: bool | None = None
+    misfire: str = ""
+    """Unlike the option, it applies only to new jobs."""
 
 
 class Prepared(NamedTuple):
@@ -153,7 +155,12 @@ async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds:
         )
         wanted = {line: body for line, body in bodies.items() if line not in existing}
         fitted = crontab_jobs.fit(
-            list(wanted.values()), stored, owner, take_over=paste.take_over, is_here=is_here
+            list(wanted.values()),
+            stored,
+            owner,
+            take_over=paste.take_over,
+            is_here=is_here,
+            new_misfire=paste.misfire,
         )
         fitted.remarks[:0] = crontab_jobs.about_variables(cron, is_here=is_here)
         by_line = dict(zip(wanted, fitted.bodies, strict=True))

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import Definition, Job, Record
 from everbell.domain.jobs.changes import FieldChange, field_changes
+from everbell.domain.jobs.directory_notes import directory_notes
 from everbell.domain.jobs.edits import change_notes, reschedules, restarted, with_stored_parts
 from everbell.domain.jobs.gap_warning import GapWarning
 from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
@@ -77,6 +78,7 @@ async def account_for(
         notes += template_notes(old.definition, job.definition)
         if list(actions_of(old.definition)) != list(actions_of(job.definition)):
             notes += await services.offload.run(redirection_notes, old.definition, job.definition)
+            notes += await services.offload.run(directory_notes, old.definition, job.definition)
     gap_warning = None
     if reschedules(old.definition, job.definition):
         if old.definition.on_each and job.definition.on_each:

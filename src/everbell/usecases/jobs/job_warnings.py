@@ -16,6 +16,7 @@ from everbell.core.pipelines.needed import needs_of
 from everbell.core.pipelines.repair import blocked_by, repair_for
 from everbell.domain.errors import LimitError, ScheduleError
 from everbell.domain.job import Definition, Job, compile_schedule, needed_names
+from everbell.domain.jobs.directory_notes import directory_notes
 from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
@@ -105,6 +106,7 @@ def compute_advice(definitions: Iterable[Definition], now_us: int) -> list[str]:
         advice += schedule_notes(None, definition)
         advice += start_notes(None, definition, now_us)
         advice += redirection_notes(None, definition)
+        advice += directory_notes(None, definition)
         advice += template_notes(None, definition)
         if definition.expect is None and hides_failures(action):
             advice.append(

@@ -61,6 +61,7 @@ from everbell.ports.work import WorkFilter
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL, Actor, Services, require_on
 from everbell.usecases.jobs.referrers import dormant_links
+from everbell.usecases.ledger.program_facts import program_facts
 from everbell.usecases.ledger.run_state import Explanation, explain_state, is_unstarted
 from everbell.usecases.machines.machines import without_machine
 from everbell.usecases.pipelines.slot_graph import repair_hint
@@ -214,8 +215,10 @@ class _Explainer:
         own_hint = await self._hint(verdict.state, run, retry, advice, is_blocked=bool(blocked))
         problem_facts, hint = await self._problems(run, blocked, own_hint)
         facts += problem_facts
+        line = await self._line_of_output(run)
         if run is not None:
             facts += await self._run_facts(run, retry)
+            facts += await program_facts(self._store, self._job, run, line, project)
         facts += retry_facts
         # The hint about a failure leads to its output, unless it already repairs a pipeline.
         has_failed_itself = run is not None and run.state in FAILED and not has_given_up(run)
@@ -227,7 +230,6 @@ class _Explainer:
             facts += await self._services.offload.run(
                 self._version_facts, version, at_us, is_slot=slot_us is not None
             )
-        line = await self._line_of_output(run)
         return Why(
             at_us=at_us,
             verdict=Summary(verdict.state, with_line(verdict.detail, line)),

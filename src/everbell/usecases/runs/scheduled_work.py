@@ -17,6 +17,7 @@ from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import backfill_id, repair_key
 from everbell.domain.runs.owed import EARLIER, Dismissal, EarlierSlots, OwedSlot, slot_groups
+from everbell.domain.runs.start_order import START_TOGETHER, may_lose_order
 from everbell.ports.observer import Change
 from everbell.ports.work import WorkFilter
 from everbell.usecases.context import Actor, Services
@@ -67,6 +68,8 @@ async def retry(
     chosen = [slot for slot in waiting if slot.obstacle is None]
     for advice in sorted({refusal_advice(slot.run, slot.job.definition) for slot in chosen} - {""}):
         services.warn(advice)
+    if dry_run and may_lose_order(slot.job.definition for slot in chosen):
+        services.warn(START_TOGETHER)
     earlier: list[EarlierSlots] = []
     if EARLIER not in include and (chosen or where.from_us is not None):
         end = None if next_cursor is None else next_cursor.slots_from

@@ -31,6 +31,42 @@ $ curl -fsS --unix-socket sock/none http://localhost/
 $ curl --bogus
 >curl: option --bogus: is unknown
 curl: try 'curl --help' or 'curl --manual' for more information
+$ git add a
+>fatal: Unable to create '/srv/site/.git/index.lock': File exists.
+
+Another git process seems to be running in this repository, e.g.
+an editor opened by 'git commit'. Please make sure all processes
+are terminated then try again. If it still fails, a git process
+may have crashed in this repository earlier:
+remove the file manually to continue.
+$ git status
+>fatal: detected dubious ownership in repository at '/srv/site'
+To add an exception for this directory, call:
+
+\tgit config --global --add safe.directory /srv/site
+$ psql -c 'select * from missing'
+>ERROR:  relation "missing" does not exist
+LINE 1: select * from missing
+                      ^
+$ borg create --stats b::a d missing
+>missing: [Errno 2] No such file or directory: 'missing'
+------------------------------------------------------------------------------
+Repository: /srv/b
+Archive name: a
+Archive fingerprint: 9fe83c2d15c5952dc7d43f525a5f1524f9cd9113e2de3d97a07158e353fa8c3a
+Time (start): Sat, 2027-01-02 19:55:16
+Time (end):   Sat, 2027-01-02 19:55:16
+Duration: 0.00 seconds
+Number of files: 1
+Utilization of max. archive size: 0%
+------------------------------------------------------------------------------
+                       Original size      Compressed size    Deduplicated size
+This archive:                  480 B                456 B                456 B
+All archives:                    2 B                  5 B                624 B
+
+                       Unique chunks         Total chunks
+Chunk index:                       3                    3
+------------------------------------------------------------------------------
 $ git push ../missing.git HEAD
 >error: src refspec HEAD does not match any
 error: failed to push some refs to '../missing.git'

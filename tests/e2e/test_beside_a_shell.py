@@ -1,0 +1,130 @@
+"""Real programs beside `sh -c`: each difference is announced, and its advice removes it."""
+
+import contextlib
+import os
+import re
+import shlex
+import subprocess
+import tarfile
+
+import psutil
+import pytest
+
+from support.cli import everbell
+from support.nodes import NodeProcess, until
+
+pytestmark = [pytest.mark.e2e, pytest.mark.requires("rsync", "start-stop-daemon")]
+
+GIT = "git -c user.name=test -c user.email=test@example.com"
+WORK = {
+    "rsync": "rsync -a --delete ./ {out}/",
+    "tar": "tar czf {out}/pages.tgz .",
+    "pattern": "sh -c 'cp *.html {out} 2>/dev/null; true'",
+    "git": f"sh -c 'git init -q {{out}} && {GIT} --git-dir {{out}}/.git --work-tree . add .'",
+}
+DAEMON = "start-stop-daemon --start -b --make-pidfile --pidfile {} --startas /bin/sleep -- 300"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with contextlib.closing(NodeProcess(tmp_path_factory.mktemp("shell") / "node")) as started:
+        started.start()
+        yield started
+
+
+@pytest.fixture
+def site(tmp_path):
+    folder = tmp_path / "site"
+    folder.mkdir()
+    (folder / "index.html").write_text("home")
+    return folder
+
+
+def type_in(folder, node, *words):
+    done = everbell(folder, os.environ, "--config", str(node.directory / "everbell.toml"), *words)
+    return done.stdout + done.stderr
+
+
+def results(out):
+    """Return the names of the files that a program has stored."""
+    if (out / "pages.tgz").exists():
+        with tarfile.open(out / "pages.tgz") as archive:
+            return sorted(archive.getnames())
+    if (out / ".git").exists():
+        return subprocess.check_output(["git", "ls-files"], cwd=out, text=True).split()
+    return sorted(path.name for path in out.iterdir())
+
+
+@pytest.mark.parametrize("name", WORK)
+def test_the_advice_gives_a_job_the_files_that_a_shell_has(node, site, tmp_path, name):
+    of_shell = tmp_path / "of-shell"
+    of_job = tmp_path / "of-job"
+    for out in (of_shell, of_job):
+        out.mkdir()
+    subprocess.run(["sh", "-c", WORK[name].format(out=of_shell)], cwd=site, check=True)
+
+    command = shlex.split(WORK[name].format(out=of_job))
+    created = type_in(site, node, "job", "create", name, "--", *command)
+    type_in(site, node, "job", "run", name, "--wait")
+    assert results(of_job) != results(of_shell)
+
+    [directory] = re.findall(r"warning: .* empty directory.* --cwd (\S+)", created)
+    edited = type_in(site, node, "job", "edit", name, "--cwd", directory.replace("DIR", str(site)))
+    type_in(site, node, "job", "run", name, "--wait")
+    assert "warning" not in edited
+    assert results(of_job) == results(of_shell)
+
+
+def test_why_mentions_the_directory_after_a_missing_file(node, site):
+    type_in(site, node, "job", "create", "count", "--", "wc", "pages.txt")
+    type_in(site, node, "job", "run", "count", "--wait")
+
+    assert "empty directory" in type_in(site, node, "why", "count")
+    assert "job run count" in type_in(site, node, "failed", "retry", "--job", "count")
+
+
+@pytest.fixture
+def pid_file(tmp_path):
+    path = tmp_path / "daemon.pid"
+    yield path
+    if is_running(path):
+        psutil.Process(int(path.read_text())).kill()
+
+
+def is_running(pid_file):
+    try:
+        return psutil.Process(int(pid_file.read_text())).status() != psutil.STATUS_ZOMBIE
+    except (psutil.Error, OSError, ValueError):
+        return False
+
+
+def test_the_advice_keeps_a_daemon_as_a_shell_does(node, site, pid_file):
+    subprocess.run(["sh", "-c", DAEMON.format(pid_file)], check=True)
+    until(lambda: is_running(pid_file), 20, "the shell's daemon is running")
+    psutil.Process(int(pid_file.read_text())).kill()
+    pid_file.unlink()
+
+    type_in(site, node, "job", "create", "restart", "--", *DAEMON.format(pid_file).split())
+    for _ in range(2):
+        output = type_in(site, node, "job", "run", "restart", "--wait")
+        assert not is_running(pid_file)
+        pid_file.unlink()
+    assert re.search("detached.*sleep.*--keep-background", output)
+    assert node.log().count("as a daemon") == 1
+
+    why = " ".join(type_in(site, node, "why", "restart").split())
+    [advice] = re.findall(r"stopped sleep.*`everbell (.*--keep-background)`", why)
+    everbell(site, os.environ, *shlex.split(advice))
+    type_in(site, node, "job", "run", "restart", "--wait")
+    assert is_running(pid_file)
+    assert "daemon" not in type_in(site, node, "why", "restart")
+
+
+def test_a_timeout_names_the_daemon_without_advice(node, site, pid_file):
+    line = f"{DAEMON.format(pid_file)}; tail -f /dev/null"
+    type_in(site, node, "job", "create", "slow", "--timeout", "3s", "--", "sh", "-c", line)
+
+    output = type_in(site, node, "job", "run", "slow", "--wait")
+
+    assert "detached from the program: sleep\n" in output
+    assert "--keep-background" not in output

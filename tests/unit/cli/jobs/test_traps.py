@@ -1,0 +1,94 @@
+"""Commands that are accepted, but may not do what their user meant, say so."""
+
+import json
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+NIGHT = "0 3 * * * dump\n0 4 * * * copy\n0 5 * * * /sbin/shutdown -r now\n"
+TOGETHER = "start together"
+
+
+def stderr(cli, *words, code=0):
+    assert cli(*words) == code, cli.err
+    return cli.err
+
+
+def data(cli, *words):
+    assert cli(*words, "--json") == 0, cli.err
+    return json.loads(cli.out)["data"]
+
+
+def test_the_advice_after_at_gives_back_a_nightly_job(ready):
+    ready("job", "create", "backup", "--schedule", "0 3 * * *", "--", "true")
+
+    said = stderr(ready, "job", "edit", "backup", "--at", "02:00")
+    undo, daily = re.findall(r"`everbell (job edit [^`]+)`", said)
+
+    assert "warning: the job no longer repeats" in said
+    for advice, schedule in ((undo, "0 3 * * *"), (daily, "daily at 02:00")):
+        ready(*shlex.split(advice))
+        assert data(ready, "job", "get", "backup")["schedule"] == schedule
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [
+        ("--at 04:00", 0),
+        ("--at 04:00 --repeat", 0),
+        ("--every day --at 04:00", 2),
+    ],
+)
+def test_each_route_to_a_single_run_offers_the_daily_schedule(ready, options, code):
+    said = stderr(ready, "job", "create", "backup", *options.split(), "--", "true", code=code)
+
+    assert '--schedule "daily at 04:00"' in said
+
+
+def test_a_date_gets_no_note(ready):
+    assert "once" not in stderr(ready, "job", "create", "a", "--at", "tomorrow 09:00", "--", "true")
+
+
+def test_a_schedule_after_the_command_is_named(ready):
+    said = stderr(ready, "job", "create", "backup", "--", "true", "--schedule", "@daily")
+
+    assert "--schedule comes after `--`" in said
+
+
+def test_an_import_warns_once_and_never_catches_up_a_reboot(ready):
+    Path("night").write_text(NIGHT)
+
+    first = stderr(ready, "import", "crontab", "night")
+    policies = [job["misfire"]["policy"] for job in data(ready, "job", "list")]
+    again = stderr(ready, "import", "crontab", "night")
+
+    assert first.count(TOGETHER) == 1
+    assert sorted(policies) == ["latest", "latest", "skip"]
+    assert TOGETHER not in again
+
+
+def test_a_later_import_keeps_the_policy_that_the_advice_has_set(ready):
+    Path("night").write_text(NIGHT)
+    ready("import", "crontab", "night")
+
+    ready("import", "crontab", "night", "--misfire", "skip")
+    ready("import", "crontab", "night")
+
+    assert {job["misfire"]["policy"] for job in data(ready, "job", "list")} == {"skip"}
+
+
+def test_lines_without_different_times_get_no_warning(ready):
+    Path("day").write_text("*/5 * * * * poll\n0 0 * * * dump\n@daily report\n")
+
+    assert TOGETHER not in stderr(ready, "import", "crontab", "day")
+
+
+@pytest.mark.parametrize(("limit", "is_warned"), [((), True), (("--limit", "night"), False)])
+def test_the_choices_of_a_release_warn_unless_a_limit_keeps_the_order(ready, limit, is_warned):
+    for name, schedule in (("dump", "0 3 * * *"), ("copy", "0 4 * * *")):
+        ready("job", "create", name, "--schedule", schedule, *limit, "--", "true")
+
+    assert (TOGETHER in stderr(ready, "hold", "all")) == is_warned
+    assert (TOGETHER in stderr(ready, "hold", "release", code=2)) == is_warned
