@@ -70,7 +70,7 @@ def _paste(visit: Visit) -> Paste:
         run_on=visit.text("run_on"),
         cwd=visit.text("cwd"),
         take_over=_TAKE_OVER.get(visit.text("take_over")),
-        misfire=visit.choice("misfire", ("skip", "latest"), "skip"),
+        misfire=visit.choice("misfire", ("skip", "latest")) if visit.text("misfire") else "",
     )
 
 

@@ -48,7 +48,7 @@ def use_full_paths(body: dict[str, Any], stored: dict[str, Any], loaded: Loaded)
             argv[0] = str(_full_directory(program.parent, account) / program.name)
             _note_completed(typed, argv[0])
         if field == "action":
-            _warn_of_local_paths(body.get("name") or stored["name"], argv)
+            _warn_of_local_paths(body.get("name") or stored.get("name", ""), argv)
 
 
 def _warn_of_local_paths(job_name: str, argv: list[str]) -> None:

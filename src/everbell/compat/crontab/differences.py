@@ -23,7 +23,7 @@ def _note(code: str, message: str, hint: str = "") -> Finding:
 
 MISSED = _note(
     "missed",
-    "cron never catches up; here the latest missed run starts late",
+    "cron never catches up; here the latest missed run starts late, unless the job skips it",
     "to get cron's behavior: --misfire skip",
 )
 MAIL_HINT = (

@@ -22,6 +22,8 @@ from support.visitor import Visitor
 
 pytestmark = pytest.mark.slow
 ME = pwd.getpwuid(os.getuid())
+AS_THE_PAGE = "--misfire skip"
+"""The page asks about missed runs, and this is the answer that it suggests."""
 MESSY = """\
 MAILTO=ops@example.com
 # Save the database
@@ -108,7 +110,7 @@ def test_jobs_and_warnings_are_the_same(ways, imported, name, has_mail, is_alone
     if has_mail:
         Path("sendmail").touch(0o755)
     for text in texts:
-        assert imported(text, options) == 0, ways.cli.err
+        assert imported(text, f"{options} {AS_THE_PAGE}") == 0, ways.cli.err
         page = pasted(ways, text, **typed)
         assert stored(ways, "page") == stored(ways, "command")
         # The command adds advice about its options, and prints warnings of jobs as notes.
@@ -188,10 +190,19 @@ def test_a_line_that_cannot_be_read_has_the_same_error(ways, imported):
     text = "61 * * * * date\n@daily id\n"
     assert imported(text) == 2
     message = re.search(r"error: stdin:1: (.*)", ways.cli.err)[1]
-    assert imported(text, "--skip-bad") == 0
+    assert imported(text, f"--skip-bad {AS_THE_PAGE}") == 0
     assert "not imported: 1 line with an error" in ways.cli.err
     assert plain(f"Line 1 is left out: {message}") in plain(pasted(ways, text).text)
     assert stored(ways, "page") == stored(ways, "command")
+
+
+def test_the_choice_about_missed_runs_applies_only_to_new_jobs(ways):
+    pasted(ways, "0 3 * * * dump\n", misfire="latest")
+
+    pasted(ways, "0 3 * * * dump\n0 4 * * * copy\n", misfire="skip")
+
+    policies = {name: job["misfire"]["policy"] for name, job in stored(ways, "page").items()}
+    assert policies == {"dump": "latest", "copy": "skip"}
 
 
 def test_a_line_is_stored_once_for_each_machine(ways):

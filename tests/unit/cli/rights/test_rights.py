@@ -38,9 +38,10 @@ def test_a_relative_program_is_stored_in_full(ready, tmp_path):
 def test_a_relative_path_that_the_job_would_not_find_is_reported(ready):
     Path("report.py").write_text("")
     assert ready("job", "create", "one", "--", "python3", "report.py") == 0
-    assert "without `report.py`; add --cwd ." in ready.err
+    assert "so `report.py` has none of your files" in ready.err
+    assert "with --cwd .\n" in ready.err
     assert ready("job", "create", "two", "--cwd", ".", "--", "python3", "report.py") == 0
-    assert "is a file here" not in ready.err
+    assert "empty directory" not in ready.err
 
 
 def test_scopes_are_granted_by_name(ready, monkeypatch):

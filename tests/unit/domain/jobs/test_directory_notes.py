@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import CommandAction, Definition, ScriptAction
-from everbell.domain.jobs.directory_notes import directory_notes
+from everbell.domain.jobs.directory_notes import directory_notes, may_lack_directory
 
 TRAPS = """\
 rsync -a --delete ./ /srv/mirror/
@@ -16,6 +16,10 @@ sudo tar -C . -czf /srv/pages.tgz site
 tar czf /srv/pages.tgz ./site -C /etc nginx
 jq . ./data.json
 ./backup.sh
+rsync -a -e ssh --delete ./ web1:/srv/mirror/
+tar -C /srv/site -czf ./pages.tgz .
+sh -c 'rsync -a --delete "$PWD/" /srv/mirror/'
+sh -c '(cd /srv && make .); rsync -a --delete ./ /srv/mirror/'
 sh -c 'du -sh . > /srv/size'
 sh -c 'pg_dump shop > ./shop.sql'
 sh -c '. ./settings; backup'
@@ -30,7 +34,11 @@ make -C/srv/site ./index.html
 sh -c 'curl -s http://localhost | jq .'
 sh -c 'cd /srv/site && tar czf /srv/pages.tgz .'
 sh -c '. /etc/profile; backup'
-ssh web1 ./deploy
+timeout 60 ssh web1 ./deploy
+docker exec app ./manage.py clearsessions
+env -C /srv/site ./deploy
+sh -c 'hostname | cut -d . -f1'
+sh -c '(cd /srv && make .); sync'
 ssh web1 sh -c 'du .'
 echo ... done.
 """
@@ -67,3 +75,10 @@ def test_an_edit_warns_only_if_it_changes_the_command_or_removes_the_directory()
     assert directory_notes(job("du /srv"), trap)
     assert directory_notes(job("du .", cwd="/srv"), trap)
     assert not directory_notes(trap, replace(trap, action=replace(trap.action, env={"A": "b"})))
+
+
+def test_the_directory_explains_no_missing_full_path():
+    missing = "cat: {}: No such file or directory"
+
+    assert may_lack_directory(job("cat list").action, missing.format("list"))
+    assert not may_lack_directory(job("cat /srv/list").action, missing.format("/srv/list"))
