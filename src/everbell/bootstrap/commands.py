@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import uvicorn
 
 from everbell.config.schema import Settings
+from everbell.core.process import LISTENERS
 from everbell.serving.auth import LOCAL_FLAG
 from everbell.serving.server import Server, server_config
 
@@ -73,6 +74,7 @@ def _bind(path: Path) -> socket.socket | None:
         log.debug("no socket for commands, they open the database themselves: %s: %s", path, error)
         listener.close()
         return None
+    LISTENERS.add(listener)
     return listener
 
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from everbell.bootstrap.assembly import AssembledNode, Program, assemble, close_traces
 from everbell.bootstrap.blocked_loop import lease_kept
+from everbell.bootstrap.host_pause import HostPause
 from everbell.bootstrap.node_start import refuse_shared_user, start_watches
 from everbell.bootstrap.storage import open_connections
 from everbell.config.loader import Loaded
@@ -32,6 +33,7 @@ class Embedded:
     def __init__(self, node: AssembledNode) -> None:
         self.engine = node.engine
         self.services = node.services
+        self.pause = HostPause(node.engine)
         self._node = node
 
     @cached_property
@@ -81,12 +83,14 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         await engine.start()
         until_stopped.enter_context(lease_kept(engine, loaded))
         watches = start_watches(engine, services, program)
+        running = Embedded(node)
         try:
-            yield Embedded(node)
+            yield running
         finally:
+            running.pause.close()
             # The program handles the signals, so the end of the block counts as one.
             engine.on_stop_signal()
             for watch in watches:
                 watch.cancel()
-            await engine.stop()
+            await engine.stop(running.pause.grace_left_s)
             await close_traces(engine)

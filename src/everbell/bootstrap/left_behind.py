@@ -112,7 +112,7 @@ def warn(loaded: Loaded, secrets: Secrets, own_id: str, *, is_new: bool) -> Left
     url = _own_url(loaded)
     other = (find if is_new else find_beside_existing)(loaded, secrets, own_id)
     if other is None:
-        has_only_key = not secrets_path(loaded.directory).exists()
+        has_only_key = not secrets_path(loaded.secrets_home).exists()
         if is_new and has_only_key and loaded.origins["database.url"] == "default":
             log.warning(
                 "created an empty database in %s; to share it between releases or containers,"

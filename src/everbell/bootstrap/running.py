@@ -24,6 +24,7 @@ from everbell.bootstrap.finishing import marked, why_not_finishing
 from everbell.bootstrap.left_behind import refuse_founding
 from everbell.bootstrap.node_api import create_api
 from everbell.bootstrap.node_start import needs_isolation, refuse_shared_user, start_watches
+from everbell.bootstrap.own_process import owning_process
 from everbell.bootstrap.processes import Member, supervise
 from everbell.bootstrap.started_nodes import recorded
 from everbell.bootstrap.storage import is_new_cluster, never_had_database, open_connections
@@ -117,7 +118,7 @@ def run_node(
                 # Two processes can't rotate one file.
                 log_file = log_file.with_stem(f"{log_file.stem}-{member.number}")
                 set_up(msgspec.structs.replace(settings.log, file=str(log_file)), loaded.directory)
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with owning_process(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             start = _Start((listener, bus), ready, program, member, can_step_aside)
             return runner.run(_serve(loaded, secrets, start))
 

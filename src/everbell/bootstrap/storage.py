@@ -27,12 +27,15 @@ from everbell.config.secrets import (
     create_secrets,
     load_secrets,
     new_secret_key,
+    read_secrets_file,
     remember_database,
     require_secrets,
     save_credentials,
     secrets_path,
+    write_secrets_file,
     wrong_key,
 )
+from everbell.config.secrets_home import SecretsHome
 from everbell.domain import meta_keys
 from everbell.domain.database.upgrade import Announce
 from everbell.domain.errors import (
@@ -272,7 +275,7 @@ async def open_checked(
         if not stored_check:
             stored_check = await store.insert_meta(meta_keys.SECRET_CHECK, expected_check)
         if stored_check != expected_check:
-            raise wrong_key(loaded.directory, os.environ)
+            raise wrong_key(loaded.secrets_home, os.environ)
         await make_default(store, SystemClock(), SystemEntropy())
     except EverbellError:
         await store.close()
@@ -320,7 +323,7 @@ async def remember(
     other = left_behind.warn(loaded, secrets, database_id, is_new=is_new)
     if is_node:
         left_behind.record_start(loaded, database_id, other)
-    previous_id = remember_database(loaded.directory, url, database_id)
+    previous_id = remember_database(loaded.secrets_home, url, database_id)
     return previous_id not in {"", database_id}
 
 
@@ -342,10 +345,10 @@ def never_had_database(loaded: Loaded) -> bool:
 
     A file of another user doesn't show that, because a node doesn't record its database there.
     """
-    secrets = load_secrets(loaded.directory)
+    secrets = load_secrets(loaded.secrets_home)
     if secrets is None or secrets.databases or secrets.cli or secrets.encryption_keys:
         return False
-    path = secrets_path(loaded.directory)
+    path = secrets_path(loaded.secrets_home)
     return path.stat().st_uid == os.geteuid() and os.access(path.parent, os.W_OK)
 
 
@@ -365,7 +368,7 @@ async def draft_store(loaded: Loaded, secrets: Secrets) -> AsyncIterator[Store]:
         yield store
         credentials, _ = await store.list_credentials(Page(limit=1_000_000))
         if len(credentials) > len(secrets.credentials):
-            save_credentials(loaded.directory, credentials)
+            save_credentials(loaded.secrets_home, credentials)
     finally:
         await store.close()
 
@@ -411,7 +414,7 @@ async def open_connections(
             await _add_credentials(store, await _keys_of_unused_file(loaded, secrets))
         if secrets.credentials:
             await _add_credentials(store, secrets.credentials)
-            save_credentials(loaded.directory, ())
+            save_credentials(loaded.secrets_home, ())
         if await remember(store, loaded, secrets, is_node=True):
             log.warning(
                 "the database is not the one used at the last start; was it restored or replaced?"
@@ -424,26 +427,39 @@ async def open_connections(
         await store.close()
 
 
-def load_or_create_secrets(directory: str | Path, database_url: str) -> Secrets:
-    """Return the secrets of a directory; create them for a new database.
+def load_or_create_secrets(loaded: Loaded) -> Secrets:
+    """Return the secrets of a node inside another program; create them for a new database.
 
     If several processes do so at the same time, all get the secrets of the first. Raises
     ConfigError if the database exists without its secrets.
     """
-    if database_url == "memory:":
-        return Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
-    database = Path(directory) / database_url.partition(":///")[2]
+    new_secrets = Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
+    if loaded.settings.database.url == "memory:":
+        return new_secrets
+    home = loaded.secrets_home
     # Check the database first: a process that creates both begins with the secrets.
-    has_database = database_url.startswith("sqlite:") and database.exists()
-    secrets = load_secrets(directory, os.environ)
+    has_database = home.database is not None and home.database.exists()
+    secrets = load_secrets(home, os.environ)
     if secrets is not None:
         return secrets
     if has_database:
-        return require_secrets(directory, os.environ, database)
-    new_secrets = Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
-    with contextlib.suppress(ConflictError):
-        create_secrets(directory, new_secrets)
-    return require_secrets(directory, os.environ)
+        return require_secrets(home, os.environ, home.database)
+    copy = _create_copy(home, new_secrets) if loaded.path is None else None
+    # With a copy, the working directory may be read-only.
+    tolerated = (ConflictError,) if copy is None else (ConflictError, ConfigError)
+    with contextlib.suppress(*tolerated):
+        create_secrets(loaded.directory, copy or new_secrets)
+    return require_secrets(home, os.environ)
+
+
+def _create_copy(home: SecretsHome, secrets: Secrets) -> Secrets | None:
+    """Write new secrets beside a SQLite file in another directory; return those that are there."""
+    if home.copy is None or home.copy.parent.resolve() == Path(home).resolve():
+        return None
+    # Another process was first, or the database will report the problem of its directory.
+    with contextlib.suppress(ConflictError, ConfigError):
+        write_secrets_file(home.copy, secrets, force=False)
+    return read_secrets_file(home.copy) if os.access(home.copy, os.R_OK) else None
 
 
 async def read_or_create_key(loaded: Loaded, *, create: bool = False) -> Secrets:

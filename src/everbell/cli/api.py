@@ -206,7 +206,7 @@ def _credential(state: State, url: str) -> tuple[str | None, str | None]:
     try:
         path = Path(state.config).expanduser() if state.config else None
         loaded = load_settings(path, os.environ, state.overrides)
-        secrets = load_secrets(loaded.directory, os.environ)
+        secrets = load_secrets(loaded.secrets_home, os.environ)
         parts = urlsplit(url if "://" in url else f"http://{url}")
         server = loaded.settings.server
         own_hosts = {server.host, "127.0.0.1", "localhost", "::1"}
@@ -235,9 +235,9 @@ def _local(
     def open_database() -> Transport:
         from everbell.bootstrap.standalone import open_local_api
 
-        if warning := permission_note(loaded.directory):
+        if warning := permission_note(loaded.secrets_home):
             note(warning)
-        secrets = state.secrets or require_secrets(loaded.directory, os.environ, file)
+        secrets = state.secrets or require_secrets(loaded.secrets_home, os.environ, file)
         may_create = create and not secrets.databases
         opened = open_local_api(
             loaded, secrets, state.program(), create=may_create, upgrade=note if changes else None

@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from everbell import compat
 from everbell.compat import CONFIG_FILES, parse_conf, scheduler0
 from everbell.config.fields import all_fields
 from everbell.config.limited_files import CONFIGURATION
@@ -18,6 +20,8 @@ from everbell.domain.errors import ConfigError
 DEFAULT_NAMES = ("everbell.toml", "everbell.yml", "everbell.yaml", *CONFIG_FILES)
 """The first of these in the working directory is read."""
 
+MISSPELT = 0.75
+"""How similar a key must be to a known one to count as its misspelling, as `Prot` of `Port`."""
 MAX_INCLUDES = 32
 Lines = dict[tuple[str, ...], int]
 
@@ -42,6 +46,8 @@ def find_file(directory: Path) -> Path | None:
     Scheduler0's steps add its file after `config init`, whose own file must not hide it.
     """
     paths = [directory / name for name in DEFAULT_NAMES if (directory / name).is_file()]
+    if paths and _is_of_another_program(paths[0]):
+        del paths[0]
     if not paths:
         return None
     preferred, *hidden = paths
@@ -53,6 +59,41 @@ def find_file(directory: Path) -> Path | None:
             if sets_nothing and _is_of_scheduler0(read_document(scheduler0_file).tree):
                 return scheduler0_file
     return preferred
+
+
+def _is_of_another_program(path: Path) -> bool:
+    """Return whether a file is a `config.yml` with mostly keys that aren't even close to ours."""
+    if path.name != scheduler0.CONFIG_FILE:
+        return False
+    try:
+        text = _read_text(path)
+    except ConfigError:  # it may be ours, so the error must show
+        return False
+    try:
+        tree = _parse_yaml(path, text).tree
+    except ConfigError:  # it may have another program's tags, such as `!include`
+        tree = dict.fromkeys(re.findall(r"^(\w+):", text, re.MULTILINE))
+    known = list(_which_keys_are_known(tree))
+    return 2 * sum(known) < len(known)
+
+
+def _which_keys_are_known(tree: Mapping[str, Any]) -> Iterator[bool]:
+    """Yield whether each key resembles a known one. One of our sections counts by its keys."""
+    fields = [name.split(".") for name in all_fields()]
+    sections = {parts[0] for parts in fields}
+    for key, value in tree.items():
+        section = _most_similar(key, sections)
+        if section and isinstance(value, dict):
+            inner_keys = [parts[1] for parts in fields if parts[0] == section]
+            yield from (bool(_most_similar(inner_key, inner_keys)) for inner_key in value)
+        else:
+            yield bool(section or _most_similar(key, [*all_fields(), *compat.SETTINGS]))
+
+
+def _most_similar(key: object, names: Iterable[str]) -> str:
+    """Return the name, in lower case, that a key is or misspells; "" = there is none."""
+    folded_names = [name.casefold() for name in names]
+    return "".join(get_close_matches(str(key).casefold(), folded_names, 1, MISSPELT))
 
 
 def _is_of_scheduler0(tree: Mapping[str, Any]) -> bool:

@@ -21,6 +21,7 @@ from everbell.config.files import DEFAULT_NAMES, Document, find_file, read_docum
 from everbell.config.passwords import without_password
 from everbell.config.rates import normalize_rates
 from everbell.config.schema import Settings
+from everbell.config.secrets_home import SecretsHome
 from everbell.domain.errors import ConfigError
 from everbell.domain.job import Record
 
@@ -97,6 +98,13 @@ class Loaded(Record, frozen=True):
             return api_socket(home / self.settings.cluster.directory / "node")
         scheme, _, file = url.partition(":///")
         return api_socket(home / file) if scheme == "sqlite" else None
+
+    @property
+    def secrets_home(self) -> SecretsHome:
+        """Where the secrets are."""
+        scheme, _, file = self.settings.database.url.partition(":///")
+        database = Path(self.directory, file) if scheme == "sqlite" and file else None
+        return SecretsHome(self.directory, database)
 
     @property
     def database_directory(self) -> Path | None:

@@ -18,6 +18,7 @@ import msgspec
 from everbell.config import git
 from everbell.config.limited_files import KEYS
 from everbell.config.passwords import without_password
+from everbell.config.secrets_home import SecretsHome
 from everbell.config.service import LAST_DATABASE, SECRETS, keep_owner
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.job import Record
@@ -25,6 +26,7 @@ from everbell.domain.records import Credential
 from everbell.domain.secrets.secrets import derive_cluster_secret
 from everbell.domain.times import iso
 
+Home = str | Path | SecretsHome
 FILE_NAME = SECRETS
 MIN_KEY_LENGTH = 16
 _HINT = (
@@ -93,12 +95,35 @@ def new_secret_key(random_bytes: bytes) -> str:
     return base64.b64encode(random_bytes).decode("ascii")
 
 
-def secrets_path(directory: str | Path) -> Path:
-    """Return the path of a directory's secrets."""
-    return Path(directory) / FILE_NAME
+def secrets_path(directory: Home) -> Path:
+    """Return the path of a directory's secrets; that of their copy, if only the copy exists."""
+    path = Path(directory) / FILE_NAME
+    copy = _existing_copy(directory)
+    return path if copy is None or os.path.lexists(path) else copy
 
 
-def load_secrets(directory: str | Path, env: Mapping[str, str] | None = None) -> Secrets | None:
+def _existing_copy(directory: Home) -> Path | None:
+    copy = directory.copy if isinstance(directory, SecretsHome) else None
+    return copy if copy is not None and os.access(copy, os.R_OK) else None
+
+
+def update_copy(directory: Home, new: Secrets) -> None:
+    """Give the copy beside the database the secrets that are about to replace the directory's.
+
+    Raises ConfigError.
+    """
+    path = secrets_path(directory)
+    copy_path = _existing_copy(directory)
+    if copy_path is None or copy_path == path:
+        return
+    old = read_secrets_file(path)
+    copy = read_secrets_file(copy_path)
+    # A key that only the copy has was added from another directory, and must not be lost.
+    if old is not None and copy is not None and {*copy.keys_of_values} <= {*old.keys_of_values}:
+        write_secrets_file(copy_path, new, force=True)
+
+
+def load_secrets(directory: Home, env: Mapping[str, str] | None = None) -> Secrets | None:
     """Return the directory's secrets, or None if it has none.
 
     EVERBELL_SECRET_KEY, EVERBELL_AUTH_USERNAME and EVERBELL_AUTH_PASSWORD override the file.
@@ -123,7 +148,7 @@ def load_secrets(directory: str | Path, env: Mapping[str, str] | None = None) ->
 
 
 def require_secrets(
-    directory: str | Path, env: Mapping[str, str] | None = None, database: Path | None = None
+    directory: Home, env: Mapping[str, str] | None = None, database: Path | None = None
 ) -> Secrets:
     """Return the directory's secrets. Raises ConfigError if it has none.
 
@@ -138,7 +163,7 @@ def require_secrets(
     return secrets
 
 
-def django_hint(directory: str | Path) -> str:
+def django_hint(directory: Home) -> str:
     """Return the hint for a Django project, which a new key would lock out; "" for other places."""
     if not os.path.isfile(Path(directory, "manage.py")):  # noqa: PTH113 - it may be unreadable
         return ""
@@ -148,7 +173,7 @@ def django_hint(directory: str | Path) -> str:
     )
 
 
-def wrong_key(directory: str | Path, env: Mapping[str, str]) -> ConfigError:
+def wrong_key(directory: Home, env: Mapping[str, str]) -> ConfigError:
     """Return the error for a key that doesn't belong to the database, with where it was read."""
     message = "this database was created with another secret key"
     hint = (
@@ -167,12 +192,12 @@ def wrong_key(directory: str | Path, env: Mapping[str, str]) -> ConfigError:
     return ConfigError(message, hint=hint)
 
 
-def lost_secrets(directory: str | Path) -> ConfigError:
+def lost_secrets(directory: Home) -> ConfigError:
     """Return the error for a directory that has a database but no secrets."""
     return ConfigError(f"no secrets in {directory}: {FILE_NAME} is missing", hint=_LOST_HINT)
 
 
-def permission_note(directory: str | Path) -> str:
+def permission_note(directory: Home) -> str:
     """Return a warning if other users can read the secrets, else an empty string."""
     path = secrets_path(directory)
     try:
@@ -184,12 +209,14 @@ def permission_note(directory: str | Path) -> str:
     return ""
 
 
-def create_secrets(directory: str | Path, secrets: Secrets, *, force: bool = False) -> Path:
+def create_secrets(directory: Home, secrets: Secrets, *, force: bool = False) -> Path:
     """Write the secrets file with mode 0600 and return its path.
 
     Raises ConflictError if it exists and ``force`` is not set, and ConfigError if it can't be
     written or the key is too short.
     """
+    if force:
+        update_copy(directory, secrets)
     return write_secrets_file(secrets_path(directory), secrets, force=force)
 
 
@@ -221,19 +248,19 @@ def write_secrets_file(path: Path, secrets: Secrets, *, force: bool) -> Path:
     return path
 
 
-def save_cli_key(directory: str | Path, key: CliKey) -> None:
+def save_cli_key(directory: Home, key: CliKey) -> None:
     """Store the credential for commands in this directory. Raises ConfigError."""
     secrets = require_secrets(directory)
     create_secrets(directory, msgspec.structs.replace(secrets, cli=key), force=True)
 
 
-def save_credentials(directory: str | Path, credentials: Sequence[Credential]) -> None:
+def save_credentials(directory: Home, credentials: Sequence[Credential]) -> None:
     """Store the credentials for the first start of a cluster. Raises ConfigError."""
     updated = msgspec.structs.replace(require_secrets(directory), credentials=tuple(credentials))
     create_secrets(directory, updated, force=True)
 
 
-def remember_database(directory: str | Path, url: str, database_id: str) -> str:
+def remember_database(directory: Home, url: str, database_id: str) -> str:
     """Store the id of the database that is used with these secrets, without its password.
 
     Return the id that was stored for this URL before, or "". The file stays unchanged if it belongs
@@ -253,7 +280,7 @@ def remember_database(directory: str | Path, url: str, database_id: str) -> str:
     return previous_id
 
 
-def save_encryption_key(directory: str | Path, key: str) -> Secrets:
+def save_encryption_key(directory: Home, key: str) -> Secrets:
     """Add a key that encrypts the values of jobs from now on; return the secrets with it.
 
     Raises ConfigError if there is no secrets file, or it belongs to another user.

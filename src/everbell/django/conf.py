@@ -188,7 +188,7 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
 
     temporary = under_test.temporary_database()
     if temporary is None:
-        server_secrets = load_secrets(loaded.directory, os.environ)
+        server_secrets = load_secrets(loaded.secrets_home, os.environ)
         if server_secrets is not None:
             return server_secrets
     elif not temporary.has_jobs and not create:

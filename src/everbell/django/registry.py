@@ -301,6 +301,9 @@ class ProjectJobs(Everbell):
 
     def run_in_thread(self) -> None:
         """Start the runner's node in a thread, because Django's reloader needs the main one."""
+        from everbell.bootstrap.own_process import take_process
+
+        take_process()
         self._owns_process = True
         self.start_background(delay_s=0)
 

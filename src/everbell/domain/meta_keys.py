@@ -61,6 +61,11 @@ def django_alert_upgraded(alert_uuid: str) -> MetaKey:
     return MetaKey(f"django_alert_upgraded:{alert_uuid}")
 
 
+def late_jobs(project_id: int, program: str) -> MetaKey:
+    """Return the key of the jobs that a program adds after its start; see ``core.late_jobs``."""
+    return MetaKey(f"late jobs {project_id} {program}")
+
+
 def agent_boot(agent_name: str) -> MetaKey:
     """Return the key of the latest boot that an agent has reported."""
     return MetaKey(f"boot of agent {agent_name}")

@@ -14,6 +14,7 @@ and ``finish_runs`` let them run to their end, while a new node does all other w
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Sequence
 
@@ -48,6 +49,7 @@ from everbell.engine.upkeep.holds import HoldEnds
 from everbell.engine.upkeep.recovery import Recovery
 from everbell.engine.upkeep.rest import Rest
 from everbell.engine.upkeep.retention import Retention
+from everbell.ports.executor import LeavesWork
 from everbell.ports.observer import Change
 from everbell.ports.registry import ProcessInfo
 
@@ -384,6 +386,29 @@ class NodeEngine:
             await service.stop()
         await self.run_loop.wait_until_idle()
 
+    def pause(self) -> None:
+        """Claim and start nothing until ``resume``, because the program around isn't ready."""
+        self.run_loop.waits_for_host = True
+
+    def resume(self) -> None:
+        """End a pause."""
+        self.run_loop.waits_for_host = False
+        self.parts.attempts.stop_signals.starts_nothing.clear()
+        self.run_loop.poll_now()
+
+    async def wind_down(self, grace_s: float) -> None:
+        """Pause, and wait for the runs. Unlike after ``stop``, the node can still ``resume``."""
+        self.on_stop_signal()
+        self.pause()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                self.parts.attempts.stop_signals.starts_nothing.set()
+                self._return_waiting()
+                await self.run_loop.wait_for_claims()
+                with contextlib.suppress(StoreError):  # ``stop`` tries again
+                    await self.parts.claims.return_all()
+                await self.run_loop.wait_until_idle()
+
     def on_stop_signal(self) -> None:
         """Note a signal that may also have reached the programs of jobs; ``stop`` must follow."""
         self.parts.attempts.stop_signals.on_signal()
@@ -435,9 +460,13 @@ class NodeEngine:
         except StoreError as error:
             claims.give_up_unstarted()
             log.warning("could not return claims; other nodes take them over later: %s", error)
+        self._return_waiting()
+
+    def _return_waiting(self) -> None:
+        """Leave the runs that only wait, such as for a report, to another node."""
         attempts = self.parts.inflight.running
         waiting_keys = [key for key, attempt in attempts.items() if attempt.only_waits]
-        claims.cancel(waiting_keys, "node_stopped")
+        self.parts.claims.cancel(waiting_keys, "node_stopped")
 
     async def _end_runs(self, grace_s: float) -> None:
         """Wait for the runs, then cancel them, and at last abandon those that still run."""
@@ -447,6 +476,9 @@ class NodeEngine:
         except TimeoutError:
             running = list(self.parts.inflight.running)
             log.warning("stopping runs that did not end in time: %d", len(running))
+            for executor in self.dependencies.executors.values():
+                if isinstance(executor, LeavesWork):
+                    executor.expect_give_up()
             self.parts.claims.cancel(running, "node_stopped")
             try:
                 async with asyncio.timeout(self.settings.execution.kill_grace + KILLED_S):
@@ -460,6 +492,8 @@ class NodeEngine:
         """React to a change that is stored."""
         self.rest.interrupt()
         self.catalog.forget(change.jobs)
+        if change.functions:
+            self.catalog.forget([*self.catalog.foreign])
         if change.nodes:
             self.heartbeat.wake()
         if change.cancelled:
@@ -485,7 +519,8 @@ class NodeEngine:
 
     def may_claim_alerts(self) -> bool:
         """Return whether this node sends messages to people, which it does even if overloaded."""
-        return self._is_running and not self.heartbeat.drained and self.heartbeat.lease_holds()
+        is_active = self._is_running and not self.run_loop.waits_for_host
+        return is_active and not self.heartbeat.drained and self.heartbeat.lease_holds()
 
     def overload(self) -> Wait | None:
         """Return the load limit that keeps this node from claiming runs, or None."""

@@ -179,6 +179,8 @@ class RunLoop(Service):
 
         self._share: Share | None = None
         self._can_start = True
+        self.waits_for_host = False
+        """Whether it starts nothing for now; see ``NodeEngine.pause``."""
         self._nothing_runs = asyncio.Event()
         self._nothing_runs.set()
         self._mode = Mode.STARTING if self._is_worker else Mode.WORKING
@@ -292,7 +294,7 @@ class RunLoop(Service):
 
     async def _decide(self, node_id: str, free: int) -> Progress:
         """Do steps 1 to 3 for the slots of due jobs; claim at most ``free`` of them."""
-        if not self._is_scheduler:
+        if not self._is_scheduler or self.waits_for_host:
             return NO_PROGRESS
         async with self._deciding:
             # If a planned hold ends during the reads below, the jobs may lack its release.
@@ -488,7 +490,7 @@ class RunLoop(Service):
         inflight = self._inflight
         if not self._can_start or not inflight.count("ready") or self._pacer.must_wait():
             return
-        if not self._events.may_start():
+        if self.waits_for_host or not self._events.may_start():
             return
         callbacks_left = self._pacer.group_size()
         loop = asyncio.get_running_loop()
@@ -695,6 +697,11 @@ class RunLoop(Service):
         """Claim nothing more, then start nothing more."""
         await super().stop()
         self._can_start = False
+
+    async def wait_for_claims(self) -> None:
+        """Return when the claims that are under way have arrived."""
+        async with self._deciding:
+            pass
 
     async def wait_until_idle(self) -> None:
         """Return when no attempt is running."""

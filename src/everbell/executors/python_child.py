@@ -32,6 +32,8 @@ from everbell.core.attempts.functions import (
 from everbell.core.attempts.routes import Route, follow
 
 TRACE_CHARS = 20_000
+DJANGO_COMMAND = "everbell.django.calls:run_command"
+"""The function whose arguments are a management command and its own arguments."""
 
 
 class Report(msgspec.Struct):
@@ -110,6 +112,8 @@ def _by_name(name: str) -> Any:
 
 
 def _call(request: CallRequest) -> Any:
+    if request.function == DJANGO_COMMAND:
+        sys.argv[:] = ["manage.py", *request.args]  # before the settings, which may read it
     if request.setup:
         imported(request.setup)()
     target = _by_name(request.function) if request.route is None else follow(request.route)

@@ -64,6 +64,7 @@ from everbell.integrations.link import Attached, Link, running_loop
 from everbell.integrations.outages import report_outage, report_start_failure
 from everbell.integrations.shutdown import finish_despite_cancellation
 from everbell.integrations.sync import Report, StoredJobs
+from everbell.ports.observer import Change
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
 
@@ -327,6 +328,8 @@ class Everbell:
                 self._deployment.on_jobs_changed()
                 stored = StoredJobs(services, self.name, self.project)
                 await stored.store({name: self.jobs[name].draft})
+                services.hints.changed(Change(functions=True))
+                await self._deployment.late_jobs.note_added(services, name)
             except StoreError as error:
                 log.warning("job %s is not stored yet: %s", name, error.message)
                 await services.clock.sleep(services.settings.node.lease)
@@ -378,7 +381,7 @@ class Everbell:
         """Return the secrets of the database; create them for a new one. Raises ConfigError."""
         from everbell.bootstrap.storage import load_or_create_secrets
 
-        return load_or_create_secrets(loaded.directory, loaded.settings.database.url)
+        return load_or_create_secrets(loaded)
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[Everbell]:
@@ -464,6 +467,7 @@ class Everbell:
     def run(self) -> int:
         """Run a node without HTTP until SIGTERM or SIGINT; return the exit code."""
         from everbell.bootstrap import tune_process
+        from everbell.bootstrap.own_process import owning_process
         from everbell.integrations.foreground import run_until_signal
 
         if is_child_of_run():
@@ -471,7 +475,8 @@ class Everbell:
             raise ConflictError(f"the child process of a run can't be a node: {hint}", hint=hint)
         tune_process()
         self._owns_process = True
-        run_in_new_loop(run_until_signal(self))
+        with owning_process():
+            run_in_new_loop(run_until_signal(self))
         return 1 if self.failure else 0
 
     # --- programs without a loop -----------------------------------------------------------------

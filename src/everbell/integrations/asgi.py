@@ -61,7 +61,11 @@ class EverbellMiddleware:
 
 
 class _Lifespan:
-    """A lifespan in which the node starts before the application and stops after it."""
+    """A lifespan in which the node starts before the application and stops after it.
+
+    The application's handlers can therefore use the node. But it is paused while they run, because
+    jobs may need what they open and close.
+    """
 
     def __init__(self, everbell: Host, receive: Receive, send: Send) -> None:
         self._everbell = everbell
@@ -80,6 +84,9 @@ class _Lifespan:
         """Run the lifespan of the inner application while the node is running."""
         if not await self._start_node():
             return
+        # The test kit and the child of a run start no node.
+        if (node := self._everbell.node) is not None:
+            node.pause.begin()
         try:
             await inner(scope, self._receive_for_inner, self._send_for_inner)
         except asyncio.CancelledError:
@@ -91,6 +98,7 @@ class _Lifespan:
                 raise
         # An application without a lifespan raises an exception, or just returns.
         if not self._has_inner_answered:
+            self._let_jobs_run()
             await self._answer_until_shutdown()
 
     async def _start_node(self) -> bool:
@@ -105,6 +113,10 @@ class _Lifespan:
             return False
         return True
 
+    def _let_jobs_run(self) -> None:
+        if (node := self._everbell.node) is not None:
+            node.pause.end()
+
     async def _answer_until_shutdown(self) -> None:
         async with self._running_node:
             await self._send({"type": "lifespan.startup.complete"})
@@ -113,14 +125,18 @@ class _Lifespan:
 
     async def _receive_for_inner(self) -> Message:
         if self._has_inner_received:
-            return await self._receive()
+            shutdown = await self._receive()
+            if (node := self._everbell.node) is not None:
+                await node.pause.begin_after_runs()
+            return shutdown
         self._has_inner_received = True
         return {"type": "lifespan.startup"}  # `_start_node` has taken the server's own message
 
     async def _send_for_inner(self, message: Message) -> None:
         self._has_inner_answered = True
-        # Any other answer means that the application has failed to start, or has shut down.
-        if message["type"] != "lifespan.startup.complete":
+        if message["type"] == "lifespan.startup.complete":
+            self._let_jobs_run()
+        else:  # the application has failed to start, or has shut down
             await self._running_node.aclose()
         await self._send(message)
 

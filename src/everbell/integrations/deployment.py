@@ -9,6 +9,7 @@ any version of the program. The newest version is that of the live peer that sta
 - When the last node of some version has gone, the newest version stores its jobs again.
 - A job that is no longer in the code is retired, which means disabled with a note. That only
   happens while all peers declare the same names. To restore a job is to undo it.
+- A job that the program adds after its start is only retired after some minutes (``late_jobs``).
 - A schedule from run time is a job that ``JOB.schedules.set`` has added to a declared job, its
   parent. It follows its parent: it gets the parent's options, and is retired and restored with it.
 """
@@ -28,6 +29,7 @@ import msgspec
 from everbell.domain.errors import NotFoundError, StoreError, UserError
 from everbell.domain.job import US, Job
 from everbell.integrations.host import Host
+from everbell.integrations.late_jobs import LateJobsRecord
 from everbell.integrations.schedules import following
 from everbell.integrations.sync import Report, StoredJobs, action_of, differs
 from everbell.integrations.versions import (
@@ -94,6 +96,7 @@ class Deployment:
         self._may_retire = may_retire
         self._version: Version | None = None
         self._pending: set[_Task] = set()
+        self.late_jobs = LateJobsRecord(app)
         # What the last check has seen. The next one compares the peers with it.
         self._checked_us = 0
         self._seen_versions: set[Version] = set()
@@ -120,6 +123,7 @@ class Deployment:
     async def compare(self, services: Services) -> Report:
         """Return what ``start`` would do, without doing it. Raises NameTaken."""
         versions = live_versions(await self._read_peers(services))
+        await self.late_jobs.load(services, is_node=False)
         undeclared = await self._undeclared(services, versions, is_node=False)
         report = await self._stored(services).compare(self._app.drafts)
         retired = tuple(job.name for job in undeclared.to_retire)
@@ -136,11 +140,13 @@ class Deployment:
         peers = await self._read_peers(services)
         versions = live_versions(peers)
         self._seen_peer_ids = {peer.node_id for peer in peers}
+        await self.late_jobs.load(services, is_node=is_node)
         undeclared = await self._undeclared(services, versions, is_node=is_node)
         self._seen_versions = versions
         self._pending.discard(_Task.RETIRE)
         for job in undeclared.to_keep:
-            log.info("job %s is not in this code, but another node may declare it", job.name)
+            if not self.late_jobs.is_awaited(job.name, self._checked_us):
+                log.info("job %s is not in this code, but another node may declare it", job.name)
             self._pending.add(_Task.RETIRE)
         return await self._stored(services).store(self._app.drafts, undeclared.to_retire)
 
@@ -231,8 +237,10 @@ class Deployment:
         await stored.store({name: drafts[name] for name in retired_names if name in drafts})
 
     async def _retire(self, services: Services, versions: set[Version]) -> None:
+        await self.late_jobs.refresh(services)
         undeclared = await self._undeclared(services, versions, is_node=True)
         await self._stored(services).store({}, undeclared.to_retire)
+        await self.late_jobs.forget(services, {job.name for job in undeclared.to_retire})
         if not undeclared.to_keep:
             self._pending.discard(_Task.RETIRE)
             self._pending.add(_Task.FOLLOW)
@@ -242,7 +250,8 @@ class Deployment:
     ) -> _Undeclared:
         """Return the stored jobs that aren't in this code. ``versions`` are the live ones."""
         undeclared = _Undeclared(to_retire=[], to_keep=[])
-        recent_us = services.clock.now_us() - services.settings.node.lease * US
+        now_us = services.clock.now_us()
+        recent_us = now_us - services.settings.node.lease * US
         drafts = self._app.drafts
         async for job in self._stored(services).declared():
             if job.name in drafts or action_of(job).retired or not self._may_retire(job.name):
@@ -250,7 +259,8 @@ class Deployment:
             # A node stores its jobs just before it announces itself, so a job that was just stored
             # may belong to a peer that isn't visible yet. Only a node can check that again later.
             may_be_of_starting_peer = is_node and bool(versions) and job.updated_us > recent_us
-            if may_be_of_starting_peer or not self._have_same_names(versions):
+            may_return = may_be_of_starting_peer or self.late_jobs.is_awaited(job.name, now_us)
+            if may_return or not self._have_same_names(versions):
                 undeclared.to_keep.append(job)
             else:
                 undeclared.to_retire.append(job)

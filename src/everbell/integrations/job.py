@@ -91,6 +91,8 @@ class AppJob(Generic[P, R]):
         key = RunKey(now_us, job.id, short_id(services.entropy))
         run_input = RunInput(kwargs=declare.stored_values(self.name, params))
         await runs.trigger(services, job, key, given=run_input, actor=self.app.actor)
+        if (node := self.app.node) is not None:
+            node.pause.on_run_requested()
         return RunHandle(self.app, key)
 
     def run_now_sync(self, **params: Any) -> RunHandle:
@@ -156,6 +158,8 @@ class RunHandle:
                 run = await self.run()
                 if run.state in FINAL:
                     return run
+                if (node := self.app.node) is not None:
+                    node.pause.end()  # or a handler of the application would wait forever
                 await services.clock.sleep(POLL_S)
 
     @with_services

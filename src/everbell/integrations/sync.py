@@ -80,7 +80,8 @@ class StoredJobs:
         self._project = project
         self._actor = Actor(name=f"app:{app}", scopes=("admin",))
 
-    async def _project_id(self) -> int | None:
+    async def project_id(self) -> int | None:
+        """Return the id of the program's project; None = it doesn't exist yet."""
         try:
             return (await self._services.store.get_project(self._project)).id
         except NotFoundError:
@@ -88,7 +89,7 @@ class StoredJobs:
 
     async def named(self, names: Iterable[str]) -> dict[str, Job]:
         """Return the jobs of the project that have these names, whoever created them."""
-        if (project_id := await self._project_id()) is None:
+        if (project_id := await self.project_id()) is None:
             return {}
         keys = [(project_id, name) for name in names]
         named = await self._services.store.named_jobs(keys) if keys else []
@@ -96,7 +97,7 @@ class StoredJobs:
 
     async def enabled_of_owner(self, owner: str) -> list[Job]:
         """Return the project's enabled jobs that a file or an import has created."""
-        if (project_id := await self._project_id()) is None:
+        if (project_id := await self.project_id()) is None:
             return []
         where = JobFilter(project_ids=(project_id,), owner=owner, enabled=True)
         return [job async for job in all_jobs(self._services.store, where)]
@@ -130,7 +131,7 @@ class StoredJobs:
         }
 
     async def _matching(self, where: JobFilter) -> AsyncIterator[Job]:
-        project_id = await self._project_id()
+        project_id = await self.project_id()
         if project_id is None:
             return
         where = replace(where, project_ids=(project_id,), without_copies=True)
@@ -188,7 +189,7 @@ class StoredJobs:
         return await self._store_once(drafts, gone)
 
     async def _store_once(self, drafts: Mapping[str, Draft], gone: Sequence[Job]) -> Report:
-        project_id = await self._project_id()
+        project_id = await self.project_id()
         if not project_id:
             project_id = (await self._create_project()).id
         stored = await self.named(drafts)

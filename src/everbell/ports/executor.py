@@ -180,6 +180,13 @@ class LeavesWork(Protocol):
         """Return the run and the number of each attempt that has ended, but whose work hasn't."""
         ...
 
+    def expect_give_up(self) -> None:
+        """Note that a shutdown cancels all attempts, which other nodes then repeat.
+
+        From now on, end what is left of such an attempt, if possible, before returning its outcome.
+        """
+        ...
+
 
 @runtime_checkable
 class Selective(Protocol):

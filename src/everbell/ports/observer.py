@@ -28,7 +28,8 @@ class Change(Record, frozen=True):
 
     ``jobs``: ids of jobs whose definition or cursor changed. ``cancelled``: runs with a requested
     cancellation. ``work``: something may be due now. ``nodes``: a node was drained or resumed.
-    ``pauses_retries``: a hold has begun that pauses retries too.
+    ``pauses_retries``: a hold has begun that pauses retries too. ``functions``: the program has
+    registered a function, so this node may be able to run more jobs.
     """
 
     jobs: tuple[int, ...] = ()
@@ -36,6 +37,7 @@ class Change(Record, frozen=True):
     work: bool = True
     nodes: bool = False
     pauses_retries: bool = False
+    functions: bool = False
 
 
 class Hints(Protocol):

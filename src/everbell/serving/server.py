@@ -18,6 +18,7 @@ from uvicorn.server import ServerState
 
 from everbell.config.schema import Bus, Settings
 from everbell.config.schema import Server as ServerSettings
+from everbell.core.process import LISTENERS
 from everbell.domain.errors import ConfigError
 from everbell.serving.connections import BoundedConnection, bounded_protocol
 from everbell.serving.tls import Certificate, TlsListener
@@ -46,6 +47,7 @@ def listen(server: ServerSettings | Bus) -> socket.socket:
         name = "bus" if isinstance(server, Bus) else "server"
         raise ConfigError(message, hint=_listen_hint(error, name)) from error
     listener.setblocking(False)
+    LISTENERS.add(listener)
     return listener
 
 

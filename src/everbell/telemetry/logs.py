@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import faulthandler
 import logging
 import logging.handlers
 import re
+import signal
 import sys
+from io import TextIOWrapper
 from pathlib import Path
 from typing import TextIO, cast
 
 import structlog
 
 from everbell.config.schema import Log
+from everbell.core.proc_status import lists_signal
 from everbell.domain.errors import ConfigError
 from everbell.domain.run import Run
 from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
@@ -63,6 +67,15 @@ def set_up(log: Log, directory: str | Path = ".", *, stream: TextIO | None = Non
 class LogFile(logging.handlers.RotatingFileHandler):
     """Rotates by size. After logrotate has moved the file, ``reopen`` creates a new one."""
 
+    has_crashes = False
+    """Whether the traceback of a crash is written to it."""
+
+    def _open(self) -> TextIOWrapper:
+        stream = super()._open()
+        if self.has_crashes:
+            faulthandler.enable(stream)
+        return stream
+
     def reopen(self) -> None:
         """Open the file again; keep writing to the old one if that fails."""
         with self.lock or contextlib.nullcontext():
@@ -84,6 +97,20 @@ def reopen_files() -> None:
         if isinstance(handler, LogFile):
             handler.reopen()
     get_logger(__name__).info("log file reopened")
+
+
+def log_crashes() -> None:
+    """Write the stack of each thread to the log if C code crashes the process."""
+    # A library with its own handler, such as Java's, may cause that signal on purpose.
+    if faulthandler.is_enabled() or lists_signal("/proc/self", "SigCgt", signal.SIGSEGV):
+        return
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler, LogFile) and handler.stream is not None:
+            handler.has_crashes = True
+            faulthandler.enable(handler.stream)
+            return
+    with contextlib.suppress(AttributeError, OSError, RuntimeError, ValueError):  # it has no file
+        faulthandler.enable(sys.stderr)
 
 
 def stop_rotating() -> None:

@@ -28,6 +28,7 @@ from everbell.config.secrets import (
     read_secrets_file,
     require_secrets,
     secrets_path,
+    update_copy,
     write_private,
 )
 from everbell.config.service import installed_config
@@ -82,7 +83,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
         raise UsageError(f"{file} is a directory", hint="name a file in it")
     if not target.parent.is_dir():
         raise UsageError(f"{target.parent} doesn't exist", hint="create the directory first")
-    secrets_file = secrets_path(loaded.directory)
+    secrets_file = secrets_path(loaded.secrets_home)
     config_copy = None
     secrets_copy = None
     copies: dict[Path, Path] = {}
@@ -103,7 +104,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     run_id = os.environ.get("EVERBELL_RUN_ID", "")
     seal = None
     with suppress(ConfigError):  # a backup needs no right to read the secrets
-        if keys := load_secrets(loaded.directory, os.environ):
+        if keys := load_secrets(loaded.secrets_home, os.environ):
             seal = partial(sealed, keys.keys_of_values, SystemEntropy())
     with (
         interruptible(),
@@ -134,7 +135,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
 
 
 def _show_missing_secrets(loaded: Loaded, secrets_copy: Path | None, *, with_secrets: bool) -> None:
-    if loaded.is_django and not secrets_path(loaded.directory).exists():
+    if loaded.is_django and not secrets_path(loaded.secrets_home).exists():
         key = "EVERBELL_SECRET_KEY" if os.environ.get("EVERBELL_SECRET_KEY") else "SECRET_KEY"
         note(f"the backup needs the project's {key}: keep it in a safe place")
     elif not with_secrets:
@@ -197,7 +198,7 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
     loaded = state().load_here("restore", own=True)
     if not loaded.settings.database.url.startswith("postgres"):
         raise UsageError("the database isn't PostgreSQL", hint="use `everbell restore FILE`")
-    secrets = _program_secrets(loaded) or require_secrets(loaded.directory, os.environ)
+    secrets = _program_secrets(loaded) or require_secrets(loaded.secrets_home, os.environ)
     with progress("checking that no node is running"):
         restarts = asyncio.run(restoring.examine_postgres(loaded, secrets))
     skipped_ids = _skipped_ids(loaded, restarts, skip)
@@ -265,11 +266,12 @@ def _restore_file(
         database_copies.remove_staged_files(target)
     left_behind.record_restore(loaded)
     if with_secrets:
-        path = secrets_path(loaded.directory)
+        path = secrets_path(loaded.secrets_home)
         data = _secrets_of(backup).read_bytes()
         if path.exists() and path.read_bytes() != data:
             # Not a rename: the new file gets the owner of the one that it replaces.
             database_copies.link_file(path, _free_name(path, now_us))
+        update_copy(loaded.secrets_home, read_secrets_file(_secrets_of(backup)) or secrets)
         write_private(path, data, replace=True)
     shown: dict[str, Any] = {
         "file": str(backup),
@@ -320,7 +322,7 @@ def _program_secrets(loaded: Loaded) -> Secrets | None:
     from everbell.bootstrap import restoring
 
     encryption_keys = state().encryption_keys()
-    if not encryption_keys or load_secrets(loaded.directory, os.environ):
+    if not encryption_keys or load_secrets(loaded.secrets_home, os.environ):
         return None
     key = asyncio.run(restoring.stored_key(loaded))
     return Secrets(secret_key=key, encryption_keys=encryption_keys) if key else None
@@ -356,7 +358,7 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool
         if overriding_key and check == key_check(overriding_key.encode()):
             secrets = msgspec.structs.replace(secrets, secret_key=overriding_key)
     else:
-        if load_secrets(loaded.directory, os.environ) is None and secrets_copy.exists():
+        if load_secrets(loaded.secrets_home, os.environ) is None and secrets_copy.exists():
             hint = "add --with-secrets: they are next to the backup"
             raise ConfigError(f"no secrets in {loaded.directory}", hint=hint)
         if loaded.path is None:
@@ -364,7 +366,7 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool
             if path:
                 hint = f"to replace the database of this machine's service, add --config {path}"
                 raise ConfigError(f"there is no node in {loaded.directory}", hint=hint)
-        secrets = require_secrets(loaded.directory, os.environ, backup)
+        secrets = require_secrets(loaded.secrets_home, os.environ, backup)
     if check and check != key_check(secrets.key):
         hint = "restore the .everbell that belongs to it"
         if secrets_copy.exists() and not with_secrets:

@@ -27,7 +27,7 @@ def compact() -> None:
     loaded = state().load_here("compact")
     left_behind.refuse_unused_default(loaded, warn)
     path = database_file(loaded)
-    secrets = require_secrets(loaded.directory, os.environ, path)
+    secrets = require_secrets(loaded.secrets_home, os.environ, path)
     with closing(open_api(loaded, secrets)) as api:
         api.call("holds_list")  # refuses a missing or foreign file
     before = path.stat().st_size

@@ -181,7 +181,7 @@ def _schemas(source_state: Source, target_state: TargetState) -> str:
 
 def _secrets(loaded: Loaded, check: str) -> str:
     """Return whether the secrets of this directory belong to the database."""
-    secrets = load_secrets(loaded.directory, os.environ)
+    secrets = load_secrets(loaded.secrets_home, os.environ)
     if secrets is None:
         # Without a file or a variable, a Django project keeps its key in the database.
         return "ok" if loaded.is_django else "missing here"
@@ -212,7 +212,7 @@ def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: s
         say(f"the first node that starts recovers {active_runs} of a killed node")
     secrets = _secrets(loaded, source_state.secret_check)
     if secrets != "ok":
-        path = secrets_path(loaded.directory)
+        path = secrets_path(loaded.secrets_home)
         note(f"{path}: {secrets}; nodes need the file that belongs to {moved.move.source}")
     if loaded.is_django:
         _show_next_in_django(loaded, target_url)

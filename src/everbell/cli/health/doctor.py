@@ -202,7 +202,7 @@ def _secrets(loaded: Loaded) -> Iterable[Finding]:
         yield from _leaks(loaded, program_secrets)
         return
     try:
-        secrets = load_secrets(loaded.directory, os.environ)
+        secrets = load_secrets(loaded.secrets_home, os.environ)
     except EverbellError as error:
         yield Finding(BAD, "secrets", error.message, error.hint)
         return
@@ -211,12 +211,13 @@ def _secrets(loaded: Loaded) -> Iterable[Finding]:
         hint = django_hint(loaded.directory) or hint
         yield Finding(BAD, "secrets", f"{loaded.directory}/.everbell is missing", hint)
         return
-    if not secrets_path(loaded.directory).exists():
+    path = secrets_path(loaded.secrets_home)
+    if not path.exists():
         yield Finding(OK, "secrets", "the key is in EVERBELL_SECRET_KEY")
-    elif note := permission_note(loaded.directory):
+    elif note := permission_note(loaded.secrets_home):
         yield Finding(WARN, "secrets", *note.rsplit(": ", 1))
     else:
-        yield Finding(OK, "secrets", f"{loaded.directory}/.everbell, readable only by its owner")
+        yield Finding(OK, "secrets", f"{path}, readable only by its owner")
     yield from _leaks(loaded, secrets)
 
 
@@ -224,7 +225,7 @@ def _leaks(loaded: Loaded, secrets: Secrets) -> Iterable[Finding]:
     """Check whether a repository has the secret key: that of Everbell, or the user's."""
     if published_key.is_in_use(secrets):
         yield Finding(WARN, "secrets", published_key.PROBLEM, published_key.HINT)
-    path = secrets_path(loaded.directory)
+    path = secrets_path(loaded.secrets_home)
     if git.is_tracked(path):
         hint = (
             "first copy the file in every other checkout, where `git pull` will delete it; then"
@@ -273,7 +274,7 @@ def _database(loaded: Loaded) -> Iterable[Finding]:
 
 def _readable_secrets(loaded: Loaded) -> Secrets | None:
     try:
-        return load_secrets(loaded.directory, os.environ)
+        return load_secrets(loaded.secrets_home, os.environ)
     except EverbellError:
         return None  # another finding reports that
 
@@ -453,11 +454,11 @@ def _schema(checkup: Checkup) -> Iterable[Finding]:
 
 def _key(loaded: Loaded, check: str) -> Iterable[Finding]:
     try:
-        secrets = load_secrets(loaded.directory, os.environ)
+        secrets = load_secrets(loaded.secrets_home, os.environ)
     except EverbellError:
         return
     if secrets is not None and check and key_check(secrets.key) != check:
-        error = wrong_key(loaded.directory, os.environ)
+        error = wrong_key(loaded.secrets_home, os.environ)
         yield Finding(BAD, "secrets", error.message, error.hint)
 
 
@@ -510,7 +511,7 @@ def _credentials(checkup: Checkup) -> Iterable[Finding]:
 def _readable_keys(loaded: Loaded) -> tuple[bytes, ...]:
     """Return the keys that decrypt secrets, if the caller can read them."""
     try:
-        secrets = state().secrets or load_secrets(loaded.directory, os.environ)
+        secrets = state().secrets or load_secrets(loaded.secrets_home, os.environ)
     except EverbellError:
         return ()
     return () if secrets is None else secrets.keys_of_values

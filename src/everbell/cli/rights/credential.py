@@ -21,6 +21,7 @@ from everbell.client.errors import Conflict
 from everbell.config.addresses import is_shared
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import (
+    Home,
     Secrets,
     create_secrets,
     keep_old_secrets,
@@ -76,7 +77,7 @@ def init(
 
     chosen = state().config
     if chosen is None:
-        home = Path(state().load(notes=False, own=True).directory)
+        home: Home = state().load(notes=False, own=True).secrets_home
     else:
         home = Path(chosen).expanduser().absolute().parent
     values_by_option = {"--username": username, "--password": password, "--secret-key": secret_key}
@@ -376,7 +377,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
             leaked_key.replace_secrets(loaded, secrets)
     for line in (_AFTER_LEAK if leaked else _AFTER_REKEY).splitlines():
         say(line)
-    path = secrets_path(loaded.directory)
+    path = secrets_path(loaded.secrets_home)
     if leaked and loaded.settings.cluster.members:
         say(
             f"next: stop `--database-only` on all machines, copy {path} to all, and start the nodes"
@@ -391,7 +392,7 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
     from everbell.bootstrap.storage import open_checked
 
     entropy = SystemEntropy()
-    store = await open_checked(loaded, require_secrets(loaded.directory), upgrade=note)
+    store = await open_checked(loaded, require_secrets(loaded.secrets_home), upgrade=note)
     try:
         now_us = SystemClock().now_us()
         living = [
@@ -400,7 +401,7 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
         if running := [node.name for node in living if node.lease_until_us > now_us]:
             message = f"node {running[0]} is running and can't read secrets with a new key"
             raise ConflictError(message, hint="stop all nodes first: `everbell stop`")
-        secrets = save_encryption_key(loaded.directory, new_secret_key(entropy.token_bytes(32)))
+        secrets = save_encryption_key(loaded.secrets_home, new_secret_key(entropy.token_bytes(32)))
         return await change_key(store, secrets.keys_of_values, entropy), secrets
     finally:
         await store.close()

@@ -19,6 +19,7 @@ from everbell.config.secrets import (
     keep_old_secrets,
     read_secrets_file,
     secrets_path,
+    update_copy,
     write_secrets_file,
 )
 from everbell.domain import meta_keys
@@ -60,7 +61,7 @@ def replace_secrets(loaded: Loaded, old: Secrets) -> None:
                 key = credential["id"] if kind == "person" else credential["name"]
                 api.call(f"{plural}_remove", key)
                 say(f"removed the {kind} {credential['name']}; {hint}")
-    old_path = keep_old_secrets(secrets_path(loaded.directory), SystemClock().now_us())
+    old_path = keep_old_secrets(secrets_path(loaded.secrets_home), SystemClock().now_us())
     say(f"kept the old secrets as {old_path}, only for older backups")
     new = replace(
         generate_secrets(), encryption_keys=old.encryption_keys[:1], databases=old.databases
@@ -85,12 +86,13 @@ def _finish(loaded: Loaded, new: Secrets) -> None:
         with contextlib.closing(open_api(loaded, new)) as api:
             new = replace(new, cli=create_admin_key(api, "admin"))
         write_secrets_file(_pending(loaded), new, force=True)
-    path = _pending(loaded).replace(secrets_path(loaded.directory))
+    update_copy(loaded.secrets_home, new)
+    path = _pending(loaded).replace(secrets_path(loaded.secrets_home))
     say(f"wrote {path} with a new secret key, and an admin credential for commands here")
 
 
 def _pending(loaded: Loaded) -> Path:
-    path = secrets_path(loaded.directory)
+    path = secrets_path(loaded.secrets_home)
     return path.with_name(f"{path.name}.new")
 
 

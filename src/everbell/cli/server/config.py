@@ -137,10 +137,10 @@ def check(assignments: tuple[str, ...]) -> None:
     cli_state = state()
     apply_assignments(cli_state, assignments)
     loaded = cli_state.load()
-    secrets = load_secrets(loaded.directory, os.environ)
+    secrets = load_secrets(loaded.secrets_home, os.environ)
     click.echo(f"configuration: {loaded.path or 'no file, defaults'}: ok")
     click.echo(f"secrets: {'ok' if secrets else 'none yet (everbell credential init)'}")
-    if warning := permission_note(loaded.directory):
+    if warning := permission_note(loaded.secrets_home):
         note(warning)
     try:
         check_container_settings(loaded.settings)
@@ -234,7 +234,7 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     absolute_path = path.absolute() if path else None
     loaded = load_settings(absolute_path, os.environ, cli_state.overrides, cwd=home)
     url = loaded.settings.database.url
-    secrets = load_secrets(loaded.directory, os.environ)
+    secrets = load_secrets(loaded.secrets_home, os.environ)
     exists = database_exists(loaded)
     if new and exists:
         message = f"there is a database at {without_password(url)}"
@@ -247,7 +247,7 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
         raise lost_secrets(loaded.directory)
     if secrets is None:
         secrets = generate_secrets()
-        secrets_file = create_secrets(loaded.directory, secrets)
+        secrets_file = create_secrets(loaded.secrets_home, secrets)
         say(f"wrote {secrets_file} (mode 0600)")
         if url.startswith(("postgresql:", "postgres:")):
             note(
@@ -258,7 +258,7 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
         secrets_file = (path.parent if path else home) / ".everbell"
         in_file = secrets_file.exists()
         say(f"kept {secrets_file}" if in_file else "using the secrets in the environment")
-        if warning := permission_note(loaded.directory):
+        if warning := permission_note(loaded.secrets_home):
             note(warning)
     if url != "memory:":
         create = exists or new or not secrets.databases
@@ -333,5 +333,5 @@ def create_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> CliKey | 
 
     key = asyncio.run(create_key())
     if key is not None and (Path(loaded.directory) / ".everbell").exists():
-        save_cli_key(loaded.directory, key)
+        save_cli_key(loaded.secrets_home, key)
     return key

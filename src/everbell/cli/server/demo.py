@@ -155,7 +155,7 @@ async def _fill(loaded: Loaded, secrets: Secrets, actor: Actor, nodes: int) -> t
     async with open_services(loaded, secrets, create=True) as services:
         before_jobs = earlier(services, int((MONTH_H + 1) * HOUR_US))
         if key := await create_first_admin(before_jobs, actor):
-            save_cli_key(loaded.directory, key)
+            save_cli_key(loaded.secrets_home, key)
         await projects.create(before_jobs, actor, PROJECT, "sample jobs")
         jobs = samples(address)
         if nodes > 1:

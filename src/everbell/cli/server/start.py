@@ -137,8 +137,8 @@ def serve(
         raise UsageError("--database-only needs a cluster", hint="set cluster.members")
     scheme, _, file = loaded.settings.database.url.partition(":///")
     database = Path(loaded.directory) / file if scheme == "sqlite" else None
-    secrets = require_secrets(loaded.directory, os.environ, database)
-    if warning := permission_note(loaded.directory):
+    secrets = require_secrets(loaded.secrets_home, os.environ, database)
+    if warning := permission_note(loaded.secrets_home):
         note(warning)
     import asyncio
 

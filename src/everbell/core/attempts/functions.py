@@ -248,6 +248,8 @@ class Functions:
         """By the name of a function that only passes calls on, how to get an action's target."""
         self.routes: dict[tuple[str, str], Route] = {}
         """By (app, name), how the child of a run finds a function."""
+        self.awaited_jobs: set[tuple[str, str]] = set()
+        """(app, job) of the jobs that a program is expected to add after its start."""
 
     def add(self, app: str, function: Function, job: str = "") -> None:
         """Register the function of a job. It replaces an earlier one with the same name."""

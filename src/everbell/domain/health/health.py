@@ -163,7 +163,7 @@ class Facts(Record, frozen=True):
     undecided_us: int | None = None
     """The first slot without a row."""
     is_paused: bool = False
-    """Whether a person holds the job, or drains its machines."""
+    """Whether a person holds the job or drains its machines, or its program has yet to add it."""
     no_machine: str = ""
     """Why no machine can take the job's runs."""
     live_machines: int = 0

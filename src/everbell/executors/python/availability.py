@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable
 
 from everbell.core.attempts.functions import Functions, Target
+from everbell.core.late_jobs import declared_name
 from everbell.domain.job import Job, PythonAction
 
 log = logging.getLogger(__name__)
@@ -27,14 +28,13 @@ class Availability:
     async def can_run(self, job: Job) -> bool:
         """Return whether this process has the job's function and that of its check."""
         action = job.definition.action
-        name = job.name.rpartition("@")[0] if job.copy_of else job.name
-        if isinstance(action, PythonAction) and action.of:
-            name = action.of
+        name = declared_name(job)
         for called in (action, job.definition.check):
             if not isinstance(called, PythonAction):
                 continue
             if reason := await self._why_not(called, name):
-                if reason not in self._logged:
+                is_awaited = (called.app, name) in self._functions.awaited_jobs
+                if reason not in self._logged and not is_awaited:
                     self._logged.add(reason)
                     log.warning("this node leaves job %s to other nodes: %s", name, reason)
                 return False

@@ -32,6 +32,7 @@ from everbell.core.attempts.functions import (
 from everbell.core.attempts.functions import describe as describe_function
 from everbell.core.attempts.outcomes import refused
 from everbell.core.libraries import loaded_module
+from everbell.core.process import OWNED
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, PythonAction
 from everbell.domain.json_values import own_copy
@@ -39,10 +40,11 @@ from everbell.domain.reasons import of_function
 from everbell.domain.run import Outcome, RunKey
 from everbell.executors.deadline import NOT_STARTED
 from everbell.executors.process.running import ProcessRunner
-from everbell.executors.python import calls
+from everbell.executors.python import advice, calls, forks, given_up
 from everbell.executors.python import isolated as python_process
 from everbell.executors.python.availability import Availability
 from everbell.executors.python.capture import CAPTURE, HOOKS, Capture
+from everbell.executors.python.shared_state import SharedState
 from everbell.executors.python.threads import Threads
 from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
 
@@ -63,7 +65,11 @@ class PythonExecutor:
         self._runner = ProcessRunner(settings.execution.kill_grace)
         self._functions = functions if functions is not None else Functions()
         self._threads = Threads(settings.python.threads)
+        forks.watch(self._threads)
+        self._shared_state = SharedState()
         self._hooked = False
+        self._is_giving_up = False
+        self._ending: asyncio.Task[None] | None = None
         self.can_run = Availability(self._functions, self._find).can_run
 
     def check(self, action: Action) -> None:
@@ -110,6 +116,10 @@ class PythonExecutor:
     def still_running(self) -> set[tuple[RunKey, int]]:
         """See ``ports.executor.LeavesWork``."""
         return set(self._threads.stuck.values())
+
+    def expect_give_up(self) -> None:
+        """See ``ports.executor.LeavesWork``."""
+        self._is_giving_up = True
 
     async def close(self) -> None:
         """End idle threads and the launcher, and restore the standard streams."""
@@ -185,13 +195,34 @@ class PythonExecutor:
                 ended = calls.inline(call)
             else:
                 capture.share()
-                stop_reason, ended = await self._in_thread(call)
+                stop_reason, ended = await self._in_watched_thread(call, work.job_name)
         finally:
             capture.close()
             CURRENT.reset(current_token)
             CAPTURE.reset(capture_token)
             STOP.reset(stop_token)
         return self._outcome(call, stop_reason, ended, sink)
+
+    async def _in_watched_thread(self, call: calls.Call, job_name: str) -> calls.Result:
+        """Call a function in a thread, and deal with what it leaves behind in the process."""
+        if self._threads.is_idle:
+            self._shared_state.record()
+        self._shared_state.jobs.add(job_name)
+        stop_reason, ended = await self._in_thread(call)
+        if self._threads.is_idle:
+            self._shared_state.compare()
+        elif ended is None and self._is_giving_up:
+            self._ending = self._ending or asyncio.create_task(self._end_given_up_work())
+            await asyncio.shield(self._ending)
+        return stop_reason, ended
+
+    async def _end_given_up_work(self) -> None:
+        if OWNED.is_set() and given_up.is_possible(self._threads):
+            log.warning("ending the functions that still run, and the programs that they started")
+            await given_up.end_work(self._threads)
+        else:
+            text = "a function's programs and pools may continue while its run is repeated; %s"
+            log.warning(text, advice.REMEDY)
 
     async def _in_thread(self, call: calls.Call) -> calls.Result:
         return await calls.in_thread(self._threads, call)
@@ -246,6 +277,8 @@ def _stopped(call: calls.Call, stop_reason: str, ended: calls.Ended | None) -> O
     if ended is None:
         kind = "task" if call.function.is_async else "thread"
         ending = f"but its {kind} can't be killed and still runs; its result will be ignored"
+        if not call.function.is_async:
+            ending += f"; to kill such work, {advice.REMEDY}"
         log.warning("stopped waiting for a run of %s, %s", call.function.name, ending)
     if stop_reason == "timed_out":
         error = f"still running after {call.timeout_s:g} s, {ending}"
@@ -266,7 +299,10 @@ def _raised(error: BaseException, sink: OutputSink) -> Outcome:
         trace = trace.tb_next  # leave out Everbell's own frames
     lines = traceback.format_exception(type(error), error, trace)
     sink.write("err", "".join(lines).encode("utf-8", "replace"))
-    return Raised(state="failed", error=error_text(error), exception=error.with_traceback(trace))
+    text = error_text(error)
+    if advice.needs_own_process(error):
+        text += f"; this code expects a process of its own, so {advice.REMEDY}"
+    return Raised(state="failed", error=text, exception=error.with_traceback(trace))
 
 
 def _context(work: AttemptRequest) -> Context:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import queue
+import signal
 import threading
 from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from everbell.core.process import OWNED
 from everbell.domain.run import RunKey
 from everbell.ports.executor import LEASE_RECHECK_S
 
@@ -17,6 +19,8 @@ IDLE_END = None
 """In the queue, this value stops one thread."""
 FRESH_S = 0.05
 """If a call waits longer than this for a thread, it checks again whether it may start."""
+MARK: int | None = getattr(signal, "SIGSTKFLT", None)
+"""The unused signal that these threads block on Linux; see ``given_up``."""
 
 
 class Call:
@@ -69,6 +73,13 @@ class Threads:
         """The abandoned calls that haven't returned, each with its run and attempt."""
         self._busy = 0
         self._loop: asyncio.AbstractEventLoop | None = None
+        self.is_working: dict[threading.Thread, bool] = {}
+        """For each thread, whether it is inside a call. Only that thread changes its entry."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call is running or waiting, not even an abandoned one."""
+        return not (self._busy or self.stuck)
 
     def submit(self, work: Callable[[], Any], holds: Callable[[], bool]) -> Call:
         """Run ``work``, which must not raise, in a thread. Call this in the event loop's thread.
@@ -82,7 +93,8 @@ class Threads:
         if useful < min(self._busy + 1, self._limit) and self._alive < 2 * self._limit:
             name = f"everbell-python-{self._alive + 1}"
             # Count only afterwards: the system may refuse another thread.
-            threading.Thread(target=self._serve, name=name, daemon=True).start()
+            loop_thread = (threading.get_native_id(),)
+            threading.Thread(target=self._serve, args=loop_thread, name=name, daemon=True).start()
             self._alive += 1
         self._busy += 1
         self._queue.put(call)
@@ -102,11 +114,18 @@ class Threads:
         self._alive = 0
         self.stuck.clear()
 
-    def _serve(self) -> None:
+    def _serve(self, loop_thread_id: int) -> None:
+        thread = threading.current_thread()
+        self.is_working[thread] = False
+        is_greenlet = threading.get_native_id() == loop_thread_id
+        if MARK is not None and OWNED.is_set() and not is_greenlet:
+            signal.pthread_sigmask(signal.SIG_BLOCK, [MARK])
         while (call := self._queue.get()) is not IDLE_END:
             if self._begins(call):
                 if not call.abandoned:
+                    self.is_working[thread] = True
                     call.answer = call.work()
+                    self.is_working[thread] = False
                 self._done.append(call)
                 self._wake_loop()
             del call

@@ -1,0 +1,19 @@
+"""Reads what Linux shows about the signals of this process and its threads."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+
+def lists_signal(directory: str, field: str, number: int) -> bool:
+    """Return whether a field of the ``status`` in a directory of /proc has a signal.
+
+    False if the file can't be read, as on other systems.
+    """
+    try:
+        status = Path(directory, "status").read_text(errors="replace")
+    except OSError:
+        return False
+    mask = re.search(rf"^{field}:\s*(\w+)$", status, re.MULTILINE)
+    return mask is not None and bool(int(mask[1], 16) & 1 << (number - 1))

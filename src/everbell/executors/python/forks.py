@@ -1,0 +1,93 @@
+"""Keeps the node's signal handlers and ports out of a process that a function forks.
+
+Such a child would otherwise ignore ``terminate()``, pass that signal on to the node's event loop,
+and keep the node's port after the node has ended.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import weakref
+from collections.abc import Iterable
+
+from everbell.core.forks import child_kind
+from everbell.core.process import LISTENERS, OWNED
+from everbell.executors.python.capture import CAPTURE
+from everbell.executors.python.threads import Threads
+
+_ENDING_SIGNALS = (signal.SIGTERM, signal.SIGUSR2)
+_TERMINAL_SIGNALS = (signal.SIGINT, signal.SIGHUP)
+"""A terminal sends these to the node's children too, but running jobs get their grace."""
+_SIGNALS = (*_ENDING_SIGNALS, *_TERMINAL_SIGNALS)
+
+
+class _Fork(threading.local):
+    blocked_before: Iterable[int] | None = None
+    """The signals that the forking thread had blocked; None = this fork is left alone."""
+
+
+_fork = _Fork()
+_watched: weakref.WeakSet[Threads] = weakref.WeakSet()
+
+
+def watch(threads: Threads) -> None:
+    """Clean the forks of a host while one of these threads runs a function."""
+    _watched.add(threads)
+
+
+def _may_be_of_function() -> bool:
+    """Return whether a function may have caused a fork; a pool forks from a thread of its own."""
+    capture = CAPTURE.get()
+    is_inside_run = capture is not None and not capture.is_over
+    return OWNED.is_set() or is_inside_run or not all(threads.is_idle for threads in _watched)
+
+
+def _before() -> None:
+    _fork.blocked_before = None
+    if _may_be_of_function() and child_kind() != "program":
+        # A signal may reach the child before it has reset its handlers, so it must wait.
+        _fork.blocked_before = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+
+
+def _unblock() -> None:
+    if _fork.blocked_before is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, _fork.blocked_before)
+
+
+def _in_child() -> None:
+    if _fork.blocked_before is None:
+        return
+    try:
+        # The child has no node, so its own forks keep the handlers that it sets.
+        OWNED.clear()
+        _watched.clear()
+        _reset_signals()
+        _release_listeners()
+    finally:
+        _unblock()
+
+
+def _reset_signals() -> None:
+    signal.set_wakeup_fd(-1)
+    for number in _SIGNALS:
+        handler = signal.getsignal(number)
+        if callable(handler) and handler is not signal.default_int_handler:
+            signal.signal(number, _ignore if number in _TERMINAL_SIGNALS else signal.SIG_DFL)
+
+
+def _ignore(*_: object) -> None:
+    """Do nothing. Unlike SIG_IGN, this isn't inherited by a program that the child starts."""
+
+
+def _release_listeners() -> None:
+    nothing = os.open(os.devnull, os.O_RDONLY)
+    for listener in LISTENERS:
+        if listener.fileno() >= 0:
+            # Not closed: the inherited event loop would take the next file for its socket.
+            os.dup2(nothing, listener.fileno(), inheritable=False)
+    os.close(nothing)
+
+
+os.register_at_fork(before=_before, after_in_parent=_unblock, after_in_child=_in_child)

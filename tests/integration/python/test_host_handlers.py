@@ -1,0 +1,108 @@
+"""With the middleware, jobs run only while what the application's handlers open is there."""
+
+import asyncio
+import contextlib
+
+import pytest
+from fastapi import FastAPI
+
+from everbell import every
+from everbell.bootstrap import host_pause
+
+pytestmark = pytest.mark.slow
+
+
+@contextlib.asynccontextmanager
+async def served(jobs, on_startup, on_shutdown):
+    """Do what a server does with an application that has these handlers."""
+
+    @contextlib.asynccontextmanager
+    async def lifespan(_):
+        await on_startup()
+        yield
+        await on_shutdown()
+
+    web = FastAPI(lifespan=lifespan)
+    web.add_middleware(jobs.middleware)
+    messages, answers = asyncio.Queue(), asyncio.Queue()
+    task = asyncio.create_task(web({"type": "lifespan"}, messages.get, answers.put))
+    async with asyncio.timeout(40):
+        await messages.put({"type": "lifespan.startup"})
+        assert await answers.get() == {"type": "lifespan.startup.complete"}
+        yield
+        await messages.put({"type": "lifespan.shutdown"})
+        assert await answers.get() == {"type": "lifespan.shutdown.complete"}
+        await task
+
+
+async def test_jobs_run_between_the_handlers(program):
+    jobs = program()
+    events = []
+    is_running = asyncio.Event()
+
+    @jobs.job(every.second, overlap="allow")
+    async def remind():
+        events.append("job")
+        is_running.set()
+        await asyncio.sleep(0.5)
+        events.append("job")
+
+    async def open_client():
+        await remind.run_now()
+        await asyncio.sleep(1.2)
+        events.append("opened")
+
+    async def close_client():
+        events.append("closed")
+        await asyncio.sleep(1.2)
+
+    async with served(jobs, open_client, close_client):
+        await is_running.wait()
+
+    assert (events[0], events[-1]) == ("opened", "closed")
+
+
+@pytest.mark.parametrize("way", ["handle", "thread", "own event"])
+async def test_a_handler_can_wait_for_a_run(program, monkeypatch, way):
+    monkeypatch.setattr(host_pause, "AFTER_REQUEST_S", 0.2 if way == "own event" else 600)
+    jobs = program()
+    calls = asyncio.Queue()
+
+    @jobs.job(overlap="allow")
+    async def warm_up():
+        await calls.put("called")
+
+    async def handler():
+        handle = await warm_up.run_now()
+        if way == "handle":
+            await handle.wait()
+        elif way == "thread":
+            await asyncio.to_thread(handle.wait_sync)
+        waits.append(await calls.get())
+
+    waits = []
+    async with served(jobs, handler, handler):
+        pass
+
+    assert waits == ["called", "called"]
+
+
+async def test_a_shutdown_handler_can_end_a_job_that_outlasts_the_grace(program):
+    jobs = program(settings={"execution.shutdown_grace": 1})
+    is_running, may_end = asyncio.Event(), asyncio.Event()
+
+    @jobs.job
+    async def listen():
+        is_running.set()
+        await may_end.wait()
+
+    async def end_job():
+        may_end.set()
+
+    async with served(jobs, lambda: asyncio.sleep(0), end_job):
+        handle = await listen.run_now()
+        await is_running.wait()
+
+    async with jobs.running():
+        run = await handle.run()
+    assert (run.state, run.attempt) == ("succeeded", 1)

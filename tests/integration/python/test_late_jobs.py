@@ -1,0 +1,100 @@
+"""A job that a program adds after its start survives a restart like any other."""
+
+import asyncio
+import logging
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from everbell import at
+from everbell.core import late_jobs
+from everbell.core.health.health import Examiner
+from everbell.domain.health.health import problems
+from everbell.domain.job import US
+from everbell.integrations import late_jobs as record
+from everbell.usecases.jobs import jobs
+from support.eventually import eventually
+
+pytestmark = pytest.mark.slow
+
+
+def backup():
+    return "saved"
+
+
+async def stored(app, name="backup"):
+    return await jobs.find(app.services, app.actor, name)
+
+
+async def add_late(program, schedule="@daily"):
+    async with program().running() as app:
+        await app.add(backup, schedule).stored()
+
+
+async def test_it_catches_up_without_a_warning(program, caplog):
+    async with program().running() as app:
+        slot = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=3)
+        await app.add(backup, at(slot)).stored()
+    await asyncio.sleep((slot - datetime.now(UTC)).total_seconds())
+    caplog.clear()
+
+    async with program().running() as app:
+        await asyncio.sleep(0.5)  # the node meets the slot before it has the function
+        job = app.add(backup, at(slot))
+
+        async def states():
+            return [run.state for run in await job.runs() if run.finished_us]
+
+        assert await eventually(states, within_s=20, poll_s=0.05) == ["succeeded"]
+    assert [it.message for it in caplog.records if it.levelno >= logging.WARNING] == []
+
+
+async def test_only_a_late_job_waits_to_be_retired(program):
+    first = program()
+    first.add(backup, "@daily", name="early")
+    async with first.running():
+        await first.add(backup, "@daily").stored()
+
+    async with program().running() as app:
+        assert app.report.retired == ("early",)
+        assert (await stored(app)).enabled
+
+
+async def test_its_wait_counts_from_the_first_start_without_it(program):
+    await add_late(program)
+    async with program().running() as app:
+        first = await late_jobs.read(app.services.store, (await stored(app)).project_id, "shop")
+
+    async with program().running() as app:
+        second = await late_jobs.read(app.services.store, (await stored(app)).project_id, "shop")
+
+    assert first == second != {"backup": late_jobs.PRESENT}
+
+
+async def test_it_is_retired_if_it_is_really_gone(program, monkeypatch):
+    await add_late(program)
+    monkeypatch.setattr(record, "AWAITED_US", US)
+    monkeypatch.setattr(record, "ADDING_US", US)
+
+    async with program(settings={"node.lease": 1}).running() as app:
+
+        async def is_retired():
+            return not (await stored(app)).enabled
+
+        await eventually(is_retired, within_s=30, poll_s=0.05)
+
+
+async def test_its_overdue_run_is_no_stall_while_it_is_awaited(program):
+    api_only = program(settings={"node.roles": ["api"]})
+    async with api_only.running():
+        await api_only.add(backup).run_now()
+
+    async with program().running() as app:
+        job = await stored(app)
+        now_us = app.services.clock.now_us()
+        examiner = Examiner(app.services.store, now_us)
+        an_hour_later_us = now_us + 3600 * US
+        assert problems(await examiner.facts(job), an_hour_later_us) == []
+
+        later_examiner = Examiner(app.services.store, an_hour_later_us)
+        assert problems(await later_examiner.facts(job), an_hour_later_us)
