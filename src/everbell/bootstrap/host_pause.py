@@ -43,9 +43,11 @@ class HostPause:
         self.begin()
 
     def on_run_requested(self) -> None:
-        """Shorten a pause."""
+        """Shorten the pause of a startup. End that of a shutdown, or the run would never start."""
         now_s = asyncio.get_running_loop().time()
-        if self._timer is not None and self._ends_s > now_s + AFTER_REQUEST_S:
+        if self.grace_left_s is not None:
+            self.end()
+        elif self._timer is not None and self._ends_s > now_s + AFTER_REQUEST_S:
             self._end_after(AFTER_REQUEST_S)
 
     def end(self) -> None:

@@ -444,6 +444,8 @@ def load_or_create_secrets(loaded: Loaded) -> Secrets:
         return secrets
     if has_database:
         return require_secrets(home, os.environ, home.database)
+    if home.database is not None and not home.database.parent.is_dir():
+        return new_secrets  # the start fails, and the next one must still make the copy
     copy = _create_copy(home, new_secrets) if loaded.path is None else None
     # With a copy, the working directory may be read-only.
     tolerated = (ConflictError,) if copy is None else (ConflictError, ConfigError)

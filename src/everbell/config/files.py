@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import tomllib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -72,28 +72,19 @@ def _is_of_another_program(path: Path) -> bool:
     try:
         tree = _parse_yaml(path, text).tree
     except ConfigError:  # it may have another program's tags, such as `!include`
-        tree = dict.fromkeys(re.findall(r"^(\w+):", text, re.MULTILINE))
-    known = list(_which_keys_are_known(tree))
-    return 2 * sum(known) < len(known)
+        tree = dict.fromkeys(re.findall(r"^(\w{1,100}):", text, re.MULTILINE))
+        if len(tree) == 1:  # too little to tell
+            return False
+    name_parts = {part for name in all_fields() for part in name.split(".")}
+    known_keys = {*all_fields(), *name_parts, *compat.SETTINGS}
+    similar_keys = [key for key in tree if _resembles(key, known_keys)]
+    return 2 * len(similar_keys) < len(tree)
 
 
-def _which_keys_are_known(tree: Mapping[str, Any]) -> Iterator[bool]:
-    """Yield whether each key resembles a known one. One of our sections counts by its keys."""
-    fields = [name.split(".") for name in all_fields()]
-    sections = {parts[0] for parts in fields}
-    for key, value in tree.items():
-        section = _most_similar(key, sections)
-        if section and isinstance(value, dict):
-            inner_keys = [parts[1] for parts in fields if parts[0] == section]
-            yield from (bool(_most_similar(inner_key, inner_keys)) for inner_key in value)
-        else:
-            yield bool(section or _most_similar(key, [*all_fields(), *compat.SETTINGS]))
-
-
-def _most_similar(key: object, names: Iterable[str]) -> str:
-    """Return the name, in lower case, that a key is or misspells; "" = there is none."""
+def _resembles(key: str, names: Iterable[str]) -> bool:
+    """Return whether a key is one of the names, perhaps misspelt."""
     folded_names = [name.casefold() for name in names]
-    return "".join(get_close_matches(str(key).casefold(), folded_names, 1, MISSPELT))
+    return bool(get_close_matches(key.casefold(), folded_names, 1, MISSPELT))
 
 
 def _is_of_scheduler0(tree: Mapping[str, Any]) -> bool:

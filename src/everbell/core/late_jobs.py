@@ -6,6 +6,8 @@ retired, so that it catches up when the program adds it again.
 
 from __future__ import annotations
 
+import asyncio
+
 import msgspec
 
 from everbell.domain import meta_keys
@@ -39,15 +41,27 @@ def declared_name(job: Job) -> str:
     return job.name.rpartition("@")[0] if job.copy_of else job.name
 
 
-async def is_awaited(store: Store, job: Job, now_us: int) -> bool:
-    """Return whether a job's runs wait because its program hasn't added it yet."""
-    action = job.definition.action
-    if not isinstance(action, PythonAction) or not action.app:
-        return False
-    jobs = _decode(await store.read_meta(meta_keys.late_jobs(job.project_id, action.app)))
-    missing_us = jobs.get(declared_name(job), PRESENT)
-    # Twice as long, so that a node has certainly had the time to retire it.
-    return missing_us != PRESENT and now_us < missing_us + 2 * AWAITED_US
+class AwaitedJobs:
+    """The awaited jobs at one time. It reads the entries of each program once."""
+
+    def __init__(self, store: Store, now_us: int) -> None:
+        self._store = store
+        self._now_us = now_us
+        self._by_key: dict[meta_keys.MetaKey, LateJobs] = {}
+        self._reading = asyncio.Lock()
+
+    async def has(self, job: Job) -> bool:
+        """Return whether a job's runs wait because its program hasn't added it yet."""
+        action = job.definition.action
+        if not isinstance(action, PythonAction) or not action.app:
+            return False
+        key = meta_keys.late_jobs(job.project_id, action.app)
+        async with self._reading:
+            if key not in self._by_key:
+                self._by_key[key] = _decode(await self._store.read_meta(key))
+        missing_us = self._by_key[key].get(declared_name(job), PRESENT)
+        # Twice as long, so that a node has certainly had the time to retire it.
+        return missing_us != PRESENT and self._now_us < missing_us + 2 * AWAITED_US
 
 
 def _decode(text: str) -> LateJobs:

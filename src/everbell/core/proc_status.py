@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 
@@ -15,5 +14,5 @@ def lists_signal(directory: str, field: str, number: int) -> bool:
         status = Path(directory, "status").read_text(errors="replace")
     except OSError:
         return False
-    mask = re.search(rf"^{field}:\s*(\w+)$", status, re.MULTILINE)
-    return mask is not None and bool(int(mask[1], 16) & 1 << (number - 1))
+    masks = [line.split()[1] for line in status.splitlines() if line.startswith(f"{field}:")]
+    return any(int(mask, 16) & 1 << (number - 1) for mask in masks)

@@ -458,11 +458,14 @@ class Everbell:
 
         return AsgiApp(self)
 
-    def middleware(self, inner: Any) -> Any:
-        """Wrap an ASGI application, so that the node starts and stops with it."""
+    def middleware(self, inner: Any = None, *, app: Any = None) -> Any:
+        """Wrap an ASGI application, so that the node starts and stops with it.
+
+        Before Starlette 0.41.3, ``add_middleware`` passes the application as ``app``.
+        """
         from everbell.integrations.asgi import EverbellMiddleware
 
-        return EverbellMiddleware(inner, self)
+        return EverbellMiddleware(app if inner is None else inner, self)
 
     def run(self) -> int:
         """Run a node without HTTP until SIGTERM or SIGINT; return the exit code."""

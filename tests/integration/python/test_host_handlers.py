@@ -87,6 +87,23 @@ async def test_a_handler_can_wait_for_a_run(program, monkeypatch, way):
     assert waits == ["called", "called"]
 
 
+async def test_a_run_that_a_shutdown_handler_requests_still_starts(program):
+    jobs = program()
+    is_flushed = asyncio.Event()
+
+    @jobs.job
+    async def flush():
+        is_flushed.set()
+
+    async def request_flush():
+        await flush.run_now()
+        assert not jobs.node.engine.run_loop.waits_for_host
+        await is_flushed.wait()
+
+    async with served(jobs, lambda: asyncio.sleep(0), request_flush):
+        assert not is_flushed.is_set()
+
+
 async def test_a_shutdown_handler_can_end_a_job_that_outlasts_the_grace(program):
     jobs = program(settings={"execution.shutdown_grace": 1})
     is_running, may_end = asyncio.Event(), asyncio.Event()

@@ -85,11 +85,12 @@ async def test_it_is_retired_if_it_is_really_gone(program, monkeypatch):
 
 
 async def test_its_overdue_run_is_no_stall_while_it_is_awaited(program):
-    api_only = program(settings={"node.roles": ["api"]})
-    async with api_only.running():
-        await api_only.add(backup).run_now()
+    # No worker: it would try the run, and an hour later seem to have fallen silent with it.
+    api_only = {"node.roles": ["api"]}
+    async with program(settings=api_only).running() as app:
+        await app.add(backup).run_now()
 
-    async with program().running() as app:
+    async with program(settings=api_only).running() as app:
         job = await stored(app)
         now_us = app.services.clock.now_us()
         examiner = Examiner(app.services.store, now_us)

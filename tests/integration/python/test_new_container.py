@@ -8,7 +8,7 @@ import pytest
 
 from everbell import Everbell
 from everbell.config.secrets import read_secrets_file
-from everbell.domain.errors import ConfigError, DatabaseMissing
+from everbell.domain.errors import ConfigError, DatabaseMissing, StoreError
 from support.cli import everbell
 
 pytestmark = pytest.mark.slow
@@ -93,6 +93,18 @@ async def test_a_lost_database_is_noticed_in_a_new_container(new_container, volu
         await runs_a_job()
 
 
+async def test_a_start_without_the_volume_creates_no_key(new_container, volume):
+    volume.rmdir()
+    with pytest.raises(StoreError, match="data"):
+        await runs_a_job()
+    volume.mkdir()
+    await runs_a_job()
+
+    new_container()
+
+    assert await runs_a_job()
+
+
 @pytest.mark.parametrize("source", ["variable", "configuration", "earlier key"])
 async def test_the_key_stays_out_of_the_volume(new_container, volume, monkeypatch, source):
     if source == "variable":
@@ -113,8 +125,8 @@ async def test_the_key_stays_out_of_the_volume(new_container, volume, monkeypatc
         "web_server: {port: 5050}\ntasks: {}\nschedules: []\n",
         "tasks:\n  news: {rss: feed}\n",
         "port: 80\ntitle: Shop\ntheme: dark\n",
-        "templates: !include templates.yml\n",
-        "database: {adapter: mysql, pool: 5}\nmailer: {}\n",
+        "templates: !include templates.yml\nfeeds: {}\n",
+        "server: {host: a, port: 80}\ndebug: true\napp_title: Shop\n",
     ],
 )
 async def test_the_config_file_of_another_program_is_ignored(new_container, text):
@@ -127,6 +139,7 @@ async def test_the_config_file_of_another_program_is_ignored(new_container, text
     "text",
     [
         "Prot: 9090\n",
+        "database: {uri: a}\n",
         "Port: 9090\nHots: a\n",
         "sever: {port: 9090}\n",
         "server: {prot: 9090}\n",

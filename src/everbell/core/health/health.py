@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from everbell.core.batching import batching, together
 from everbell.core.health.pauses import Pauses
 from everbell.core.health.records import read_record
-from everbell.core.late_jobs import is_awaited
+from everbell.core.late_jobs import AwaitedJobs
 from everbell.core.projects import read_hint_project
 from everbell.core.results import last_runs, recent_results
 from everbell.core.waiting import wait_text
@@ -101,6 +101,7 @@ class Examiner:
         self._now_us = now_us
         self._read_back = read_back
         self._pauses = Pauses(self._store, now_us)
+        self._awaited = AwaitedJobs(self._store, now_us)
         self._lingering: list[Lingering] | None = None
         self._busy_limits_by_project: dict[int, set[str]] = {}
         self._reading_limits = asyncio.Lock()
@@ -210,7 +211,7 @@ class Examiner:
             returned_us=await self._returned_us(unfinished),
             silent_us=silent_us,
             undecided_us=await self._pauses.next_due_us(job),
-            is_paused=await self.is_paused(job) or await is_awaited(store, job, now_us),
+            is_paused=await self.is_paused(job) or await self._awaited.has(job),
             no_machine=await self._no_machine(job),
             live_machines=await self._live_machines(job, unfinished),
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
