@@ -34,6 +34,7 @@ need jq jq
 need ps procps
 need chromium-headless-shell chromium-headless-shell
 if [ -n "${DEEP:-}" ]; then # only for `make test-deep`
+    need rabbitmq-server rabbitmq-server
     .venv/bin/python scripts/setup_newest.py .venv/newest
 fi
 

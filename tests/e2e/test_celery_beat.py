@@ -201,7 +201,7 @@ def test_a_send_gives_up_soon_and_works_after_an_outage(
 
     def send(label):
         entry = as_entry(celery, label, {"task": "plain", "schedule": 1, "args": [label]})
-        sending.send_entry(celery, entry)
+        sending.Sender(celery).send(entry)
 
     # One thread, because each has its own connection to the result backend.
     with celery, ThreadPoolExecutor(1) as worker:
@@ -218,3 +218,28 @@ def test_a_send_gives_up_soon_and_works_after_an_outage(
 
     assert isinstance(error, OperationalError)
     assert shop.sent() == {"after": 1}
+
+
+def test_many_due_entries_leave_a_small_redis_to_the_application(shop):
+    shop.redis.config_set("maxclients", 8)
+    ticks = {f"tick{number}": f"tick{number}" for number in range(25)}
+
+    shop.start_node(**ticks)
+
+    until(lambda: min(map(shop.sent().__getitem__, ticks)) >= 3, 30, "three rounds")
+    assert shop.redis.info("stats")["rejected_connections"] == 0
+
+
+def test_the_guides_job_fails_while_a_queue_has_no_worker(shop):
+    guide = (ROOT / "docs/how-to/replace-celery-beat.md").read_text()
+    code = re.search(r"(?s)def queues_have_workers.*?(?=```)", guide)[0]
+    (shop.directory / "watch.py").write_text(
+        f"from {APP} import app as celery\n{code}\nqueues_have_workers()"
+    )
+    worker = ("celery", "-A", APP, "worker", "--pool=solo", "--without-mingle")
+    shop.start(*worker, "-Q", "celery", "-n", "one")
+    assert shop.start("watch").wait(60) == 1
+
+    shop.start(*worker, "-Q", "mail", "-n", "two")
+
+    until(lambda: shop.start("watch").wait(60) == 0, 30, "both queues to have a worker")

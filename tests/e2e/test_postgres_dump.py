@@ -1,5 +1,6 @@
 """PostgreSQL's own tools replace the tables under a running node."""
 
+import re
 import subprocess
 import time
 from contextlib import closing
@@ -9,6 +10,7 @@ import pytest
 from everbell.domain.cluster.formats import FORMAT
 from support.next_release import NextRelease
 from support.nodes import STEADY_NODE, NodeProcess, until
+from support.pages import ROOT
 from support.postgres_server import programs
 from support.web_servers import rows
 
@@ -124,6 +126,22 @@ def test_a_node_waits_at_an_older_dump_until_the_steps_of_a_restore(site):
     assert len(set(site.slots())) == len(site.slots())
 
     site.node.stop()
+    site.node.cli("restore", "--after-pg-restore", "--yes")
+    site.node.start()
+    site.wait_for_runs()
+
+
+def test_a_restore_that_cleans_works_after_the_step_in_djangos_reference(site):
+    reference = (ROOT / "docs/reference/django.md").read_text()
+    step = re.search(r"`pg_restore --clean`.*? run `(.*?)`, and add `(.*?)`", reference)
+    site.node.stop()
+    site.tool("pg_dump", "-Fc", "-f", site.dump_file, site.url)
+    with pytest.raises(subprocess.CalledProcessError):
+        site.restore("--clean", "--if-exists", "--single-transaction")
+
+    site.server.sql(step[1], site.database)
+    site.restore("--clean", step[2], "--single-transaction")
+
     site.node.cli("restore", "--after-pg-restore", "--yes")
     site.node.start()
     site.wait_for_runs()

@@ -34,6 +34,7 @@ _PROGRAMS = (
     "pgbouncer",
     "promtool",
     "ps",
+    "rabbitmq-server",
     "redis-server",
     "rsync",
     "start-stop-daemon",

@@ -34,6 +34,8 @@ OWNER = "django-celery-beat"
 """The owner of the jobs that were imported from the table."""
 TAG = "celery"
 """Marks the jobs that follow the schedule in a Celery application's code."""
+SENDING_THREADS = 2
+"""Celery keeps a connection to its result backend open for each thread that has sent a task."""
 
 _ROUTING = ("queue", "exchange", "routing_key", "priority")
 
@@ -129,6 +131,16 @@ def entry_times(when: Any) -> dict[str, Any]:
         days.field,
     )
     return {"schedule": " ".join(fields), "exclude": tuple(days.exclude), "timezone": str(when.tz)}
+
+
+def deadline_s(entry: Any) -> float | None:
+    """Return how late beat would still send an entry; None = it has no limit."""
+    from celery.schedules import crontab
+
+    seconds = entry.app.conf.get("beat_cron_starting_deadline")
+    if seconds is None or not isinstance(entry.schedule, crontab):
+        return None
+    return max(float(seconds), 1.0)  # even a punctual send needs a moment
 
 
 def _cron_field(values: set[int], possible: range) -> str:

@@ -56,6 +56,8 @@ def register_jobs(using: str, verbosity: int, stdout: Any = sys.stdout, **_: Any
         for change in ("created", "changed", "retired"):
             if names := getattr(report, change):
                 stdout.write(f"  Scheduled jobs {change}: {', '.join(names)}\n")
+        if pending := ", ".join(project_jobs().pending):
+            stdout.write(f"  Celery's jobs that follow at the runner's restart: {pending}\n")
 
 
 def _print_warning(text: str) -> None:

@@ -27,7 +27,7 @@ from django.db.models import QuerySet
 from django.utils.module_loading import import_string
 
 from everbell.compat import celery_beat
-from everbell.core.attempts.functions import Skip, Target, context, describe, imported
+from everbell.core.attempts.functions import Skip, Target, ThreadGroup, context, describe, imported
 from everbell.core.attempts.routes import is_inside
 from everbell.django import celery_rows
 from everbell.django.connections import fresh_connections
@@ -201,6 +201,15 @@ TARGETS: dict[str, Callable[[PythonAction], Target]] = {
     "everbell.django.backend:run_task": lambda action: Target(import_string, action.kwargs["task"]),
 }
 """What a runner needs for each function that many jobs share."""
+
+
+_SENDERS_OF_ROWS = ThreadGroup(celery_beat.SENDING_THREADS)
+THREAD_GROUPS: dict[str, Callable[[PythonAction], ThreadGroup | None]] = {
+    f"{__name__}:run_celery_task": (
+        lambda action: _SENDERS_OF_ROWS if celery_beat.only_sends(action.args) else None
+    )
+}
+"""Imported rows that are sent to Celery's workers share a few threads, as entries do."""
 
 
 def has_function(path: str) -> bool:

@@ -10,6 +10,7 @@ from django.db import DatabaseError, connection, connections
 from django.utils.module_loading import import_string
 
 from everbell.compat import celery_beat
+from everbell.core.attempts.functions import Functions
 from everbell.django import calls, celery_rows, conf
 from everbell.domain.amounts import count
 from everbell.integrations.celery.jobs import CeleryJobs
@@ -24,17 +25,17 @@ class ProjectCelery(CeleryJobs):
 
     command_line = "python manage.py everbell"
 
-    def __init__(self, path: object, add: Callable[..., object]) -> None:
+    def __init__(self, path: object, add: Callable[..., Any], functions: Functions) -> None:
         def load() -> Any:
             if not isinstance(path, str):
                 raise TypeError('it must be a string such as "shop.celery.app"')
             return import_string(path.replace(":", "."))  # `celery -A` takes both forms
 
-        def add_with_connections(send: Callable[[], object], **options: Any) -> None:
+        def add_with_connections(send: Callable[[], object], **options: Any) -> Any:
             # A task's class, a router or a signal's handler may use the project's database.
-            add(calls.with_connections(send), **options)
+            return add(calls.with_connections(send), **options)
 
-        super().__init__(load, celery_rows.SETTING, add_with_connections)
+        super().__init__(load, celery_rows.SETTING, add_with_connections, functions)
 
     async def warnings(self, services: Services) -> list[str]:
         """Also name the enabled rows of django-celery-beat that no job covers."""

@@ -29,6 +29,7 @@ from everbell.domain.job import Record
 from everbell.domain.secrets.references import as_plain_text
 from everbell.integrations import declare
 from everbell.integrations.celery.jobs import RETRY
+from everbell.integrations.celery.names import names_without_secrets
 from everbell.integrations.celery.schedule import read_schedule
 from everbell.shapes.job import to_draft
 
@@ -58,8 +59,11 @@ def import_celery_beat(
     now = conf.local_now()
     follows_code = bool(getattr(settings, celery_rows.SETTING, None))
     problems = project_jobs().read_celery()
-    entries = set(read_schedule(celery_rows.application, "Celery").entries)
+    schedule = read_schedule(celery_rows.application, "Celery")
     stored = {job.name: job for job in list_jobs(client)}
+    safe_names = names_without_secrets(schedule.entries)
+    job_names = {name: safe for name, safe in safe_names.items() if name not in stored}
+    entries = {job_names.get(name, name) for name in schedule.entries}
 
     def convert(task: Row) -> Converted:
         if task["name"] == celery_beat.CLEANUP and not keep_workers:
@@ -90,6 +94,7 @@ def import_celery_beat(
         rows = _rows(database, celery_beat.TABLE, celery_beat.TASKS)
     except CommandError as error:
         raise CommandError("\nhint: ".join([str(error), *_only_in_code(unfollowed)])) from None
+    rows = [{**row, "name": job_names.get(row["name"], row["name"])} for row in rows]
     declared_rows = [row for row in rows if row["name"] in declared]
     other_rows = [row for row in rows if row["name"] not in declared]
     skipped = _skip_declared(client, declared_rows, dry_run=dry_run)
@@ -131,7 +136,9 @@ def _skip_declared(client: Client, rows: Rows, *, dry_run: bool) -> Imported:
     if missing:  # a later `migrate` would create them enabled
         notes.append("to keep rows disabled, the import stores the declared jobs as `migrate` does")
         if not dry_run:
-            asyncio.run(project_jobs().register(lambda _: None))  # `check` has the warnings
+            asyncio.run(
+                project_jobs().register(lambda _: None, missing)
+            )  # `check` has the warnings
             stored = {job.name: job for job in list_jobs(client)}
     changed = missing if dry_run else []
     for job in (stored[name] for name in disabled if name in stored):

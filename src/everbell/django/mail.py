@@ -29,10 +29,11 @@ _EVENTS: tuple[AlertOn, ...] = (*_EVENTS_BEFORE_1_9, "missed")
 """``missed`` includes stalls, such as that of a job whose code can't be imported."""
 
 
-async def keep_alerts(services: Services) -> None:
+async def keep_alerts(services: Services, *, is_node: bool) -> None:
     """Keep one alert for failures, and one for the output of jobs that should mail it.
 
-    People can change them like other alerts, such as their quiet hours.
+    People can change them like other alerts, such as their quiet hours. Only a runner disables
+    them, because `migrate` may just lack the runner's environment.
     """
     names = conf.named()
     to = conf.mail_to()
@@ -41,7 +42,8 @@ async def keep_alerts(services: Services) -> None:
         FAILURE_ALERT: NotifyAction(to=to, on=_EVENTS),
         "scheduled-jobs-output": NotifyAction(to=to, on=("output",), tags=(OUTPUT_TAG,)),
     }
-    for name, action in actions.items():
+    before = await _stored_addresses(services)
+    for name, action in actions.items() if to or is_node else ():
         definition = Definition(
             name=name,
             action=action,
@@ -53,14 +55,43 @@ async def keep_alerts(services: Services) -> None:
             await keep_alert(services, definition, names.project)
         except UserError as error:
             log.warning("can't mail to SCHEDULED_JOBS_EMAIL: %s", error)
+    after = await _stored_addresses(services)
+    if before and after != before:
+        warn = log.warning if is_node else services.warn
+        warn(_change_text(before, after))
     try:
-        project = await services.store.get_project(names.project)
-        for alert in await services.store.named_jobs([(project.id, FAILURE_ALERT)]):
+        for alert in await _failure_alerts(services):
             await _add_missed_once(services, alert)
     except (NotFoundError, VersionMismatch):
         pass  # there is no alert, or another process has just changed it; the next start checks
     except UserError as error:
         log.warning("can't add the event `missed` to the alert %s: %s", FAILURE_ALERT, error)
+
+
+async def _failure_alerts(services: Services) -> list[Job]:
+    """Return the alert for failures, if there is one."""
+    try:
+        project = await services.store.get_project(conf.named().project)
+    except NotFoundError:
+        return []
+    return list(await services.store.named_jobs([(project.id, FAILURE_ALERT)]))
+
+
+async def _stored_addresses(services: Services) -> tuple[str, ...]:
+    """Return where the alert for failures goes now; nowhere if it is missing or disabled."""
+    for alert in await _failure_alerts(services):
+        if alert.enabled and isinstance(alert.definition.action, NotifyAction):
+            return alert.definition.action.to
+    return ()
+
+
+def _change_text(before: Sequence[str], after: Sequence[str]) -> str:
+    def shown(addresses: Sequence[str]) -> str:
+        return ", ".join("a URL" if "://" in it else it for it in addresses)  # it may be a secret
+
+    if not after:
+        return f"SCHEDULED_JOBS_EMAIL is not set, so the alerts to {shown(before)} are disabled"
+    return f"the alerts of SCHEDULED_JOBS_EMAIL now go to {shown(after)} instead of {shown(before)}"
 
 
 async def _add_missed_once(services: Services, alert: Job) -> None:

@@ -41,14 +41,15 @@ from everbell.django.sharing import Sharing, read_sharing, record_sharing
 from everbell.domain import start_advice
 from everbell.domain.errors import EverbellError, ValidationError
 from everbell.domain.fields import MAX_TEXT
-from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, needed_names
+from everbell.domain.job import OUTPUT_TAG, Expect, Job, PythonAction, needed_names
+from everbell.domain.jobs.celery_sends import sends_celery_entry
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import default_name, first_paragraph, function_name, policies
 from everbell.integrations.problems import Problem
-from everbell.integrations.sync import Report, StoredJobs
+from everbell.integrations.sync import Report, StoredJobs, action_of
 from everbell.shapes.forms import public_name
-from everbell.shapes.job import to_draft
+from everbell.shapes.job import Draft, to_draft
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import find_cycle
 
@@ -103,6 +104,11 @@ class ProjectJobs(Everbell):
         )
         self.functions = Functions(HOOKS, child_setup="django:setup")
         self.functions.targets.update(calls.TARGETS)
+        self.functions.thread_groups.update(calls.THREAD_GROUPS)
+        self._withheld: set[str] = set()
+        """The jobs of Celery's entries, while they are left to a live runner."""
+        self.pending: tuple[str, ...] = ()
+        """The jobs of Celery's entries that differ here, and follow at the runner's restart."""
         self.callables: dict[str, Callable[..., Any]] = {}
         """The function of each job that has one, without what Everbell puts around it."""
         shared_functions: list[Callable[..., Any]] = [calls.run_function, calls.run_celery_task]
@@ -132,7 +138,7 @@ class ProjectJobs(Everbell):
         self._check_followers()
         self._has_begun_celery = False
         if celery_path := getattr(settings, CELERY_SETTING, None):
-            self._celery_apps.append(ProjectCelery(celery_path, self.add))
+            self._celery_apps.append(ProjectCelery(celery_path, self.add, self.functions))
 
     def read_celery(self) -> list[Problem]:
         """Load Celery's schedule unless that is done, and return its known problems.
@@ -146,6 +152,12 @@ class ProjectJobs(Everbell):
                 celery.read()
         return [problem for celery in self._celery_apps for problem in celery.problems]
 
+    @property
+    def drafts(self) -> dict[str, Draft]:
+        """See ``Everbell``."""
+        drafts = super().drafts
+        return {name: drafts[name] for name in drafts if name not in self._withheld}
+
     def callable_of(self, job: str) -> Callable[..., Any]:
         """See ``Everbell``."""
         return self.callables.get(job) or super().callable_of(job)
@@ -158,6 +170,8 @@ class ProjectJobs(Everbell):
         return ""
 
     def _may_retire(self, name: str) -> bool:
+        if name in self._withheld:
+            return False
         if not self.sharing.may_retire(name) or not super()._may_retire(name):
             return False
         # A job that can't be imported right now must not be disabled.
@@ -264,7 +278,7 @@ class ProjectJobs(Everbell):
 
         self.sharing = await record_sharing(services.store, self.jobs)
         await super()._store(services, is_node=is_node)
-        await keep_alerts(services)
+        await keep_alerts(services, is_node=is_node)
         warn = log.warning if is_node else services.warn
         for problem in await self._add_stored_problems(services):
             warn(f"{problem.source}: {problem.message}")
@@ -311,15 +325,45 @@ class ProjectJobs(Everbell):
         if self.node is not None:
             self.node.engine.on_failure("requested runs", error)
 
-    async def register(self, warn: Callable[[str], None] = log.warning) -> Report:
+    @asynccontextmanager
+    async def _celery_left_to_runner(
+        self, services: Services, needed: Collection[str] = ()
+    ) -> AsyncIterator[None]:
+        """Withhold Celery's jobs if a live runner sends them: only its environment counts.
+
+        The ``needed`` ones, and those that other jobs need, are still created.
+        """
+        self.pending = ()
+        stored = StoredJobs(services, self.name, self.project)
+        sent = set()
+        if await self._deployment.has_live_peers(services):
+            sent = {job.name async for job in stored.declared() if _is_sent(job)}
+        if sent:
+            entries = {name for celery in self._celery_apps for name in celery.declared}
+            report = await stored.compare({name: self.jobs[name].draft for name in entries})
+            links = (needed_names(job.draft.definition) for job in self.jobs.values())
+            created_now = set(report.created).intersection(chain(needed, *links))
+            removed = [name for name in sent - self.jobs.keys() if self._may_retire(name)]
+            self.pending = tuple(sorted({*report.created, *report.changed, *removed} - created_now))
+            self._withheld = {*entries, *removed} - created_now
+        try:
+            yield
+        finally:
+            self._withheld = set()
+
+    async def register(
+        self, warn: Callable[[str], None] = log.warning, needed: Collection[str] = ()
+    ) -> Report:
         """Store the jobs without a node; create the database if it is missing.
 
-        ``warn`` receives the warnings about new and changed jobs.
+        ``warn`` receives the warnings about new and changed jobs. ``needed`` are Celery's entries
+        whose jobs must exist afterwards, even if a runner is alive.
         """
         async with self._open(create=True) as opened:
             services = dataclasses.replace(opened, warn=warn)
             await self._declare_celery_jobs(services, warn)
-            await self._store(services, is_node=False)
+            async with self._celery_left_to_runner(services, needed):
+                await self._store(services, is_node=False)
         return self.report
 
     async def compare(self, warn: Callable[[str], None] = log.warning) -> Report:
@@ -331,7 +375,8 @@ class ProjectJobs(Everbell):
             await self._declare_celery_jobs(
                 dataclasses.replace(services, warn=warn), lambda _: None
             )
-            return await self._deployment.compare(services)
+            async with self._celery_left_to_runner(services):
+                return await self._deployment.compare(services)
 
     @asynccontextmanager
     async def _open(self, *, create: bool) -> AsyncIterator[Services]:
@@ -353,6 +398,11 @@ class ProjectJobs(Everbell):
 def project_jobs() -> ProjectJobs:
     """Return the jobs of this project. The first call imports all management commands."""
     return ProjectJobs()
+
+
+def _is_sent(job: Job) -> bool:
+    """Return whether a stored job is that of a Celery entry which was still in the code."""
+    return sends_celery_entry(job.definition) and not action_of(job).retired
 
 
 def close_to(name: str, names: Iterable[str]) -> str:

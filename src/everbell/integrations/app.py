@@ -71,6 +71,7 @@ from everbell.usecases.context import Actor, Services
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
     from everbell.bootstrap.embedded import Embedded
+    from everbell.engine.node import NodeEngine
     from everbell.integrations.asgi import AsgiApp
     from everbell.integrations.celery.jobs import CeleryJobs
 
@@ -230,7 +231,7 @@ class Everbell:
         if self.link.node is not None:
             hint = "call add_celery before the node starts"
             raise ConflictError(f"{self.name} is already running: {hint}", hint=hint)
-        self._celery_apps.append(CeleryJobs(lambda: celery, "add_celery", self.add))
+        self._celery_apps.append(CeleryJobs(lambda: celery, "add_celery", self.add, self.functions))
 
     def around(self, hook: H) -> H:
         """Run each call of a function or a check inside the decorated generator.
@@ -281,11 +282,16 @@ class Everbell:
     async def _declare_celery_jobs(self, services: Services, report: Callable[[str], None]) -> None:
         """Add the jobs of Celery's entries. ``report`` receives each problem."""
         for celery in self._celery_apps:
-            await celery.declare(services, self.name, self.project, list(self.jobs))
-            for problem in celery.problems:
-                report(problem.text)
-            for warning in await celery.warnings(services):
-                services.warn(warning)
+            await self._declare_entries(celery, services, report)
+
+    async def _declare_entries(
+        self, celery: CeleryJobs, services: Services, report: Callable[[str], None]
+    ) -> None:
+        await celery.declare(services, self.name, self.project, list(self.jobs))
+        for problem in celery.problems:
+            report(problem.text)
+        for warning in await celery.warnings(services):
+            services.warn(warning)
 
     async def _store(self, services: Services, *, is_node: bool) -> None:
         await self._choose_zones(services, list(self.jobs))
@@ -370,8 +376,26 @@ class Everbell:
             functions=self.functions,
             prepare=self.prepare,
             labels=self._deployment.labels,
-            watch=self._deployment.watch,
+            watch=self._watch,
         )
+
+    async def _watch(self, engine: NodeEngine, services: Services) -> None:
+        """Keep the stored jobs right while the node runs, until cancelled."""
+        reloads = (self._follow_when_loaded(celery, services) for celery in self._celery_apps)
+        await asyncio.gather(self._deployment.watch(engine, services), *reloads)
+
+    async def _follow_when_loaded(self, celery: CeleryJobs, services: Services) -> None:
+        """Add the jobs of a Celery application that couldn't be loaded at the start."""
+        if not await celery.wait_until_loaded(services.clock):
+            return
+        while True:
+            try:
+                await self._declare_entries(celery, services, partial(report_outage, log, "%s"))
+                break
+            except StoreError as error:
+                log.warning("Celery's entries are not stored yet: %s", error.message)
+                await services.clock.sleep(services.settings.node.lease)
+        self._deployment.retire_soon(services)
 
     def load(self) -> Loaded:
         """Read the settings. Raises ConfigError."""

@@ -40,6 +40,7 @@ from everbell.integrations.versions import (
     peers_among,
     version_of,
 )
+from everbell.ports.observer import Change
 from everbell.usecases.context import Services
 
 if TYPE_CHECKING:
@@ -115,6 +116,15 @@ class Deployment:
         # The previous version of this very process must not count as one that has gone.
         self._seen_versions -= {self._version}
         self._version = None
+
+    def retire_soon(self, services: Services) -> None:
+        """Look for undeclared jobs again, because the program knows all of its own only now."""
+        self._pending.add(_Task.RETIRE)
+        services.hints.changed(Change())  # ends the node's rest
+
+    async def has_live_peers(self, services: Services) -> bool:
+        """Return whether some node runs a version of this program."""
+        return bool(live_versions(await self._read_peers(services)))
 
     def labels(self) -> tuple[str, ...]:
         """Return the label with which a node announces this version."""

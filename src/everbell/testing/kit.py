@@ -43,6 +43,7 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.executors.python import calls
 from everbell.executors.python.executor import PythonExecutor
+from everbell.executors.python.threads import Threads
 from everbell.integrations.job import AppJob, read_result, read_text
 from everbell.integrations.link import Attached, running_loop
 from everbell.integrations.schedules import JobSchedule, following
@@ -468,7 +469,8 @@ class _Inline(PythonExecutor):
             self.called.add(work.run.key)
         return await super()._run_in_process(function, action, work, cancel, sink)
 
-    async def _in_thread(self, call: calls.Call) -> calls.Result:
+    async def _in_thread(self, threads: Threads, call: calls.Call) -> calls.Result:
+        del threads
         return "", await asyncio.to_thread(calls.inline, call)
 
 

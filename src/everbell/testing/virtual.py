@@ -105,6 +105,7 @@ class SimClock:
     def __init__(self, base_us: int, skew_us: int = 0) -> None:
         self.base_us = base_us
         self.skew_us = skew_us
+        self._read_s = 0.0
         # Lists of one number, so that all clocks of a simulated cluster can share them.
         self.jump: list[int] = [0]
         self.peak: list[int] = [0]
@@ -114,7 +115,7 @@ class SimClock:
     def now_us(self) -> int:
         """Return the wall clock. A node reads it before it runs by its own time."""
         self.peak[0] = max(self.peak[0], self.node_us())
-        passed_us = round(asyncio.get_running_loop().time() * US)
+        passed_us = round(self.monotonic() * US)
         return self.base_us + passed_us + self.skew_us + self.jump[0]
 
     def leap(self, step_us: int) -> None:
@@ -128,8 +129,12 @@ class SimClock:
         return max(self.peak[0], now_us)
 
     def monotonic(self) -> float:
-        """Return virtual seconds."""
-        return asyncio.get_running_loop().time()
+        """Return virtual seconds. A function's thread gets those of the last reading."""
+        try:  # noqa: SIM105 - simulations call this millions of times, and `suppress` is slower
+            self._read_s = asyncio.get_running_loop().time()
+        except RuntimeError:
+            pass
+        return self._read_s
 
     def is_synchronized(self) -> bool:
         """Return False: no NTP here."""

@@ -35,6 +35,7 @@ def new_process():
 @pytest.fixture
 def celery(tmp_path, monkeypatch):
     monkeypatch.setattr(_state._tls, "current_app", None)
+    monkeypatch.setattr(_state, "default_app", None)
     app = Celery("shop", broker="memory://", fixups=[])
     app.conf.update(beat_schedule={"sums": HOURLY}, task_default_queue=uuid4().hex)
     monkeypatch.setitem(sys.modules, "shop_celery", SimpleNamespace(app=app))
@@ -114,6 +115,59 @@ def test_a_deployment_follows_the_code_and_keeps_an_override(celery, manage):
     assert job("sums").schedule == "@every 60s"
     assert before.override
     assert job("sums").override == before.override
+
+
+def beside_a_runner(work):
+    async def run(project):
+        async with project.running():
+            return await asyncio.to_thread(work)
+
+    return asyncio.run(run(new_process()))
+
+
+def test_the_environment_of_a_live_runner_decides(celery, manage):
+    celery.conf.beat_schedule["removed"] = HOURLY
+    manage("migrate")
+
+    def deploy():
+        celery.conf.beat_schedule = {"sums": {**HOURLY, "schedule": 60}, "new": HOURLY}
+        assert "runner's restart: new, removed, sums" in manage("migrate")
+        assert "pending until the runner's restart: new," in manage("scheduled_jobs check")
+        assert "new" not in manage("scheduled_jobs list").split()
+        assert (job("sums").schedule, job("removed").enabled) == ("@every 3600s", True)
+        celery.conf.beat_schedule["bad"] = {**HOURLY, "relative": True}
+        manage("scheduled_jobs check", exit_code=1)
+
+    beside_a_runner(deploy)
+    run_on_node("new")
+
+    assert (job("sums").schedule, job("removed").enabled) == ("@every 60s", False)
+
+
+def test_a_runner_without_celery_leaves_the_entries_to_migrate(celery, manage):
+    with override_settings(SCHEDULED_JOBS_CELERY=None):
+        manage("migrate")
+
+        def follow_celery():
+            with override_settings(SCHEDULED_JOBS_CELERY="shop_celery.app"):
+                return manage("migrate")
+
+        assert "created: sums" in beside_a_runner(follow_celery)
+
+
+def test_only_a_runner_disables_the_mail_alerts(manage, caplog):
+    with override_settings(SCHEDULED_JOBS_EMAIL="old@shop.example"):
+        manage("migrate")
+    with override_settings(SCHEDULED_JOBS_EMAIL="new@shop.example"):
+        assert "now go to new@shop.example instead of old@shop.example" in manage("migrate")
+
+    with override_settings(SCHEDULED_JOBS_EMAIL=""):
+        manage("migrate")
+        assert job("scheduled-jobs-email").enabled
+        run_on_node("sums")
+
+    assert not job("scheduled-jobs-email").enabled
+    assert "the alerts to new@shop.example are disabled" in caplog.text
 
 
 def test_a_bad_entry_fails_only_the_explicit_check(celery, manage):

@@ -30,6 +30,7 @@ class Custom(schedule):
 def _own_home(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(_state._tls, "current_app", None)
+    monkeypatch.setattr(_state, "default_app", None)
 
 
 def new_celery(entries, **settings):

@@ -17,6 +17,7 @@ import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from operator import attrgetter
@@ -225,6 +226,13 @@ class _NameOwners:
         return is_ambiguous and job not in self._jobs_by_function.get(function_name, ())
 
 
+@dataclass(frozen=True, eq=False)
+class ThreadGroup:
+    """Calls that share a few threads of their own, and wait for them without holding others."""
+
+    size: int
+
+
 class Functions:
     """The functions that this process registered, by (app, name), and the settings for their calls.
 
@@ -248,6 +256,8 @@ class Functions:
         """By the name of a function that only passes calls on, how to get an action's target."""
         self.routes: dict[tuple[str, str], Route] = {}
         """By (app, name), how the child of a run finds a function."""
+        self.thread_groups: dict[str, Callable[[PythonAction], ThreadGroup | None]] = {}
+        """By the name of a function, the group of an action; None = it uses the common threads."""
         self.awaited_jobs: set[tuple[str, str]] = set()
         """(app, job) of the jobs that a program is expected to add after its start."""
 

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from everbell.domain.health.long_run import WITHOUT_HISTORY_S, is_long
 from everbell.domain.job import US, ContainerAction, Job, PythonAction, Record
+from everbell.domain.jobs.celery_sends import sends_celery_entry
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import AS_ASKED, blocked_text, is_put_off, reason_text
 from everbell.domain.machines.containers import GONE_TAG
@@ -42,6 +43,8 @@ from everbell.domain.times import time_text
 
 OVERDUE_US = 600 * US
 """Work is overdue when it has been due for this long."""
+LONGEST_SEND_S = 240.0
+"""A blocked broker is reported as soon as one that is down, whose retries take this long."""
 INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "rescheduled")
 """Reasons of slots that a person's change, the job's check or a needed job skipped."""
 PILED_UP_RUNS = 3
@@ -470,7 +473,9 @@ def _hanging_stalls(job: Job, running: Sequence[Run]) -> Iterator[Problem]:
     """Yield the stalls of started runs, of which the first and oldest takes longer than usual."""
     oldest = running[0]
     # A single run is reported after `WITHOUT_HISTORY_S`, so its stall begins `OVERDUE_US` earlier.
-    overdue_at_us = _start_us(oldest) + int(WITHOUT_HISTORY_S * US)
+    # A send to Celery has no timeout, and only takes that long if the broker blocks it.
+    longest_s = LONGEST_SEND_S if sends_celery_entry(job.definition) else WITHOUT_HISTORY_S
+    overdue_at_us = _start_us(oldest) + int(longest_s * US)
     yield _stall_behind(job, overdue_at_us - OVERDUE_US, oldest)
     if len(running) >= PILED_UP_RUNS:
         suffix = f", and {len(running) - 1} more since then"
@@ -637,6 +642,8 @@ def _queued_cause(job: Job, run: Run) -> str:
     action = job.definition.action
     limits = " or ".join(f"`{name}`" for name in job.definition.limits)
     if isinstance(action, PythonAction) and run.reason in {"", "worker"} and not limits:
+        if sends_celery_entry(job.definition):
+            return "no node takes its Celery entry; the node's log says why"
         return f"no node has both a free worker and the code for `{action.function}`"
     if reason := reason_text(run):
         return reason

@@ -25,6 +25,7 @@ from everbell.core.attempts.functions import (
     Function,
     Functions,
     Skip,
+    ThreadGroup,
     actual_error,
     error_text,
     instant,
@@ -65,6 +66,7 @@ class PythonExecutor:
         self._runner = ProcessRunner(settings.execution.kill_grace)
         self._functions = functions if functions is not None else Functions()
         self._threads = Threads(settings.python.threads)
+        self._threads_of_groups: dict[ThreadGroup, Threads] = {}
         forks.watch(self._threads)
         self._shared_state = SharedState()
         self._hooked = False
@@ -109,13 +111,13 @@ class PythonExecutor:
         if not isinstance(action, PythonAction) or action.mode not in {"auto", "thread"}:
             return False
         try:
-            return not self._find(action).is_async
+            return not self._find(action).is_async and self._group_of(action) is None
         except (Exception, SystemExit):  # noqa: BLE001  (an import runs the program's code)
             return False  # this node can't run it, and ``can_run`` has said why
 
     def still_running(self) -> set[tuple[RunKey, int]]:
         """See ``ports.executor.LeavesWork``."""
-        return set(self._threads.stuck.values())
+        return {attempt for threads in self._all_threads() for attempt in threads.stuck.values()}
 
     def expect_give_up(self) -> None:
         """See ``ports.executor.LeavesWork``."""
@@ -124,10 +126,18 @@ class PythonExecutor:
     async def close(self) -> None:
         """End idle threads and the launcher, and restore the standard streams."""
         await self._runner.close()
-        self._threads.close()
+        for threads in self._all_threads():
+            threads.close()
         if self._hooked:
             self._hooked = False
             HOOKS.remove()
+
+    def _all_threads(self) -> list[Threads]:
+        return [self._threads, *self._threads_of_groups.values()]
+
+    def _group_of(self, action: PythonAction) -> ThreadGroup | None:
+        group_of = self._functions.thread_groups.get(action.function)
+        return None if group_of is None else group_of(action)
 
     def _find(self, action: PythonAction) -> Function:
         function = self._functions.find(action)
@@ -195,7 +205,7 @@ class PythonExecutor:
                 ended = calls.inline(call)
             else:
                 capture.share()
-                stop_reason, ended = await self._in_watched_thread(call, work.job_name)
+                stop_reason, ended = await self._in_its_thread(call, action, work.job_name)
         finally:
             capture.close()
             CURRENT.reset(current_token)
@@ -203,12 +213,22 @@ class PythonExecutor:
             STOP.reset(stop_token)
         return self._outcome(call, stop_reason, ended, sink)
 
-    async def _in_watched_thread(self, call: calls.Call, job_name: str) -> calls.Result:
+    async def _in_its_thread(
+        self, call: calls.Call, action: PythonAction, job_name: str
+    ) -> calls.Result:
+        group = self._group_of(action)
+        if group is None:
+            return await self._in_common_thread(call, job_name)
+        if group not in self._threads_of_groups:
+            self._threads_of_groups[group] = Threads(group.size)
+        return await self._in_thread(self._threads_of_groups[group], call)
+
+    async def _in_common_thread(self, call: calls.Call, job_name: str) -> calls.Result:
         """Call a function in a thread, and deal with what it leaves behind in the process."""
         if self._threads.is_idle:
             self._shared_state.record()
         self._shared_state.jobs.add(job_name)
-        stop_reason, ended = await self._in_thread(call)
+        stop_reason, ended = await self._in_thread(self._threads, call)
         if self._threads.is_idle:
             self._shared_state.compare()
         elif ended is None and self._is_giving_up:
@@ -224,8 +244,8 @@ class PythonExecutor:
             text = "a function's programs and pools may continue while its run is repeated; %s"
             log.warning(text, advice.REMEDY)
 
-    async def _in_thread(self, call: calls.Call) -> calls.Result:
-        return await calls.in_thread(self._threads, call)
+    async def _in_thread(self, threads: Threads, call: calls.Call) -> calls.Result:
+        return await calls.in_thread(threads, call)
 
     def _outcome(
         self,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from shlex import quote
 from typing import Any, NamedTuple
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 
 from everbell.compat import celery_beat
 from everbell.compat.both_days import NotImported
+from everbell.core.attempts.functions import Functions, Skip, context
 from everbell.domain.errors import (
     ConflictError,
     EverbellError,
@@ -19,20 +21,28 @@ from everbell.domain.errors import (
     ValidationError,
     too_many_jobs,
 )
-from everbell.domain.job import Definition, Job
+from everbell.domain.job import US, Definition, Job
 from everbell.domain.jobs.job_rules import name_problems
 from everbell.domain.jobs.job_rules import read_schedule as compile_times
 from everbell.domain.projects.hints import project_flag
+from everbell.domain.run import PLANNED
 from everbell.domain.schedule import parse_schedule
-from everbell.integrations.celery.schedule import BeatSchedule, read_schedule
-from everbell.integrations.celery.sending import send_entry
+from everbell.integrations.celery.names import names_without_secrets
+from everbell.integrations.celery.schedule import BeatSchedule, beat_init_handlers, read_schedule
+from everbell.integrations.celery.sending import Sender
+from everbell.integrations.job import AppJob
 from everbell.integrations.problems import Problem
 from everbell.integrations.sync import StoredJobs, action_of
+from everbell.ports.clock import Clock
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases.context import Services
 
+log = logging.getLogger(__name__)
+
 RETRY = {"max": 18, "delay": 2, "multiplier": 2, "cap": 15}
 """Four minutes in all. The short cap lets sending continue soon after the broker is back."""
+RELOAD_S = 30.0
+"""The pause before another try to load an application."""
 _COMPARED_SLOTS = 200
 """Two schedules count as equal if this many slots are: for an hourly one, more than a week."""
 _PLAIN_SCHEDULERS = {"celery.beat.PersistentScheduler", "celery.beat.Scheduler"}
@@ -57,26 +67,52 @@ class CeleryJobs:
     """The jobs of one Celery application. Nothing is loaded before ``read``.
 
     ``load`` returns the application, ``source`` names it in messages, and ``add`` declares a job as
-    ``Everbell.add`` does.
+    ``Everbell.add`` does, whose program has the ``functions``.
     """
 
     command_line = "everbell"
     """How advised commands begin."""
 
-    def __init__(self, load: Callable[[], Any], source: str, add: Callable[..., object]) -> None:
+    def __init__(
+        self,
+        load: Callable[[], Any],
+        source: str,
+        add: Callable[..., AppJob[..., Any]],
+        functions: Functions,
+    ) -> None:
         self._load = load
         self._source = source
         self._add = add
+        self._functions = functions
         self._schedule: BeatSchedule | None = None
         self._left_out: dict[str, Problem] = {}
+        self._job_names: dict[str, str] = {}
+        """The jobs that don't have the name of their entry, by that name."""
+        self._with_secret_in_name: list[str] = []
+        """The entries whose stored job shows a secret, by the names that they would get."""
         self.declared: set[str] = set()
-        """The entries that have a job."""
+        """The names of the jobs."""
 
     def read(self) -> BeatSchedule:
         """Return the schedule. The first call loads the application, so it blocks."""
         if self._schedule is None:
             self._schedule = read_schedule(self._load, self._source)
         return self._schedule
+
+    async def wait_until_loaded(self, clock: Clock) -> bool:
+        """Keep trying to load an application that has failed; return False if it hasn't."""
+        if self.read().celery is not None:
+            return False
+        schedule = self.read()
+        while schedule.celery is None:
+            await clock.sleep(RELOAD_S)
+            earlier_problems = schedule.problems
+            schedule = await asyncio.to_thread(read_schedule, self._load, self._source)
+            if schedule.celery is None and schedule.problems != earlier_problems:
+                log.error("%s", schedule.problems[0].text)
+        self._schedule = schedule
+        log.warning("%s: Celery's schedule is loaded now", self._source)
+        return True
 
     @property
     def problems(self) -> list[Problem]:
@@ -87,19 +123,32 @@ class CeleryJobs:
     def may_retire(self, name: str) -> bool:
         """Return whether the schedule is complete, and has no entry of this name."""
         schedule = self._schedule
-        return schedule is not None and not schedule.problems and name not in schedule.entries
+        if schedule is None or schedule.problems:
+            return False
+        return name not in schedule.entries and name not in self._job_names.values()
 
     async def warnings(self, services: Services) -> list[str]:
-        """Return what beat may have sent besides the entries. Call it after ``declare``."""
+        """Return what beat did and Everbell doesn't, and advice. Call it after ``declare``."""
         del services
         celery = self.read().celery
-        if celery is None or str(celery.conf.beat_scheduler).replace(":", ".") in _PLAIN_SCHEDULERS:
+        if celery is None:
             return []
-        warning = (
-            f"Celery's beat_scheduler is {celery.conf.beat_scheduler}, but Everbell follows only"
-            " the entries in the code; if nothing else is missing, remove that setting"
-        )
-        return [warning]
+        warnings = [
+            f"the name of the job for {name} shows what may be a secret; pass name=... to"
+            " add_periodic_task, and delete the old job"
+            for name in self._with_secret_in_name
+        ]
+        if str(celery.conf.beat_scheduler).replace(":", ".") not in _PLAIN_SCHEDULERS:
+            warnings.append(
+                f"Celery's beat_scheduler is {celery.conf.beat_scheduler}, but Everbell follows"
+                " only the entries in the code; if nothing else is missing, remove that setting"
+            )
+        if handlers := beat_init_handlers():
+            warnings.append(
+                f"Everbell doesn't send Celery's signal beat_init, so it doesn't call"
+                f" {', '.join(handlers)}; if the scheduler needs that, call it at the start"
+            )
+        return warnings
 
     async def declare(
         self, services: Services, program: str, project: str, other_jobs: Collection[str] = ()
@@ -110,16 +159,26 @@ class CeleryJobs:
         """
         schedule = await asyncio.to_thread(self.read)
         stored = StoredJobs(services, program, project)
+        safe_names = names_without_secrets(schedule.entries)
         # The database refuses even a search for some invalid names.
-        names = [name for name in schedule.entries if _name_error(name) is None]
+        names = [
+            name for name in (*schedule.entries, *safe_names.values()) if not _name_error(name)
+        ]
         namesakes = await stored.named({*names, *other_jobs})
+        # A stored job keeps its name, and with it its history and overrides.
+        kept = {name for name, job in namesakes.items() if action_of(job).app == program}
+        self._job_names = {name: safe for name, safe in safe_names.items() if name not in kept}
+        self._with_secret_in_name = [safe for name, safe in safe_names.items() if name in kept]
+        sender = Sender(schedule.celery)
         job_count = await _count_stored(services, project)
         job_count += sum(name not in namesakes for name in other_jobs)
         max_jobs = services.settings.api.max_jobs
         imported = await stored.enabled_of_owner(celery_beat.OWNER)
         commands = _Commands(self.command_line, project)
         self._left_out.clear()
-        for name, fields in schedule.entries.items():
+        for entry_name, fields in schedule.entries.items():
+            name = self._job_names.get(entry_name, entry_name)
+            shown_name = safe_names.get(entry_name, entry_name)
             if name in self.declared:  # the node is starting again
                 continue
             is_new = name not in namesakes
@@ -127,32 +186,44 @@ class CeleryJobs:
             if is_new and job_count >= max_jobs:
                 refusal = too_many_jobs(job_count + 1, max_jobs)
             if refusal is not None:
-                self._left_out[name] = _left_out(name, refusal)
+                self._left_out[name] = _left_out(shown_name, refusal)
                 continue
             try:
-                entry = celery_beat.as_entry(schedule.celery, name, fields)
+                entry = celery_beat.as_entry(schedule.celery, entry_name, fields)
                 times = celery_beat.entry_times(entry.schedule)
                 _refuse_second_sender(entry, times, imported, commands, services.clock.now_us())
                 _refuse_taken_name(namesakes.get(name), program, commands)
-                self._add_entry(schedule.celery, entry, times)
+                entry.name = name  # beat's code logs it
+                self._add_entry(sender, entry, times, services.clock)
             except Exception as error:  # noqa: BLE001  (an entry can contain anything)
-                self._left_out[name] = _left_out(name, error)
+                self._left_out[name] = _left_out(shown_name, error)
             else:
                 self.declared.add(name)
                 if is_new:
                     job_count += 1
 
-    def _add_entry(self, celery: Any, entry: Any, times: Mapping[str, Any]) -> None:
+    def _add_entry(
+        self, sender: Sender, entry: Any, times: Mapping[str, Any], clock: Clock
+    ) -> None:
         # Before the function is registered, with which a stored job would send at its old times.
         parse_schedule(times["schedule"])
+        deadline_s = celery_beat.deadline_s(entry)
+        options = {} if deadline_s is None else {"misfire": {"window": deadline_s}}
+
+        def skip_if_too_late() -> None:
+            """Apply the deadline to a run that has waited for the broker, too."""
+            run = context()
+            late_s = clock.now_us() / US - run.slot.timestamp()
+            if deadline_s is not None and run.trigger in PLANNED and late_s > deadline_s:
+                raise Skip("later than beat_cron_starting_deadline")
 
         def send() -> str | None:
             # The arguments stay in the code, so they needn't be JSON.
-            return send_entry(celery, entry)
+            return sender.send(entry, skip_if_too_late)
 
         # With its own function, a run goes only to the nodes whose code has the entry.
         send.__qualname__ = f"send_{hashlib.sha256(entry.name.encode()).hexdigest()[:12]}"
-        self._add(
+        job = self._add(
             send,
             name=entry.name,
             description=f'Sends the Celery task {entry.task}. Success means "sent".',
@@ -160,7 +231,10 @@ class CeleryJobs:
             overlap="skip",  # while the broker is down, one run keeps trying, and none pile up
             retry=RETRY,
             **times,
+            **options,
         )
+        function = action_of(job.draft).function
+        self._functions.thread_groups[function] = lambda _: sender.threads_for(entry)
 
 
 def _name_error(name: object) -> EverbellError | None:

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import importlib
 import logging
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from everbell.integrations.celery.sending import BAD_URL, has_bad_url
 from everbell.integrations.declare import function_name
 from everbell.integrations.problems import Problem
 
 _SIGNALS = ("on_after_configure", "on_after_finalize")
 _INCOMPLETE = "so Celery's schedule may be incomplete, and no job is disabled"
 _RESTART = "fix the cause, and restart the node"
+_TRIED_AGAIN = "a node tries again twice a minute; after a change of the code, restart the node"
 
 
 class BeatSchedule(NamedTuple):
@@ -35,10 +38,11 @@ def read_schedule(load: Callable[[], Any], source: str) -> BeatSchedule:
 
     This runs the application's code, which may block or use its database.
     """
+    importlib.invalidate_caches()  # a missing module may have arrived since the last try
     try:
         return _read(load())
     except (Exception, SystemExit) as error:  # noqa: BLE001  (the application's own code)
-        return BeatSchedule(None, {}, [_failure(source, error)])
+        return BeatSchedule(None, {}, [_failure(source, error, _TRIED_AGAIN)])
 
 
 def _read(celery: Any) -> BeatSchedule:
@@ -48,6 +52,7 @@ def _read(celery: Any) -> BeatSchedule:
     if not isinstance(celery, Celery):
         raise TypeError(f"{celery!r:.100} is not a Celery application")
     celery.set_current()  # each thread has its own, and handlers reach shared tasks through it
+    _offer_as_default(celery)
     responses: dict[str, dict[Any, object]] = {name: {} for name in _SIGNALS}
     with contextlib.ExitStack() as watching:
         watching.enter_context(loggers_kept())
@@ -66,6 +71,23 @@ def _read(celery: Any) -> BeatSchedule:
         scheduler.install_default_entries(entries)
         entries |= scheduler.schedule
     return BeatSchedule(celery, entries, problems)
+
+
+def beat_init_handlers() -> list[str]:
+    """Return the names of the functions that beat calls when it starts."""
+    from celery.signals import beat_init
+
+    handlers = beat_init._live_receivers(None)  # noqa: SLF001 - Celery has no public list
+    return [function_name(handler).replace(":", ".") for handler in handlers]
+
+
+def _offer_as_default(celery: Any) -> None:
+    """Make it the application of threads that have none, unless the program has a default."""
+    from celery import _state
+
+    default = _state.default_app
+    if default is None or default.main == "default":  # Celery's own, without any settings
+        celery.set_default()
 
 
 @contextlib.contextmanager
@@ -140,6 +162,6 @@ def _missing_entries(celery: Any, signal: Any, handler: Callable[..., object]) -
         celery.conf.beat_schedule = schedule
 
 
-def _failure(source: str, error: BaseException) -> Problem:
-    message = f"{type(error).__name__}: {error}, {_INCOMPLETE}"
-    return Problem(source=source, message=message, hint=_RESTART)
+def _failure(source: str, error: BaseException, hint: str = _RESTART) -> Problem:
+    cause = BAD_URL if has_bad_url(error) else f"{type(error).__name__}: {error}"
+    return Problem(source=source, message=f"{cause}, {_INCOMPLETE}", hint=hint)

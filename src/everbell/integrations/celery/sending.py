@@ -2,8 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
+import copy
+import time
+from collections.abc import Callable, Iterator
 from typing import Any
 
+from everbell.compat.celery_beat import SENDING_THREADS
+from everbell.core.attempts.functions import ThreadGroup, stopping
+from everbell.domain.errors import ConfigError
+
+SHARED_FAILURE_S = 1.0
+"""For this long after a connection's timeout, queued sends fail without their own try.
+
+Otherwise each would wait for a silent broker in turn, and delay the alert. A retry comes later."""
+BAD_URL = "a URL in Celery's settings is invalid; write a / in its password as %2F"
 SOCKET_TIMEOUT_S = 4
 """As Celery's default for connecting. Without it, a broker that hangs would keep a worker."""
 _TIMEOUT_OPTIONS = {
@@ -13,46 +26,164 @@ _TIMEOUT_OPTIONS = {
 """By Kombu's type of driver. Some other transports refuse options that they don't know."""
 
 
-def send_entry(celery: Any, entry: Any) -> str | None:
-    """Send a task through beat's own code, print where it went, and return its id.
+class Sender:
+    """Sends the tasks of one application."""
 
-    Raises Celery's and Kombu's errors.
-    """
+    def __init__(self, celery: Any) -> None:
+        self._celery = celery
+        self._threads = ThreadGroup(SENDING_THREADS)
+        self._failure = ""
+        self._failure_ends_s = 0.0
+
+    def threads_for(self, entry: Any) -> ThreadGroup | None:
+        """Return the threads for an entry; None for an eager task, which is work like any other."""
+        return None if self._is_eager(entry) else self._threads
+
+    def send(self, entry: Any, on_connected: Callable[[], None] = lambda: None) -> str | None:
+        """Send a task through beat's own code, print where it went, and return its id.
+
+        Raises Celery's and Kombu's errors, and those of ``on_connected``.
+        """
+        with _as_current(self._celery):
+            if not self._is_eager(entry):
+                with self._connected() as connection:
+                    on_connected()
+                    return self._publish(entry, connection)
+            on_connected()
+            _apply_as_beat(entry, None).get(disable_sync_subtasks=False)
+            print(f"ran {entry.task} in this process, because of task_always_eager")  # noqa: T201
+            return None
+
+    def _is_eager(self, entry: Any) -> bool:
+        return bool(self._celery.conf.task_always_eager and entry.task in self._celery.tasks)
+
+    @contextlib.contextmanager
+    def _connected(self) -> Iterator[Any]:
+        """Connect before the send, where a result backend on that server would retry for long."""
+        from kombu.exceptions import OperationalError
+
+        began_s = time.monotonic()  # noqa: TID251 - sockets take real time
+        if began_s < self._failure_ends_s:
+            raise OperationalError(self._failure)
+        with _connection(self._celery) as connection:
+            try:
+                connection.ensure_connection(
+                    max_retries=len(connection.alt), interval_start=0, interval_step=0
+                )
+            except OperationalError as error:
+                failed_s = time.monotonic()  # noqa: TID251
+                if failed_s - began_s > SOCKET_TIMEOUT_S / 2:  # a refusal delays nobody
+                    self._failure = str(error)
+                    self._failure_ends_s = failed_s + SHARED_FAILURE_S
+                raise
+            yield connection
+
+    def _publish(self, entry: Any, connection: Any) -> str | None:
+        destinations: list[str] = []
+        has_confirmations = _has_confirmations(connection)
+
+        class Producer(self._celery.amqp.Producer):  # type: ignore[misc,name-defined]
+            """Notes the result of the routing, which only the published message shows."""
+
+            def publish(self, *args: Any, **options: Any) -> Any:
+                destinations.append(_destination(options))
+                if has_confirmations:
+                    # Kombu would repeat it on a new channel. The run's retries replace that.
+                    options["retry"] = False
+                return super().publish(*args, **options)
+
+        if has_confirmations:
+            _wait_for_confirmations(connection.default_channel)
+        result = _apply_as_beat(entry, Producer(connection, auto_declare=False))
+        task_id: str | None = getattr(result, "id", None)
+        if destinations:
+            text = f"sent {entry.task} with the id {task_id} to {destinations[0]}"
+        else:  # for example, the task's class drops duplicates
+            text = f"passed {entry.task} to its own apply_async, which returned {task_id}"
+        print(text)  # noqa: T201
+        return task_id
+
+
+def has_bad_url(error: BaseException) -> bool:
+    """Return whether an error quotes what Python took for a port: a part of a password."""
+    return "Port could not be cast" in str(error)
+
+
+@contextlib.contextmanager
+def _as_current(celery: Any) -> Iterator[None]:
+    """Let shared tasks and the handlers of signals find the application, in this thread."""
+    from celery import current_app
+
+    previous = current_app._get_current_object()  # noqa: SLF001 - the documented way past the proxy
+    celery.set_current()
+    try:
+        yield
+    finally:
+        previous.set_current()
+
+
+def _apply_as_beat(entry: Any, producer: Any) -> Any:
+    """Send through ``apply_entry``, which Sentry's monitors wrap, but raise what it only logs."""
     from celery.beat import Scheduler
 
-    scheduler = Scheduler(celery, lazy=True)
-    if celery.conf.task_always_eager and entry.task in celery.tasks:
-        scheduler.apply_async(entry, advance=False).get(disable_sync_subtasks=False)
-        print(f"ran {entry.task} in this process, because of task_always_eager")  # noqa: T201
-        return None
+    class ReportingScheduler(Scheduler):  # type: ignore[misc]
+        result: Any = None
+        error: Exception | None = None
 
-    destinations: list[str] = []
+        def apply_async(self, *args: Any, **options: Any) -> None:
+            try:
+                self.result = super().apply_async(*args, **options)
+            except Exception as error:  # noqa: BLE001  (raised below)
+                self.error = error
 
-    class Producer(celery.amqp.Producer):  # type: ignore[misc]
-        """Notes the result of the routing, which only the published message shows."""
+    # Celery and Sentry write into the headers.
+    own_entry = copy.copy(entry)
+    own_entry.options = {**entry.options, "headers": {**(entry.options.get("headers") or {})}}
+    scheduler = ReportingScheduler(entry.app, lazy=True)
+    scheduler.apply_entry(own_entry, producer=producer)
+    if scheduler.error is None:
+        return scheduler.result
+    if has_bad_url(scheduler.error):  # that of the result backend
+        raise ConfigError(BAD_URL)
+    raise scheduler.error
 
-        def publish(self, *args: Any, **options: Any) -> Any:
-            destinations.append(_destination(options))
-            return super().publish(*args, **options)
 
-    with _connection(celery) as connection:
-        # Before the send, where a result backend on the same server would retry for long.
-        connection.ensure_connection(
-            max_retries=len(connection.alt), interval_start=0, interval_step=0
-        )
-        producer = Producer(connection, auto_declare=False)
-        result = scheduler.apply_async(entry, producer=producer, advance=False)
-    task_id: str | None = getattr(result, "id", None)
-    if destinations:
-        print(f"sent {entry.task} with the id {task_id} to {destinations[0]}")  # noqa: T201
-    else:  # for example, the task's class drops duplicates
-        print(f"passed {entry.task} to its own apply_async, which returned {task_id}")  # noqa: T201
-    return task_id
+def _has_confirmations(connection: Any) -> bool:
+    is_amqp = connection.get_transport_cls().driver_name == "py-amqp"
+    return is_amqp and bool(connection.transport_options.get("confirm_publish"))
+
+
+def _wait_for_confirmations(channel: Any) -> None:
+    """Make a channel wait for a confirmation as long as its connection lives.
+
+    During an alarm, RabbitMQ keeps a message but delays its confirmation. TCP's keepalive, which
+    py-amqp turns on, ends a connection to a lost machine.
+    """
+    from amqp.spec import Basic
+
+    wait = channel.wait
+
+    def wait_patiently(method: Any, *args: Any, **options: Any) -> Any:
+        is_confirmation = isinstance(method, list) and Basic.Ack in method
+        has_own_limit = options.get("timeout") is not None  # the task's `confirm_timeout`
+        while True:
+            try:
+                return wait(method, *args, **options)
+            except TimeoutError:
+                if not is_confirmation or has_own_limit or stopping():
+                    raise
+
+    channel.wait = wait_patiently
 
 
 def _connection(celery: Any) -> Any:
     """Return a new connection that gives up soon, because the run's retries do the waiting."""
-    connection = celery.connection_for_write()
+    try:
+        connection = celery.connection_for_write()
+    except ValueError as error:
+        if has_bad_url(error):
+            raise ConfigError(BAD_URL) from None
+        raise
     options = connection.transport_options
     options["max_retries"] = 0
     for name in _TIMEOUT_OPTIONS.get(connection.get_transport_cls().driver_type, ()):

@@ -281,7 +281,7 @@ class Command(BaseCommand):
         problems = [*jobs.problems, *jobs.read_celery()]
         changes = {change: getattr(report, change) for change in ("created", "changed", "retired")}
         if options["json"]:
-            differences = {**changes, "problems": problems}
+            differences = {**changes, "problems": problems, "pending": jobs.pending}
             self.stdout.write(msgspec.json.format(msgspec.json.encode(differences)).decode())
         for problem in problems:
             self.say(options, as_typed(problem.text))
@@ -291,9 +291,13 @@ class Command(BaseCommand):
         for change, names in changes.items():
             if names:
                 self.say(options, f"`migrate` would have {change}: {', '.join(names)}")
+        if jobs.pending:
+            self.say(options, f"pending until the runner's restart: {', '.join(jobs.pending)}")
         if problems or any(changes.values()):
             sys.exit(1)
-        self.say(options, f"{len(jobs.jobs)} jobs are stored as in the code")
+        self.say(
+            options, f"{len(jobs.jobs.keys() - set(jobs.pending))} jobs are stored as in the code"
+        )
 
     def _warn_of_arguments(self, job: Job) -> None:
         """Say on standard error that runs will fail. An error would break existing scripts."""

@@ -52,8 +52,6 @@ class Command(BaseCommand):
 def _log_problems() -> None:
     for problem in project_jobs().problems:
         log.warning("%s: %s", problem.source, problem.message)
-    for problem in project_jobs().unloadable_commands.values():  # it may inherit a schedule
-        log.warning("the command %s can't be loaded: %s", problem.source, problem.message)
 
 
 def _watch_jobs(sender: autoreload.BaseReloader, **_: Any) -> None:

@@ -1,0 +1,36 @@
+"""The names of entries' jobs. Celery names an unnamed entry after its call, with all arguments."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+from everbell.domain.secrets.lookalikes import without_secrets
+
+_LONG_WORD = re.compile(r"[A-Za-z0-9]{16,}")
+"""With a digit and a letter, such a word may be a token."""
+
+
+def names_without_secrets(entries: Mapping[Any, Any]) -> dict[str, str]:
+    """Return another name for each entry whose own shows something like a secret."""
+    redacted = {}
+    for name, fields in entries.items():
+        task = fields.get("task") if isinstance(fields, Mapping) else None
+        if isinstance(name, str) and name.startswith(f"{task}("):
+            arguments = _LONG_WORD.sub(_hide_token, without_secrets(name.removeprefix(str(task))))
+            if "***" in arguments:
+                redacted[name] = f"{task}{arguments}"
+    # A digest of the whole call changes with the secret, and lets someone test guesses of it.
+    uses = Counter(redacted.values())
+    names = {}
+    for name, call in redacted.items():
+        digest = hashlib.sha256((call if uses[call] == 1 else name).encode()).hexdigest()
+        names[name] = f"{call.partition('(')[0]}(...) {digest[:8]}"
+    return names
+
+
+def _hide_token(word: re.Match[str]) -> str:
+    return word[0] if word[0].isalpha() or word[0].isdigit() else "***"

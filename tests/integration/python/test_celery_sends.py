@@ -1,0 +1,250 @@
+"""Replacing beat makes nothing worse: sends, names, and an application that fails to load."""
+
+import socket
+import threading
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+import pytest
+import sentry_sdk
+from celery import Celery, Task, _state, current_app
+from celery.beat import Scheduler
+from celery.schedules import crontab
+from celery.signals import beat_init
+from sentry_sdk.integrations.celery import CeleryIntegration
+
+from everbell import Everbell
+from everbell.integrations.celery import jobs as celery_jobs
+from everbell.integrations.celery import sending
+from everbell.integrations.sync import StoredJobs
+from everbell.testing.kit import freeze
+from support.eventually import eventually
+
+pytestmark = pytest.mark.slow
+DAILY = {"task": "shop.add", "schedule": timedelta(days=1)}
+SECRET = "s3cr3tW0rd4f9a8c1e77"
+
+
+@pytest.fixture(autouse=True)
+def _own_home(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(_state._tls, "current_app", None)
+    monkeypatch.setattr(_state, "default_app", None)
+
+
+def nothing():
+    """Stand in for a task."""
+
+
+def new_celery(entries, name="shop", broker="memory://", **settings):
+    celery = Celery(name, broker=broker, fixups=[], set_as_current=False)
+    celery.conf.update(beat_schedule=entries, task_default_queue=uuid4().hex, **settings)
+    return celery
+
+
+def following(*applications, **settings):
+    app = Everbell("shop", settings={"node.heartbeat": 0.1, **settings})
+    for celery in applications:
+        app.add_celery(celery)
+    return app
+
+
+def received(celery):
+    with celery.connection() as broker, broker.SimpleQueue(celery.conf.task_default_queue) as queue:
+        return [queue.get_nowait().headers for _ in range(queue.qsize())]
+
+
+async def result(app, name):
+    return await (await app.jobs[name].run_now()).result(60)
+
+
+async def enabled_names(app):
+    stored = StoredJobs(app.services, app.name, app.project)
+    return {job.name async for job in stored.declared() if job.enabled}
+
+
+async def test_blocked_sends_delay_no_other_work_and_a_cancelled_one_is_dropped():
+    may_send = threading.Event()
+
+    class Blocked(Task):
+        def apply_async(self, *args, **options):
+            may_send.wait(120)
+            return super().apply_async(*args, **options)
+
+    celery = new_celery({f"sums{number}": DAILY for number in range(5)})
+    celery.task(name="shop.add", base=Blocked, shared=False)(nothing)
+    app = following(celery, new_celery({"other": DAILY}), **{"python.threads": 1})
+    app.add(lambda: "done", name="own")
+    async with app.running():
+        handles = [await app.jobs[f"sums{number}"].run_now() for number in range(5)]
+        try:
+            assert await result(app, "own") == "done"
+            assert await result(app, "other")
+            await handles[-1].cancel()
+            assert (await handles[-1].wait(60)).state == "cancelled"
+        finally:
+            may_send.set()
+        for handle in handles[:-1]:
+            await handle.result(60)
+
+    assert len(received(celery)) == 4
+
+
+async def test_queued_sends_do_not_each_wait_for_a_silent_broker(monkeypatch):
+    monkeypatch.setattr(celery_jobs, "RETRY", 0)
+    monkeypatch.setattr(sending, "SHARED_FAILURE_S", 600)
+    with socket.create_server(("127.0.0.1", 0), backlog=64) as silent:
+        broker = f"amqp://127.0.0.1:{silent.getsockname()[1]}"
+        entries = {f"sums{number}": DAILY for number in range(8)}
+        app = following(new_celery(entries, broker=broker, broker_connection_timeout=0.5))
+        monkeypatch.setattr(sending, "SOCKET_TIMEOUT_S", 0.5)
+        async with app.running():
+            handles = [await job.run_now() for job in app.jobs.values()]
+            assert {(await handle.wait(60)).state for handle in handles} == {"failed"}
+        silent.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            [silent.accept()[0].close() for _ in entries]
+
+
+async def test_each_job_sees_its_application():
+    seen = {}
+    applications = [new_celery({name: {**DAILY, "task": name}}, name) for name in ("one", "two")]
+    for celery in applications:
+
+        class Looking(Task):
+            def apply_async(self, *_args, **_options):
+                seen[self.name] = current_app.main
+
+        celery.task(name=celery.main, base=Looking, shared=False)(nothing)
+    app = following(*applications)
+    app.add(lambda: current_app.main, name="own")
+
+    async with app.running():
+        for name in ("one", "two", "one"):
+            await result(app, name)
+        assert await result(app, "own") == "one"
+
+    assert seen == {"one": "one", "two": "two"}
+
+
+async def test_sentrys_monitor_gets_a_check_in_for_each_send(monkeypatch):
+    check_ins = []
+
+    class Recording(sentry_sdk.transport.Transport):
+        def capture_envelope(self, envelope):
+            check_ins.extend(it.payload.json for it in envelope.items if it.type == "check_in")
+
+    monkeypatch.setattr(Scheduler, "apply_entry", Scheduler.apply_entry)  # Sentry replaces it
+    options = {"default_integrations": False, "auto_enabling_integrations": False}
+    integrations = [CeleryIntegration(monitor_beat_tasks=True)]
+    sentry_sdk.init(
+        "http://k@127.0.0.1/1", transport=Recording, integrations=integrations, **options
+    )
+    celery = new_celery({"sums": DAILY})
+    try:
+        async with following(celery).running() as app:
+            await result(app, "sums")
+            await result(app, "sums")
+    finally:
+        sentry_sdk.get_global_scope().set_client(None)
+
+    assert [it["monitor_slug"] for it in check_ins] == ["sums", "sums"]
+    sent_ids = [message["sentry-monitor-check-in-id"] for message in received(celery)]
+    assert sent_ids == [it["check_in_id"] for it in check_ins]
+
+
+async def test_the_start_names_the_handlers_of_beat_init(caplog):
+    def write_ready_file(**_):
+        raise AssertionError
+
+    beat_init.connect(write_ready_file)
+    try:
+        async with following(new_celery({})).running():
+            assert "write_ready_file" in caplog.text
+    finally:
+        beat_init.disconnect(write_ready_file)
+
+
+@pytest.mark.parametrize("deadline_s", [None, 10, 60])
+def test_a_late_crontab_is_sent_if_beat_would_send_it(deadline_s):
+    back = datetime(2026, 3, 1, 7, 30, 38, tzinfo=UTC)
+    entry = {"task": "shop.add", "schedule": crontab(minute=30, hour=7)}
+    celery = new_celery({"sums": entry}, beat_cron_starting_deadline=deadline_s)
+    of_beat = crontab(minute=30, hour=7, app=celery, nowfun=lambda: back)
+
+    with freeze(following(celery), "2026-03-01T07:00:00Z") as time:
+        time.outage(minutes=30, seconds=38)
+        time.advance(minutes=5)
+
+    assert len(received(celery)) == of_beat.is_due(back - timedelta(hours=1)).is_due
+
+
+async def test_a_schedule_that_failed_to_load_follows_without_a_restart(tmp_path, monkeypatch):
+    monkeypatch.setattr(celery_jobs, "RELOAD_S", 0.1)
+    async with following(new_celery({"sums": DAILY, "removed": DAILY})).running():
+        pass
+    module = f"tasks_{uuid4().hex}"
+    celery = new_celery({"sums": DAILY, "new": DAILY}, imports=[module])
+
+    async with following(celery, **{"node.lease": 1}).running() as app:
+        assert app.jobs == {}
+        (tmp_path / f"{module}.py").touch()
+
+        async def is_followed():
+            return await enabled_names(app) == {"sums", "new"}
+
+        await eventually(is_followed, within_s=60, poll_s=0.05)
+        assert await result(app, "sums")
+
+
+@pytest.mark.parametrize(
+    ("args", "kwargs"),
+    [([f"postgresql://report:{SECRET}@db/stats"], {}), ([], {"token": SECRET}), ([SECRET], {})],
+)
+async def test_a_new_job_does_not_show_secret_arguments(caplog, args, kwargs):
+    caplog.set_level("INFO")
+    celery = new_celery({})
+    celery.add_periodic_task(3600, celery.signature("shop.sync", args, kwargs))
+
+    async with following(celery).running() as app:
+        [name] = await enabled_names(app)
+        handle = await app.jobs[name].run_now()
+        await handle.result(60)
+        output = await handle.output()
+
+    assert name.startswith("shop.sync(...) ")
+    assert SECRET not in caplog.text + output
+    assert len(received(celery)) == 1
+
+
+async def test_a_stored_job_keeps_a_name_with_a_secret(caplog, monkeypatch):
+    celery = new_celery({})
+    name = celery.add_periodic_task(3600, celery.signature("shop.sync", [], {"token": SECRET}))
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(celery_jobs, "names_without_secrets", lambda _: {})
+        async with following(celery).running():
+            pass
+    caplog.clear()
+
+    async with following(celery).running() as app:
+        assert await enabled_names(app) == {name}
+
+    assert "name=" in caplog.text
+    assert SECRET not in caplog.text
+
+
+@pytest.mark.parametrize("setting", ["broker_write_url", "result_backend"])
+async def test_an_unescaped_password_stays_out_of_errors(caplog, monkeypatch, setting):
+    monkeypatch.setattr(celery_jobs, "RETRY", 0)
+    celery = new_celery({"sums": DAILY}, **{setting: f"redis://:{SECRET}/rest@127.0.0.1:1/0"})
+
+    async with following(celery).running() as app:
+        texts = []
+        for job in app.jobs.values():
+            handle = await job.run_now()
+            texts += [(await handle.wait(60)).error, await handle.output()]
+
+    everything = "".join(texts) + caplog.text
+    assert "%2F" in everything
+    assert SECRET not in everything
