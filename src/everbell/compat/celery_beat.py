@@ -202,11 +202,6 @@ def send_options(task: Mapping[str, Any]) -> dict[str, Any]:
     return {**options, "headers": headers}
 
 
-def only_sends(stored_call: Sequence[Any]) -> bool:
-    """Return whether an imported job has ``send_options`` after the three values of ``call``."""
-    return len(stored_call) > 3
-
-
 def time_limit(code: Any) -> float | None:
     """Return the seconds after which a worker would stop a task; ``code`` is Celery's object."""
     conf = code.app.conf

@@ -33,6 +33,7 @@ from everbell.django import celery_rows
 from everbell.django.connections import fresh_connections
 from everbell.django.declared import DECLARED, Declared
 from everbell.domain.job import PythonAction
+from everbell.domain.jobs.celery_sends import only_sends
 from everbell.domain.run import PLANNED
 
 DECLARED_AS = ":#"
@@ -189,7 +190,7 @@ def _find_command(name: str) -> None:
 
 def _celery_target(action: PythonAction) -> Target:
     # With a routing, only Celery's workers need the task.
-    task_name = "" if celery_beat.only_sends(action.args) else action.args[0]
+    task_name = "" if only_sends(action.args) else action.args[0]
     return Target(_find_celery_task, task_name)
 
 
@@ -206,7 +207,7 @@ TARGETS: dict[str, Callable[[PythonAction], Target]] = {
 _SENDERS_OF_ROWS = ThreadGroup(celery_beat.SENDING_THREADS)
 THREAD_GROUPS: dict[str, Callable[[PythonAction], ThreadGroup | None]] = {
     f"{__name__}:run_celery_task": (
-        lambda action: _SENDERS_OF_ROWS if celery_beat.only_sends(action.args) else None
+        lambda action: _SENDERS_OF_ROWS if only_sends(action.args) else None
     )
 }
 """Imported rows that are sent to Celery's workers share a few threads, as entries do."""

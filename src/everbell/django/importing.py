@@ -26,6 +26,7 @@ from everbell.django.client import held_by, hold_all, list_jobs
 from everbell.django.registry import project_jobs
 from everbell.domain.errors import UserError
 from everbell.domain.job import Record
+from everbell.domain.jobs.celery_sends import only_sends
 from everbell.domain.secrets.references import as_plain_text
 from everbell.integrations import declare
 from everbell.integrations.celery.jobs import RETRY
@@ -112,7 +113,7 @@ def _retry_and_overlap(job: Job | None, *, keep_workers: bool) -> dict[str, Any]
     """Return these fields for the job of a row; ``job`` is from an earlier import."""
     if job is None:
         return {"retry": RETRY, "overlap": "skip"} if keep_workers else {}
-    if not keep_workers and celery_beat.only_sends(getattr(job.action, "args", ())):
+    if not keep_workers and only_sends(getattr(job.action, "args", ())):
         return {}  # the retries of a send would now repeat the task itself
     retry = {} if job.retry is None else {"retry": asdict(job.retry)}
     return {**retry, "overlap": job.overlap}

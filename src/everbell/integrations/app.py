@@ -386,16 +386,16 @@ class Everbell:
 
     async def _follow_when_loaded(self, celery: CeleryJobs, services: Services) -> None:
         """Add the jobs of a Celery application that couldn't be loaded at the start."""
-        if not await celery.wait_until_loaded(services.clock):
-            return
-        while True:
-            try:
-                await self._declare_entries(celery, services, partial(report_outage, log, "%s"))
-                break
-            except StoreError as error:
-                log.warning("Celery's entries are not stored yet: %s", error.message)
-                await services.clock.sleep(services.settings.node.lease)
-        self._deployment.retire_soon(services)
+        report = partial(report_outage, log, "%s")
+        while await celery.wait_until_loaded(services.clock):
+            while True:
+                try:
+                    await self._declare_entries(celery, services, report)
+                    break
+                except StoreError as error:
+                    log.warning("Celery's entries are not stored yet: %s", error.message)
+                    await services.clock.sleep(services.settings.node.lease)
+            self._deployment.retire_soon(services)
 
     def load(self) -> Loaded:
         """Read the settings. Raises ConfigError."""

@@ -150,7 +150,8 @@ def test_a_celery_task_runs_in_the_runner():
     app = Celery("shop")
     tried = []
 
-    @app.task(name="shop.add", bind=True, autoretry_for=(ConnectionError,), retry_backoff=False)
+    # A shared task would be part of every application that later tests create.
+    @app.task(name="shop.add", bind=True, autoretry_for=(ConnectionError,), shared=False)
     def add(self, first, second):
         tried.append(self.request.retries)
         if not self.request.retries:

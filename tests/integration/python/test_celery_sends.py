@@ -198,6 +198,42 @@ async def test_a_schedule_that_failed_to_load_follows_without_a_restart(tmp_path
         assert await result(app, "sums")
 
 
+async def test_the_entries_of_a_handler_follow_when_its_service_is_back(monkeypatch):
+    monkeypatch.setattr(celery_jobs, "RELOAD_S", 0.1)
+    celery = new_celery({"sums": DAILY})
+    is_up = threading.Event()
+
+    @celery.on_after_finalize.connect
+    def add_entries(sender, **_):
+        if not is_up.is_set():
+            raise ConnectionError("no database")
+        sender.add_periodic_task(3600, sender.signature("shop.add"), name="added")
+
+    async with following(celery).running() as app:
+        assert await result(app, "sums")
+        is_up.set()
+
+        async def is_followed():
+            return await enabled_names(app) == {"sums", "added"}
+
+        await eventually(is_followed, within_s=60, poll_s=0.05)
+        assert await result(app, "added")
+
+
+def test_a_run_that_waits_for_the_broker_beyond_the_deadline_fails(monkeypatch):
+    entry = {"task": "shop.add", "schedule": crontab(minute=30, hour=7)}
+    celery = new_celery({"sums": entry}, beat_cron_starting_deadline=5)
+
+    with freeze(following(celery), "2026-03-01T07:29:00Z") as time:
+        with monkeypatch.context() as outage:
+            outage.setattr(sending, "_connection", lambda _: 1 / 0)
+            time.advance(seconds=90)
+        time.advance(seconds=30)
+        run = time.last("sums")
+
+    assert (run.state, received(celery)) == ("failed", [])
+
+
 @pytest.mark.parametrize(
     ("args", "kwargs"),
     [([f"postgresql://report:{SECRET}@db/stats"], {}), ([], {"token": SECRET}), ([SECRET], {})],

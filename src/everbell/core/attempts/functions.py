@@ -345,6 +345,10 @@ class Failure(Exception):
         self.result = result
 
 
+class TooLate(Exception):
+    """Raised by a function of Everbell whose work is no longer wanted: it fails without a retry."""
+
+
 def actual_error(raised: BaseException) -> BaseException:
     """Return the exception that decides how a run ends: ``Failure`` only carries it."""
     if isinstance(raised, Failure):

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from everbell.domain.health.long_run import WITHOUT_HISTORY_S, is_long
 from everbell.domain.job import US, ContainerAction, Job, PythonAction, Record
-from everbell.domain.jobs.celery_sends import sends_celery_entry
+from everbell.domain.jobs.celery_sends import sends_celery_entry, sends_to_celery
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import AS_ASKED, blocked_text, is_put_off, reason_text
 from everbell.domain.machines.containers import GONE_TAG
@@ -474,7 +474,7 @@ def _hanging_stalls(job: Job, running: Sequence[Run]) -> Iterator[Problem]:
     oldest = running[0]
     # A single run is reported after `WITHOUT_HISTORY_S`, so its stall begins `OVERDUE_US` earlier.
     # A send to Celery has no timeout, and only takes that long if the broker blocks it.
-    longest_s = LONGEST_SEND_S if sends_celery_entry(job.definition) else WITHOUT_HISTORY_S
+    longest_s = LONGEST_SEND_S if sends_to_celery(job.definition) else WITHOUT_HISTORY_S
     overdue_at_us = _start_us(oldest) + int(longest_s * US)
     yield _stall_behind(job, overdue_at_us - OVERDUE_US, oldest)
     if len(running) >= PILED_UP_RUNS:

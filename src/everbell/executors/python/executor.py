@@ -26,6 +26,7 @@ from everbell.core.attempts.functions import (
     Functions,
     Skip,
     ThreadGroup,
+    TooLate,
     actual_error,
     error_text,
     instant,
@@ -322,7 +323,9 @@ def _raised(error: BaseException, sink: OutputSink) -> Outcome:
     text = error_text(error)
     if advice.needs_own_process(error):
         text += f"; this code expects a process of its own, so {advice.REMEDY}"
-    return Raised(state="failed", error=text, exception=error.with_traceback(trace))
+    exception = error.with_traceback(trace)
+    retryable = not isinstance(error, TooLate)
+    return Raised(state="failed", error=text, retryable=retryable, exception=exception)
 
 
 def _context(work: AttemptRequest) -> Context:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from everbell.compat import celery_beat
 from everbell.compat.both_days import NotImported
-from everbell.core.attempts.functions import Functions, Skip, context
+from everbell.core.attempts.functions import Functions, TooLate, context
 from everbell.domain.errors import (
     ConflictError,
     EverbellError,
@@ -28,7 +28,12 @@ from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import PLANNED
 from everbell.domain.schedule import parse_schedule
 from everbell.integrations.celery.names import names_without_secrets
-from everbell.integrations.celery.schedule import BeatSchedule, beat_init_handlers, read_schedule
+from everbell.integrations.celery.schedule import (
+    BeatSchedule,
+    beat_init_handlers,
+    read_again,
+    read_schedule,
+)
 from everbell.integrations.celery.sending import Sender
 from everbell.integrations.job import AppJob
 from everbell.integrations.problems import Problem
@@ -85,6 +90,7 @@ class CeleryJobs:
         self._add = add
         self._functions = functions
         self._schedule: BeatSchedule | None = None
+        self._sender: Sender | None = None
         self._left_out: dict[str, Problem] = {}
         self._job_names: dict[str, str] = {}
         """The jobs that don't have the name of their entry, by that name."""
@@ -100,16 +106,18 @@ class CeleryJobs:
         return self._schedule
 
     async def wait_until_loaded(self, clock: Clock) -> bool:
-        """Keep trying to load an application that has failed; return False if it hasn't."""
-        if self.read().celery is not None:
+        """Keep trying to load a schedule that has failed; return False if it hasn't."""
+        if not self.read().has_failed:
             return False
         schedule = self.read()
-        while schedule.celery is None:
+        while schedule.has_failed:
             await clock.sleep(RELOAD_S)
-            earlier_problems = schedule.problems
-            schedule = await asyncio.to_thread(read_schedule, self._load, self._source)
-            if schedule.celery is None and schedule.problems != earlier_problems:
+            earlier = schedule
+            schedule = await asyncio.to_thread(read_again, earlier, self._load, self._source)
+            if schedule.has_failed and schedule.problems != earlier.problems:
                 log.error("%s", schedule.problems[0].text)
+            if earlier.celery is None and schedule.celery is not None:
+                break  # its entries must not wait for a handler that fails
         self._schedule = schedule
         log.warning("%s: Celery's schedule is loaded now", self._source)
         return True
@@ -169,7 +177,8 @@ class CeleryJobs:
         kept = {name for name, job in namesakes.items() if action_of(job).app == program}
         self._job_names = {name: safe for name, safe in safe_names.items() if name not in kept}
         self._with_secret_in_name = [safe for name, safe in safe_names.items() if name in kept]
-        sender = Sender(schedule.celery)
+        if self._sender is None and schedule.celery is not None:
+            self._sender = Sender(schedule.celery)
         job_count = await _count_stored(services, project)
         job_count += sum(name not in namesakes for name in other_jobs)
         max_jobs = services.settings.api.max_jobs
@@ -194,7 +203,7 @@ class CeleryJobs:
                 _refuse_second_sender(entry, times, imported, commands, services.clock.now_us())
                 _refuse_taken_name(namesakes.get(name), program, commands)
                 entry.name = name  # beat's code logs it
-                self._add_entry(sender, entry, times, services.clock)
+                self._add_entry(entry, times, services.clock)
             except Exception as error:  # noqa: BLE001  (an entry can contain anything)
                 self._left_out[name] = _left_out(shown_name, error)
             else:
@@ -202,24 +211,24 @@ class CeleryJobs:
                 if is_new:
                     job_count += 1
 
-    def _add_entry(
-        self, sender: Sender, entry: Any, times: Mapping[str, Any], clock: Clock
-    ) -> None:
+    def _add_entry(self, entry: Any, times: Mapping[str, Any], clock: Clock) -> None:
+        sender = self._sender
+        assert sender is not None
         # Before the function is registered, with which a stored job would send at its old times.
         parse_schedule(times["schedule"])
         deadline_s = celery_beat.deadline_s(entry)
         options = {} if deadline_s is None else {"misfire": {"window": deadline_s}}
 
-        def skip_if_too_late() -> None:
+        def refuse_if_too_late() -> None:
             """Apply the deadline to a run that has waited for the broker, too."""
             run = context()
             late_s = clock.now_us() / US - run.slot.timestamp()
             if deadline_s is not None and run.trigger in PLANNED and late_s > deadline_s:
-                raise Skip("later than beat_cron_starting_deadline")
+                raise TooLate("not sent, because beat_cron_starting_deadline has passed")
 
         def send() -> str | None:
             # The arguments stay in the code, so they needn't be JSON.
-            return sender.send(entry, skip_if_too_late)
+            return sender.send(entry, refuse_if_too_late)
 
         # With its own function, a run goes only to the nodes whose code has the entry.
         send.__qualname__ = f"send_{hashlib.sha256(entry.name.encode()).hexdigest()[:12]}"

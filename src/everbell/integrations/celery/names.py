@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
@@ -23,11 +22,13 @@ def names_without_secrets(entries: Mapping[Any, Any]) -> dict[str, str]:
             arguments = _LONG_WORD.sub(_hide_token, without_secrets(name.removeprefix(str(task))))
             if "***" in arguments:
                 redacted[name] = f"{task}{arguments}"
-    # A digest of the whole call changes with the secret, and lets someone test guesses of it.
-    uses = Counter(redacted.values())
+    # A digest of the whole call changes with the secret, and lets someone test guesses of it. So
+    # only a call that differs from an earlier one in nothing else gets that.
+    seen_calls = set()
     names = {}
     for name, call in redacted.items():
-        digest = hashlib.sha256((call if uses[call] == 1 else name).encode()).hexdigest()
+        digest = hashlib.sha256((name if call in seen_calls else call).encode()).hexdigest()
+        seen_calls.add(call)
         names[name] = f"{call.partition('(')[0]}(...) {digest[:8]}"
     return names
 

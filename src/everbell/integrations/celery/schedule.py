@@ -11,6 +11,7 @@ import copy
 import importlib
 import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, NamedTuple
 
 from everbell.integrations.celery.sending import BAD_URL, has_bad_url
@@ -19,7 +20,6 @@ from everbell.integrations.problems import Problem
 
 _SIGNALS = ("on_after_configure", "on_after_finalize")
 _INCOMPLETE = "so Celery's schedule may be incomplete, and no job is disabled"
-_RESTART = "fix the cause, and restart the node"
 _TRIED_AGAIN = "a node tries again twice a minute; after a change of the code, restart the node"
 
 
@@ -31,6 +31,13 @@ class BeatSchedule(NamedTuple):
     entries: dict[str, Any]
     problems: list[Problem]
     """Why entries may be missing."""
+    failed_calls: tuple[Callable[[], object], ...] = ()
+    """The calls of handlers that have raised an error."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error may pass, as when a service is late."""
+        return self.celery is None or bool(self.failed_calls)
 
 
 def read_schedule(load: Callable[[], Any], source: str) -> BeatSchedule:
@@ -42,7 +49,17 @@ def read_schedule(load: Callable[[], Any], source: str) -> BeatSchedule:
     try:
         return _read(load())
     except (Exception, SystemExit) as error:  # noqa: BLE001  (the application's own code)
-        return BeatSchedule(None, {}, [_failure(source, error, _TRIED_AGAIN)])
+        return BeatSchedule(None, {}, [_failure(source, error)])
+
+
+def read_again(failed: BeatSchedule, load: Callable[[], Any], source: str) -> BeatSchedule:
+    """Return the schedule after another try of what has failed. This may block."""
+    try:
+        for call in failed.failed_calls:  # Celery sends each of its signals only once
+            call()
+    except (Exception, SystemExit):  # noqa: BLE001  (the application's own code)
+        return failed
+    return read_schedule(load, source)
 
 
 def _read(celery: Any) -> BeatSchedule:
@@ -63,14 +80,15 @@ def _read(celery: Any) -> BeatSchedule:
         entries = dict(celery.conf.beat_schedule)
 
     problems: list[Problem] = []
+    failed_calls: list[Callable[[], object]] = []
     for name in _SIGNALS:
-        problems += _handler_problems(celery, name, responses[name])
+        problems += _handler_problems(celery, name, responses[name], failed_calls.append)
     # Beat also schedules its clean-up without a result backend, where it does nothing.
     if celery.conf.result_backend:
         scheduler = Scheduler(celery, lazy=True)
         scheduler.install_default_entries(entries)
         entries |= scheduler.schedule
-    return BeatSchedule(celery, entries, problems)
+    return BeatSchedule(celery, entries, problems, tuple(failed_calls))
 
 
 def beat_init_handlers() -> list[str]:
@@ -119,20 +137,29 @@ def _recorded(signal: Any, responses: dict[Any, object]) -> Iterator[None]:
         signal.send = send
 
 
-def _handler_problems(celery: Any, name: str, responses: dict[Any, object]) -> Iterator[Problem]:
+def _handler_problems(
+    celery: Any,
+    name: str,
+    responses: dict[Any, object],
+    on_failed: Callable[[Callable[[], object]], None],
+) -> Iterator[Problem]:
     """Yield a problem for each handler that has failed, or whose entries are missing."""
     signal = getattr(celery, name)
     for handler in signal._live_receivers(celery):  # noqa: SLF001 - Celery has no public list
         source = f"the handler {function_name(handler).replace(':', '.')}"
+        extra = {"source": celery.conf} if signal is celery.on_after_configure else {}
+        call = partial(handler, signal=signal, sender=celery, **extra)
         if handler in responses:
             response = responses[handler]
             if isinstance(response, Exception):
+                on_failed(call)
                 yield _failure(source, response)
             continue
         # It has run before this reading, or never. Only another call shows which.
         try:
-            missing = _missing_entries(celery, signal, handler)
+            missing = _missing_entries(celery, call)
         except Exception as error:  # noqa: BLE001  (the application's own code)
+            on_failed(call)
             yield _failure(source, error)
             continue
         if missing:
@@ -141,19 +168,18 @@ def _handler_problems(celery: Any, name: str, responses: dict[Any, object]) -> I
             yield Problem(source=source, message=f"{cause}, {_INCOMPLETE}", hint=hint)
 
 
-def _missing_entries(celery: Any, signal: Any, handler: Callable[..., object]) -> list[str]:
+def _missing_entries(celery: Any, call_handler: Callable[[], object]) -> list[str]:
     """Call a handler with a copy of the schedule, and return the names that it adds."""
     schedule = celery.conf.beat_schedule
     before = dict(schedule)
     # In place, because a setting with Django's prefix would hide an assigned copy.
     schedule.update({name: copy.copy(entry) for name, entry in before.items()})
-    extra = {"source": celery.conf} if signal is celery.on_after_configure else {}
     # It would warn that each entry without a name replaces itself.
     celery_log = logging.getLogger("celery.app.base")
     was_disabled = celery_log.disabled
     celery_log.disabled = True
     try:
-        handler(signal=signal, sender=celery, **extra)
+        call_handler()
         return sorted(celery.conf.beat_schedule.keys() - before.keys())
     finally:
         celery_log.disabled = was_disabled
@@ -162,6 +188,6 @@ def _missing_entries(celery: Any, signal: Any, handler: Callable[..., object]) -
         celery.conf.beat_schedule = schedule
 
 
-def _failure(source: str, error: BaseException, hint: str = _RESTART) -> Problem:
+def _failure(source: str, error: BaseException) -> Problem:
     cause = BAD_URL if has_bad_url(error) else f"{type(error).__name__}: {error}"
-    return Problem(source=source, message=f"{cause}, {_INCOMPLETE}", hint=hint)
+    return Problem(source=source, message=f"{cause}, {_INCOMPLETE}", hint=_TRIED_AGAIN)
