@@ -11,6 +11,7 @@ starved  900 HTTPS calls on an eighth of a core
 slow     900 calls to one service that takes 20 seconds
 refused  40 calls to each of several receivers that respond with 429, also from two nodes
 overload 0.7, 2 and 5 times the callbacks that a node can send, and a pause
+machines the writes for 300 callbacks to a service that is down, from one machine and from two
 """
 
 from __future__ import annotations
@@ -22,13 +23,24 @@ import json
 from collections.abc import Iterator
 from functools import partial
 
-from bench.outage import backlog, neighbours, overload, refusals
+from bench.outage import backlog, machines, neighbours, overload, refusals
 from bench.shared.default_alert import alert_command
 from bench.shared.distance import distant
 from bench.shared.installation import Installation, installation
 from support.postgres_server import PostgresServer
 
-PARTS = ("normal", "small", "large", "hanging", "tenants", "starved", "slow", "refused", "overload")
+PARTS = (
+    "normal",
+    "small",
+    "large",
+    "hanging",
+    "tenants",
+    "starved",
+    "slow",
+    "refused",
+    "overload",
+    "machines",
+)
 
 
 @contextlib.contextmanager
@@ -42,6 +54,15 @@ def new_site(*, postgres: bool) -> Iterator[Installation]:
         site = stack.enter_context(installation(**settings))
         site.command(*alert_command())
         yield site
+
+
+def report_machines() -> None:
+    for hosts in (("one", "one"), ("one", "two")):
+        with contextlib.closing(PostgresServer()) as server:
+            url = server.url(server.new_database())
+            with installation(database_url=url) as site:
+                counts = machines.row_updates(site, url, hosts)
+        print("machines", len(set(hosts)), json.dumps(counts), flush=True)
 
 
 def main() -> None:
@@ -67,6 +88,9 @@ def main() -> None:
     for part in options.only:
         if part == "refused":
             asyncio.run(refusals.report(postgres=options.postgres))
+            continue
+        if part == "machines":
+            report_machines()
             continue
         if part == "overload":
             overload.report(postgres=options.postgres)

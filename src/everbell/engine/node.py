@@ -621,6 +621,7 @@ class NodeEngine:
         own_node = next((node for node in nodes if node.id == self.node_id), None)
         if own_node is None:
             return
+        self.parts.other_machines.on_nodes_seen(nodes, own_node)
         warnings = notices(own_node, nodes, self.clock.now_us())
         for subject, text in warnings.items():
             if self._cluster_warnings.get(subject) != text:

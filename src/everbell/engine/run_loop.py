@@ -143,6 +143,7 @@ class RunLoop(Service):
         self._lingering = parts.lingering
         self._loads = parts.loads
         self._needs = parts.needs
+        self._other_machines = parts.other_machines
         self._planned_holds = parts.planned_holds
         self._preloader = parts.preloader
         self._successors = parts.successors
@@ -173,6 +174,7 @@ class RunLoop(Service):
             settings=settings,
             catalog=parts.catalog,
             inflight=parts.inflight,
+            other_machines=parts.other_machines,
             labels=worker_labels,
         )
         self._pacer = Pacer(clock, self.start_ready, parts.successors.has_many_failures)
@@ -536,8 +538,8 @@ class RunLoop(Service):
             cached = self._catalog.known(run.key.job_id, run.version, run.project_id)
             job, project = cached or await until_available(self.clock, run, self._catalog.read)(run)
             is_foreign = run.key.job_id in self._catalog.foreign
-            is_retry = run.attempt > 1
-            must_wait = is_retry and job is not None and await self._attempts.must_wait(run, job)
+            may_wait = run.attempt > 1 or self._other_machines.exist
+            must_wait = may_wait and job is not None and await self._must_wait(attempt, job)
             may_continue = await self._attempts.may_continue(attempt)
             is_held = job is not None and self._planned_holds.holds_back(run, job)
             outcome: Outcome | None
@@ -551,6 +553,8 @@ class RunLoop(Service):
                 return
             else:
                 outcome = await self._attempts.perform(attempt, job, project)
+                if outcome is not None and outcome.reason == "refused":
+                    await self._return_if_moved(attempt, job)
             if attempt.is_dropped and attempt.started_us is None:
                 return  # it was stopped, returned or taken over while it waited for the database
             if attempt.stop_reason == "fenced":
@@ -567,6 +571,22 @@ class RunLoop(Service):
         finally:
             self._end_attempt(attempt)
             self._start_soon()
+
+    async def _must_wait(self, attempt: Attempt, job: Job) -> bool:
+        """Return whether a due run goes back to the queue, for another machine or for later."""
+        if self._other_machines.exist and await self._other_machines.passes_on(attempt.local, job):
+            return True
+        return attempt.run.attempt > 1 and await self._attempts.must_wait(attempt.run, job)
+
+    async def _return_if_moved(self, attempt: Attempt, job: Job) -> None:
+        """Drop a retry that only this machine's settings have refused, and return it."""
+        others = self._other_machines
+        if not others.exist or not await others.returns_refused(attempt.run, job):
+            return
+        if not attempt.is_marked and not attempt.cancel.is_set():
+            attempt.started_us = None  # nothing was sent
+            self._inflight.give_up([attempt.run])
+            self._events.on_unverified()
 
     def _end_attempt(self, attempt: Attempt) -> None:
         """Remove an attempt that has ended, and give back its permit."""
@@ -633,6 +653,8 @@ class RunLoop(Service):
         ):
             lingers = self._lingering.is_running(local.run)
             self._claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
+            if retry := self._inflight.local_of(run):
+                retry.was_answered = finish.code is not None
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others
 

@@ -27,6 +27,7 @@ from everbell.engine.running.claims import Claims
 from everbell.engine.running.inflight import InFlight
 from everbell.engine.running.lanes import LocalRun
 from everbell.engine.running.lingering import LingeringWork
+from everbell.engine.running.other_machines import OtherMachines
 from everbell.ports.clock import Clock
 
 
@@ -79,6 +80,7 @@ class RunParts:
         # Claimed runs.
         self.deciding = asyncio.Lock()
         """Held while the run loop decides slots or claims runs, until the database has answered."""
+        self.other_machines = OtherMachines(clock, store_for_runs, dependencies.executors)
         self.senders = Senders(clock.now_us)
         self.admission = new_admission(
             settings,

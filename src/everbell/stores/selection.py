@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from everbell.domain.projects.sharing import Capacity
+from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
 from everbell.stores import conditions, places, rows, waiting
 from everbell.stores.dialect import Dialect
@@ -206,6 +207,9 @@ class SelectedRuns:
                 self._full_lanes.add(lane)
             return False
         if not candidate.is_takeable or job_id in self.room.without_jobs:
+            return False
+        left_out = self.room.without_attempts
+        if left_out and (RunKey(*candidate.key), candidate.attempt) in left_out:
             return False
         limits = self._limits_of_job.get(job_id, ())
         is_retry = candidate.attempt > 1

@@ -130,6 +130,16 @@ class QueueContract:
         [taken] = await store.take_queued("n1", NOW, 9, room=room)
         assert taken.key.job_id == b.id
 
+    async def test_an_attempt_that_the_node_leaves_out_hides_no_other(self, store: Store) -> None:
+        [job] = await add_jobs(store, new_job("a", overlap="allow"))
+        first = await store.enqueue(new_run(job, due=NOW - 1), NOW)
+        second = await store.enqueue(replace(new_run(job), key=RunKey(NOW, job.id, "other")), NOW)
+        room = Capacity(workers=9, connections=9)
+        room.without_attempts = frozenset({(first.key, 1), (second.key, 2)})
+        assert await store.take_queued("n1", NOW, 1, [first.key], room=room) == []
+        [taken] = await store.take_queued("n1", NOW, 9, room=room)
+        assert taken.key == second.key
+
     async def test_only_runs_are_taken_for_which_the_node_has_room(self, store: Store) -> None:
         call, command = HttpAction(url="http://x/"), CommandAction(argv=("true",))
         a, b, c = await add_jobs(

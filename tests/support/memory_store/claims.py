@@ -175,6 +175,8 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             retry_at_us = now_us if run.attempt > 1 else None
             if job.id in (left.without_jobs if retry_at_us else full):
                 continue
+            if (run.key, run.attempt) in left.without_attempts:
+                continue
             lane = lane_of(job.project_id, job.definition)
             is_plain = run.trigger == "manual" and not run.parent and run.key not in data.inputs
             bounded = job.definition.active_limit is not None and not (

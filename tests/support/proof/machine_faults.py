@@ -105,7 +105,7 @@ class MachineBreaker:
         until(lambda: "read-only" in str(alone.call("GET", "/readyz")), BUSY_S, "it says why")
         status, answer = alone.call("POST", f"{job}/disable", seconds=BUSY_S)
         assert status == 503, (answer, alone.log()[-3000:])
-        assert "the cluster is read-only" in answer["detail"]
+        assert "this node is read-only" in answer["detail"]
         status, answer = alone.call("GET", job, seconds=BUSY_S)
         assert (status, answer["data"]["enabled"]) == (200, True), answer
         for member in others:

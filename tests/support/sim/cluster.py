@@ -66,6 +66,7 @@ class Life:
         self.executor = SimExecutor(
             self.name, self.clock, cluster.history, cluster.seed, self._point
         )
+        self.executor.can_call = lambda: cluster.hosts[slot] not in cluster.without_calls
         world = NodeDependencies(
             store=self.store,  # a proxy with every method of the port
             clock=self.clock,
@@ -79,7 +80,7 @@ class Life:
         settings = cluster.settings_of(slot)
         identity = Identity(
             name=f"n{slot}",
-            host="sim",
+            host=cluster.hosts[slot],
             pid=number,
             version="0",
             workers=1,
@@ -134,6 +135,9 @@ class Cluster:
         self.jump = [0]
         self.peak = [0]
         self.skews = [0] * PLACES
+        self.hosts = ["sim"] * PLACES
+        self.without_calls: set[str] = set()
+        """The machines that reach the store, but no other server."""
         self.broker = MemoryBroker(SimClock(base_us))
         self._roles: tuple[tuple[Role, ...], ...] = ()
         self.chance = random.Random(f"{seed}/cluster")

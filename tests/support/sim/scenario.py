@@ -21,7 +21,7 @@ from everbell.usecases.context import Services
 from support.sim.agents import FAULTS as AGENT_FAULTS
 from support.sim.agents import Fleet, incomplete_output
 from support.sim.checkers import check_all
-from support.sim.cluster import CRASH_POINTS, SECRET, SPLIT, Cluster
+from support.sim.cluster import CRASH_POINTS, PLACES, SECRET, SPLIT, Cluster
 from support.sim.history import History, Violation
 from support.sim.operations import Operator
 from support.sim.world import Faults, FaultyStore
@@ -117,6 +117,8 @@ def draw(
         drawn = msgspec.structs.replace(drawn, faults=(*drawn.faults, "step"))
     if chance.random() < 0.5:
         drawn = msgspec.structs.replace(drawn, sees_deaths=True)
+    if drawn.nodes > 1 and chance.random() < 0.5:
+        drawn = msgspec.structs.replace(drawn, faults=(*drawn.faults, "firewall"))
     drawn = _with_agents(drawn, agents)
     has_needs = random.Random(f"{seed}/needs").random() < 0.35 if needs is None else needs
     drawn = msgspec.structs.replace(drawn, needs=has_needs)
@@ -176,6 +178,9 @@ class _Simulation:
         self.cluster.shared.sees_deaths = options.sees_deaths
         if options.roles == "split":
             self.cluster.split(LAYOUTS[options.layout])
+        if "firewall" in options.faults:
+            self.cluster.hosts = ["broken", *(["sim"] * (PLACES - 1))]
+            self.cluster.without_calls.add("broken")
         self.loop = loop
         self.clock = SimClock(base_us)
         self.clock.jump = self.cluster.jump

@@ -13,7 +13,7 @@ import msgspec
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import StoreUnavailable, StoreUnknownOutcome
-from everbell.domain.job import US, Action, CommandAction
+from everbell.domain.job import US, Action, CommandAction, HttpAction
 from everbell.domain.ledger.rewind import Rewind
 from everbell.domain.records import Node
 from everbell.domain.run import Outcome
@@ -354,6 +354,7 @@ class SimExecutor:
         self._point = point
         self.silent = False
         self.brisk = False
+        self.can_call: Callable[[], bool] = lambda: True
 
     def check(self, action: Action) -> None:
         """Accept everything."""
@@ -370,6 +371,8 @@ class SimExecutor:
         run = work.run
         target = Target(f"{self._seed}/{run.key.job_id}")
         duration, outcome, output = target.draw(run.attempt, run.key.id)
+        if isinstance(work.action, HttpAction) and not self.can_call():
+            outcome = Outcome(state="failed", error="no response")
         if self.brisk:
             duration = 0.01
             outcome = Outcome(state="succeeded")

@@ -277,8 +277,19 @@ class Spells:
             if not is_up_to_date:
                 await self.note(alert, failure)
             return None
-        is_noted = await self.note(alert, failure)
+        is_noted = await self._note_end(alert, failure)
         return News("failure", in_a_row) if is_noted else None
+
+    async def _note_end(self, alert: Job, spell: Spell) -> bool:
+        """Store what an alert reports about a run's end; return False if another end was first.
+
+        Several nodes may end the same run, as when they recover it. Any of them can be the one that
+        stores the end with its messages, so all of them must find those.
+        """
+        if await self.note(alert, spell):
+            return True
+        current = await Spells.read(self._store, self._job, self._now_us)
+        return _is_about(current.of(alert), spell.on, spell.run)
 
     async def _on_success(self, alert: Job, run: Run) -> News | None:
         job = self._job
@@ -310,7 +321,8 @@ class Spells:
 
     async def _close(self, alert: Job, success: Run, *, failures: int) -> News | None:
         """Store a recovery, even if the alert doesn't report recoveries."""
-        is_noted = await self.note(alert, Spell(on="recovered", run=success.id, at_us=self._now_us))
+        recovery = Spell(on="recovered", run=success.id, at_us=self._now_us)
+        is_noted = await self._note_end(alert, recovery)
         return News("recovered", failures) if is_noted and has_event(alert, "recovered") else None
 
     async def _is_recovery_unreported(self, alert: Job, history: _History) -> bool:

@@ -12,6 +12,7 @@ from copy import copy
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
 from everbell.domain.runs.waiting import Wait
 
@@ -92,6 +93,7 @@ class Capacity:
 
     The search of the queue gets a copy, and takes from it whatever it claims. A copy can also have
     rations, and ``without_jobs``: the ids of the jobs that the node can't run at all.
+    ``without_attempts``: the key and the attempt of each run that it leaves to other machines.
     """
 
     def __init__(
@@ -107,6 +109,7 @@ class Capacity:
         self.free_connections = connections
         self.recent = RecentCalls()
         self.without_jobs: frozenset[int] = frozenset()
+        self.without_attempts: frozenset[tuple[RunKey, int]] = frozenset()
         self._project_most = project_most
         self._is_contested = is_contested
         self._free_alert_places = ALERT_PLACES

@@ -53,6 +53,7 @@ class LocalRun:
 
     ``is_checked``: its check has found work. ``output_offset``: how much output is stored.
     ``earlier_bytes``: how much output its checks wrote before it had to wait.
+    ``was_answered``: whether the attempt before had a code; None = this node didn't just make it.
     """
 
     __slots__ = (
@@ -63,6 +64,7 @@ class LocalRun:
         "phase",
         "run",
         "steps",
+        "was_answered",
     )
 
     def __init__(self, run: Run, added_us: int) -> None:
@@ -73,6 +75,7 @@ class LocalRun:
         self.is_checked = False
         self.output_offset = 0
         self.earlier_bytes = 0
+        self.was_answered: bool | None = None
 
     @property
     def lane(self) -> Lane:

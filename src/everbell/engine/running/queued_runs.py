@@ -18,6 +18,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import Lane
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.running.inflight import InFlight
+from everbell.engine.running.other_machines import OtherMachines
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
 
@@ -82,11 +83,13 @@ class QueuedRuns:
         settings: Settings,
         catalog: Catalog,
         inflight: InFlight,
+        other_machines: OtherMachines,
         labels: tuple[str, ...] | None,
     ) -> None:
         self._store = store
         self._catalog = catalog
         self._inflight = inflight
+        self._other_machines = other_machines
         self._labels = labels
         self._batch_size = min(settings.engine.batch_size, CLAIMS_MAX)
         self._max_queue = settings.engine.max_queue
@@ -123,6 +126,7 @@ class QueuedRuns:
     def _room(self) -> Capacity:
         room = self._inflight.ready.room(self.space())
         room.without_jobs = frozenset(self._catalog.left_to_others())
+        room.without_attempts = self._other_machines.left_to_them()
         return room
 
     async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:

@@ -398,7 +398,7 @@ class Client:
             message = f"rqlite gave no clear answer ({self.where}): {problem}"
             raise StoreUnknownOutcome(message, hint="read again before trying again")
         if problem.startswith(_NO_LEADER):
-            message = "the cluster is read-only and starts no runs: too few nodes can be reached"
+            message = "this node is read-only and starts no runs: it reaches too few other nodes"
             raise NoQuorum(message, hint=QUORUM)
         message = f"rqlite is unavailable ({self.where}): {problem}"
         raise StoreUnavailable(message, hint=self._hint)
