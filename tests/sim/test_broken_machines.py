@@ -35,9 +35,9 @@ class Machines:
             small.cluster.crash(life, "replaced")
         for slot, host in enumerate(hosts):
             small.cluster.hosts[slot] = host
-            self.lives.append(self._boot(slot, host))
+            self.lives.append(self.boot(slot, host))
 
-    def _boot(self, slot, host):
+    def boot(self, slot, host):
         life = self.small.boot(slot)
         self.receivers.connect(life, can_mail=host != "mute")
         executors = life.engine.dependencies.executors
@@ -151,6 +151,44 @@ def test_where_the_attempts_of_a_callback_are_made(hosts, given, expected):
         assert run.attempt == max(len(expected), 1)
 
     on_machines(hosts, scenario)
+
+
+def test_a_message_returns_from_a_machine_that_refuses_its_address():
+    async def scenario(small, machines):
+        receivers = machines.receivers
+        await receivers.alert(A)
+
+        async def refuse(*_):
+            raise RefusedError("callbacks to this host are refused")
+
+        strict = machines.lives[1]
+        strict.engine.dependencies.executors["notify"]._http.run = refuse
+        receivers.down.add(A)
+        small.script["backup", "work"] = [(0, FAILED)]
+        await machines.start_on_first(await small.job("backup"))
+        receivers.down.clear()
+        await passes(60)
+        assert receivers.events == [("backup", "failure")]
+
+    on_machines(("a", "strict"), scenario)
+
+
+def test_a_refused_retry_returns_to_a_machine_whose_node_has_restarted():
+    async def scenario(small, machines):
+        job = await machines.callback("sync", retries=1)
+        await machines.start_on_first(job)
+        await small.cluster.stop(machines.lives[0], 0)
+        restarted = machines.boot(0, "broken")
+        restarted.engine.pause()
+        small.cluster.pause(machines.lives[1])
+        await passes(1)
+        small.cluster.resume(machines.lives[1])
+        await passes(8)
+        restarted.context.copy().run(restarted.engine.resume)
+        await small.ended(job)
+        assert machines.attempts == [("sync", 1, "broken"), ("sync", 2, "broken")]
+
+    on_machines(("broken", "strict"), scenario)
 
 
 def test_a_call_that_got_a_status_keeps_its_node():

@@ -95,17 +95,25 @@ class OtherMachines:
         return False
 
     async def returns_refused(self, run: Run, job: Job) -> bool:
-        """Return whether a call that this node has refused goes back to the machine that made it.
+        """Return whether a retry that this node has refused goes back to the machine before.
 
         May wait for the database.
         """
-        if run.attempt == 1 or not _is_call(job.definition.action):
+        action = job.definition.action
+        if run.attempt == 1 or not (_is_call(action) or kind_of(action).sends_messages):
             return False
         previous = await self._previous_attempt(run)
-        if previous is None or self._hosts_by_node.get(previous.node) not in self._hosts_for(job):
+        if previous is None or await self._host_of(run, previous) not in self._hosts_for(job):
             return False
         self._leave(run, REFUSED_HEAD_START_S)
         return True
+
+    async def _host_of(self, run: Run, attempt: EndedAttempt) -> str:
+        """Return the machine of an attempt, whose node may have ended since; "" = unknown."""
+        if attempt.node not in self._hosts_by_node:
+            nodes = await until_available(self._clock, run, self._store.list_nodes)()
+            self._hosts_by_node = {attempt.node: ""} | {node.id: node.host for node in nodes}
+        return self._hosts_by_node[attempt.node]
 
     def _hosts_for(self, job: Job) -> set[str]:
         return {node.host for node in self._others if matches(job.definition.run_on, node.labels)}
@@ -132,7 +140,7 @@ class OtherMachines:
         if is_overdue or not self._has_siblings or not (is_message or self._count_call()):
             return False
         previous = await self._previous_attempt(local.run)
-        if previous is None or self._hosts_by_node.get(previous.node) != self._own_host:
+        if previous is None or await self._host_of(local.run, previous) != self._own_host:
             return False
         return is_message or previous.code is None
 

@@ -292,7 +292,8 @@ class NotifyExecutor:
     async def _note(self, run: Run, scope: Topic, outcomes: Mapping[Address, Outcome]) -> None:
         """Store the receipts of the addresses that need no further attempt.
 
-        A refusal only counts for this run, so it is never in the ``scope`` of another run.
+        A refusal only counts for this run, so it is never in the ``scope`` of another run. One by
+        this node's own settings isn't stored, because another machine may accept the address.
         """
         assert self._store is not None
         for address, outcome in outcomes.items():
@@ -301,7 +302,7 @@ class NotifyExecutor:
             with contextlib.suppress(StoreError):
                 if outcome.state == "succeeded":
                     await note_received(self._store, scope, address.name, now_us)
-                elif not outcome.retryable:
+                elif not outcome.retryable and outcome.reason != "refused":
                     await note_refused(self._store, sent_scope(run), address.name, now_us)
 
     async def _deliver(self, sending: _Sending, group: Sequence[Address]) -> dict[Address, Outcome]:
