@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 
 from everbell.config.secrets import load_secrets
+from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, release_of
 from support import real_cron, untidy_machine
 from support.booted_machine import CHECKOUT, PROGRAM, PYTHON, SUPPORT, Machine, booted
 from support.effort import EFFORT, IS_DEEP
@@ -437,7 +438,7 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: Machine) -
         as_earlier("job run backup")
         until(lambda: "backup" in as_earlier("run list --state running"), 20, "the job runs")
         shown = as_root(machine, "service install -y || true")
-        assert "stop every node that is older than 1.8" in shown
+        assert f"stop every node that is older than {release_of(OLDEST_NODE_FORMAT)}" in shown
 
         restart_with(PROGRAM)
         # By default, systemd gives up on the sixth start within ten seconds.

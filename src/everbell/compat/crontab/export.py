@@ -82,7 +82,10 @@ def crontab_text(jobs: Sequence[Mapping[str, Any]]) -> str:
 
 def losses(job: Mapping[str, Any]) -> list[str]:
     """Return a comment with the settings of a job that cron ignores, if it has any."""
-    lost = [words for name, words in _LOST.items() if job.get(name)]
+    settings = {name for name in _LOST if job.get(name)}
+    if "misfire" in settings and job["misfire"].get("policy") == "skip":  # cron's own behaviour
+        settings.remove("misfire")
+    lost = [words for name, words in _LOST.items() if name in settings]
     return [f"# without: {', '.join(lost)}"] if lost else []
 
 
