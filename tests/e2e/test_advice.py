@@ -119,7 +119,7 @@ SITUATIONS = {
             wait_for 'test -s locked'
         """,
         command=f"by_config job disable {MAIL}",
-        steps=[Follow("end that program", "kill $!")],
+        steps=[Follow("end or resume that process", "kill $!")],
         solved=f"everbell job disable {MAIL}",
     ),
     "full disk": Situation(
