@@ -137,9 +137,8 @@ def _skip_declared(client: Client, rows: Rows, *, dry_run: bool) -> Imported:
     if missing:  # a later `migrate` would create them enabled
         notes.append("to keep rows disabled, the import stores the declared jobs as `migrate` does")
         if not dry_run:
-            asyncio.run(
-                project_jobs().register(lambda _: None, missing)
-            )  # `check` has the warnings
+            # `check` has the warnings.
+            asyncio.run(project_jobs().register(lambda _: None, missing))
             stored = {job.name: job for job in list_jobs(client)}
     changed = missing if dry_run else []
     for job in (stored[name] for name in disabled if name in stored):

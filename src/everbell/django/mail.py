@@ -35,15 +35,33 @@ async def keep_alerts(services: Services, *, is_node: bool) -> None:
     People can change them like other alerts, such as their quiet hours. Only a runner disables
     them, because `migrate` may just lack the runner's environment.
     """
-    names = conf.named()
+    before = _addresses_of(await _failure_alerts(services))
     to = conf.mail_to()
+    if to or is_node:
+        await _store_alerts(services, to)
+    alerts = await _failure_alerts(services)
+    after = _addresses_of(alerts)
+    if before and after != before:
+        warn = log.warning if is_node else services.warn
+        warn(_change_text(before, after))
+    try:
+        for alert in alerts:
+            await _add_missed_once(services, alert)
+    except (NotFoundError, VersionMismatch):
+        pass  # another process has just changed the alert; the next start checks
+    except UserError as error:
+        log.warning("can't add the event `missed` to the alert %s: %s", FAILURE_ALERT, error)
+
+
+async def _store_alerts(services: Services, to: tuple[str, ...]) -> None:
+    """Give both alerts these addresses; without any, disable them."""
+    names = conf.named()
     description = "Created from the setting SCHEDULED_JOBS_EMAIL."
     actions = {
         FAILURE_ALERT: NotifyAction(to=to, on=_EVENTS),
         "scheduled-jobs-output": NotifyAction(to=to, on=("output",), tags=(OUTPUT_TAG,)),
     }
-    before = await _stored_addresses(services)
-    for name, action in actions.items() if to or is_node else ():
+    for name, action in actions.items():
         definition = Definition(
             name=name,
             action=action,
@@ -55,17 +73,6 @@ async def keep_alerts(services: Services, *, is_node: bool) -> None:
             await keep_alert(services, definition, names.project)
         except UserError as error:
             log.warning("can't mail to SCHEDULED_JOBS_EMAIL: %s", error)
-    after = await _stored_addresses(services)
-    if before and after != before:
-        warn = log.warning if is_node else services.warn
-        warn(_change_text(before, after))
-    try:
-        for alert in await _failure_alerts(services):
-            await _add_missed_once(services, alert)
-    except (NotFoundError, VersionMismatch):
-        pass  # there is no alert, or another process has just changed it; the next start checks
-    except UserError as error:
-        log.warning("can't add the event `missed` to the alert %s: %s", FAILURE_ALERT, error)
 
 
 async def _failure_alerts(services: Services) -> list[Job]:
@@ -77,9 +84,9 @@ async def _failure_alerts(services: Services) -> list[Job]:
     return list(await services.store.named_jobs([(project.id, FAILURE_ALERT)]))
 
 
-async def _stored_addresses(services: Services) -> tuple[str, ...]:
+def _addresses_of(failure_alerts: Sequence[Job]) -> tuple[str, ...]:
     """Return where the alert for failures goes now; nowhere if it is missing or disabled."""
-    for alert in await _failure_alerts(services):
+    for alert in failure_alerts:
         if alert.enabled and isinstance(alert.definition.action, NotifyAction):
             return alert.definition.action.to
     return ()

@@ -485,7 +485,7 @@ class Everbell:
     def middleware(self, inner: Any = None, *, app: Any = None) -> Any:
         """Wrap an ASGI application, so that the node starts and stops with it.
 
-        Before Starlette 0.41.3, ``add_middleware`` passes the application as ``app``.
+        In Starlette 0.41.2, ``add_middleware`` passes the application as ``app``.
         """
         from everbell.integrations.asgi import EverbellMiddleware
 

@@ -19,7 +19,7 @@ _SCHEDULE_OPTIONS = ("--schedule", "--every", "--cron")
 
 
 def daily_schedule(time: str) -> str:
-    """Return the quoted schedule for each day at a time; 02:00 if that is no time of day."""
+    """Return the quoted schedule for each day at a time; 02:00 for any other text."""
     return f'"daily at {time.strip() if _is_time_of_day(time) else "02:00"}"'
 
 

@@ -78,7 +78,7 @@ def placeholder(name: str, owner: str = "") -> Definition:
 
 
 def is_placeholder(definition: Definition, name: str) -> bool:
-    """Return whether a definition only stands in for the unreadable one of the job ``name``."""
+    """Return whether a definition is the placeholder for the unreadable one of the job ``name``."""
     return definition == placeholder(name, definition.owner)
 
 

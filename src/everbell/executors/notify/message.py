@@ -109,7 +109,7 @@ class Report(NamedTuple):
     slot_retry: SlotRetry | None = None
     """The slot that ``repair`` leaves out because its job runs at most once."""
     passed_over: Selection | None = None
-    """The missed slots that the latest one has made up for. Their command only names them."""
+    """The missed slots that the latest one has replaced. Their command only names them."""
     rerun: str = ""
     """The command for a run that ``repair`` can't repeat, such as a manual one."""
     is_parked: bool = False
@@ -485,7 +485,8 @@ def several_events(
     facts = []
     outputs = []
     mailed = []
-    for report in _in_order_of_slots(reports):
+    ordered = _in_order_of_slots(reports)
+    for report in ordered:
         event = report.event
         run = report.run
         error = f": {_error(run, report.last_line)}" if run is not None and run.error else ""
@@ -502,7 +503,7 @@ def several_events(
     project_option = project_flag(project)
     commands = [
         *_repairs(reports, selection, project, zone),
-        *_repairs_in_turn(reports, project, zone),
+        *_repairs_in_turn(ordered, project, zone),
         ("Failing jobs", f"everbell job list --failing{project_option}"),
     ]
     return Message(
@@ -529,10 +530,10 @@ def _in_order_of_slots(reports: Sequence[Report]) -> list[Report]:
 
 
 def _repairs_in_turn(
-    reports: Sequence[Report], project: str, zone: ZoneInfo
+    ordered: Sequence[Report], project: str, zone: ZoneInfo
 ) -> list[tuple[str, str]]:
     """Return a retry for each job, if the summary's one command would start commands together."""
-    retried = [report for report in _in_order_of_slots(reports) if report.repair.selection]
+    retried = [report for report in ordered if report.repair.selection]
     if not may_lose_order(report.definition for report in retried if report.definition):
         return []
     selections_by_job: dict[str, list[Selection]] = {}

@@ -34,7 +34,7 @@ _POOL_THREADS = {
     "concurrent.futures.thread": "_threads_queues",
     "concurrent.futures.process": "_threads_wakeups",
 }
-"""Where these modules keep the threads that they join at exit; the same from Python 3.9 to 3.14."""
+"""Where these modules keep the threads that they join at exit. The names are private."""
 
 
 def is_possible(threads: Threads) -> bool:

@@ -45,7 +45,6 @@ def read_schedule(load: Callable[[], Any], source: str) -> BeatSchedule:
 
     This runs the application's code, which may block or use its database.
     """
-    importlib.invalidate_caches()  # a missing module may have arrived since the last try
     try:
         return _read(load())
     except (Exception, SystemExit) as error:  # noqa: BLE001  (the application's own code)
@@ -54,6 +53,7 @@ def read_schedule(load: Callable[[], Any], source: str) -> BeatSchedule:
 
 def read_again(failed: BeatSchedule, load: Callable[[], Any], source: str) -> BeatSchedule:
     """Return the schedule after another try of what has failed. This may block."""
+    importlib.invalidate_caches()  # a missing module may have arrived since the last try
     try:
         for call in failed.failed_calls:  # Celery sends each of its signals only once
             call()

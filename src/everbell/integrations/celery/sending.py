@@ -72,7 +72,7 @@ class Sender:
                 )
             except OperationalError as error:
                 failed_s = time.monotonic()  # noqa: TID251
-                if failed_s - began_s > SOCKET_TIMEOUT_S / 2:  # a refusal delays nobody
+                if failed_s - began_s > SOCKET_TIMEOUT_S / 2:  # a refusal causes no delay
                     self._failure = str(error)
                     self._failure_ends_s = failed_s + SHARED_FAILURE_S
                 raise

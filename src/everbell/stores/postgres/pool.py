@@ -243,7 +243,7 @@ class Pool:
             # The server responds, so another login may have taken its last free connection.
             self._size.on_refused(self._open_count())
         elif isinstance(error, _TERMINATED) and not self._was_login_terminated:
-            # An administrator has ended all sessions, including this one. That is no refusal.
+            # An administrator has ended all sessions, including this one. It wasn't refused.
             self._was_login_terminated = True
         else:
             self._pause_after(error)

@@ -17,7 +17,7 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.jobs.slot_versions import schedule_of
-from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
+from everbell.domain.run import FINAL, PLANNED, UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import OwedSlot
 from everbell.domain.times import time_text
@@ -142,9 +142,8 @@ async def _ran_without_extension(store: Store, run: Run) -> bool:
 
 async def _next_planned_row(store: Store, job: Job, after_us: int) -> Run | None:
     """Return the first planned slot after a time that no edit has skipped; None = it has no row."""
-    where = RunFilter(
-        job_id=job.id, triggers=("schedule", "catch_up"), future=None, oldest_first=True
-    )
+    planned = tuple(sorted(PLANNED))
+    where = RunFilter(job_id=job.id, triggers=planned, future=None, oldest_first=True)
     while page := await store.list_runs(replace(where, from_us=after_us + 1), _PAGE_ROWS):
         for row in page:
             if not row.is_rescheduled:

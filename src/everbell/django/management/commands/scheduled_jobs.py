@@ -295,9 +295,8 @@ class Command(BaseCommand):
             self.say(options, f"pending until the runner's restart: {', '.join(jobs.pending)}")
         if problems or any(changes.values()):
             sys.exit(1)
-        self.say(
-            options, f"{len(jobs.jobs.keys() - set(jobs.pending))} jobs are stored as in the code"
-        )
+        up_to_date = jobs.jobs.keys() - set(jobs.pending)
+        self.say(options, f"{len(up_to_date)} jobs are stored as in the code")
 
     def _warn_of_arguments(self, job: Job) -> None:
         """Say on standard error that runs will fail. An error would break existing scripts."""
