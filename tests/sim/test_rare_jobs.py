@@ -13,7 +13,7 @@ from everbell.core.pipelines.needed import read_slots
 from everbell.core.results import last_runs
 from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.job import NEW_ALERT_ON, NotifyAction, compile_schedule
-from everbell.domain.run import Run, RunKey, Settlement
+from everbell.domain.run import RetryDecision, Run, RunKey
 from everbell.domain.runs.keys import INSTEAD, retry_key
 from everbell.domain.runs.summaries import KEPT
 from everbell.domain.times import DAY_US, HOUR_US
@@ -110,7 +110,7 @@ class Installation:
         result = {"state": "succeeded", "failures": "reset"}
         if fate in {"fails", "is retried"}:
             result = {"state": "failed", "failures": "count"}
-        messages = await self._successors.find(run, job, Settlement(**result), now_us)
+        messages = await self._successors.find(run, job, RetryDecision(**result), now_us)
         for _, _, event in await self.store.recall({scope_of(sent.key) for sent in messages}):
             self.events.append(decode_event(event))
         times = {"started_us": run.started_us, "finished_us": now_us}

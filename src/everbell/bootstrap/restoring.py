@@ -80,7 +80,7 @@ async def examine_postgres(loaded: Loaded, secrets: Secrets) -> Restarts:
         return await cast("PostgresStore", store).restarts(SystemClock().now_us())
 
 
-async def settle_postgres(loaded: Loaded, secrets: Secrets, upgrade: Announce) -> None:
+async def recover_postgres(loaded: Loaded, secrets: Secrets, upgrade: Announce) -> None:
     """Upgrade the tables, raise tokens and ids, and end the nodes of the backup.
 
     Raises as ``examine_postgres``.

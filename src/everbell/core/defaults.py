@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from everbell.config.schema import Settings
-from everbell.domain.attempts.settle import Defaults
+from everbell.domain.attempts.retries import Defaults
 from everbell.domain.job import Retry
 
 

@@ -65,7 +65,7 @@ class Debtors:
         return any(owes_each_slot(member.definition) for member in (job, *self.leaders(job)))
 
 
-async def spell_start_us(store: Store, job: Job, slot_us: int) -> int:
+async def incident_start_us(store: Store, job: Job, slot_us: int) -> int:
     """Return a time after the job's last successful slot before this one."""
     successes = RunFilter(
         job_id=job.id, states=("succeeded",), triggers=tuple(sorted(PLANNED)), to_us=slot_us

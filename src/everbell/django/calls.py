@@ -66,7 +66,7 @@ def _may_run(name: str, job: str) -> bool:
     should_run = getattr(declared, "should_run", None)
     if should_run is None:
         return True
-    from everbell.domain.attempts.settle import CHECK_TIMEOUT_S
+    from everbell.domain.attempts.retries import CHECK_TIMEOUT_S
 
     answers: queue.SimpleQueue[bool | str] = queue.SimpleQueue()
 

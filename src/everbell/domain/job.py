@@ -582,7 +582,7 @@ _SAMPLE_HASH_KEYS = tuple(map(str, range(16)))
 many keys, even an ``H`` with two values takes both."""
 
 
-def settle_override(definition: Definition) -> Definition:
+def normalize_override(definition: Definition) -> Definition:
     """Return the definition without an override that equals the default.
 
     Otherwise, that override would hide a later change of the default. Invalid texts are kept, so

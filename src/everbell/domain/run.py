@@ -215,7 +215,7 @@ class Outcome(Record, frozen=True):
     """How long ago its program died of SIGTERM or exited with code 143; None = it did neither."""
 
 
-class Settlement(Record, frozen=True):
+class RetryDecision(Record, frozen=True):
     """How a run continues. If ``next_due_us`` is set, it is retried at that time.
 
     ``is_put_off``: that is later than its job would retry, because of ``Retry-After``.

@@ -605,28 +605,32 @@ class RunLoop(Service):
             outcome = attempt.redaction.outcome(outcome)
         now_us = self.clock.now_us()
         run = attempt.run
-        settlement = self._attempts.settle(attempt, outcome, job, now_us)
+        retry_decision = self._attempts.decide_retry(attempt, outcome, job, now_us)
         self._attempts.store_output(attempt, last=True)
         if outcome.code == TOO_MANY_REQUESTS and job is not None:
             self._make_room(attempt)
             with self._finisher.expecting(run):
-                settlement = await self._attempts.paced(run, job, outcome, settlement)
+                retry_decision = await self._attempts.paced(run, job, outcome, retry_decision)
             if attempt.stop_reason == "fenced":
                 return
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
-        if is_followed and job is not None and self._successors.may_follow(run, job, settlement):
+        if (
+            is_followed
+            and job is not None
+            and self._successors.may_follow(run, job, retry_decision)
+        ):
             find_successors = until_available(self.clock, run, self._successors.find)
             started_run = replace(run, started_us=outcome.started_us or attempt.started_us)
             self._make_room(attempt)
             with self._finisher.expecting(run):
                 then = await find_successors(
-                    started_run, job, settlement, now_us, attempt.sink.total_bytes
+                    started_run, job, retry_decision, now_us, attempt.sink.total_bytes
                 )
             if attempt.stop_reason == "fenced":
                 return
-        attempt.end_trace(settlement.state, outcome.error, self.clock)
-        finish = self._attempts.result(attempt, outcome, settlement, then, now_us)
+        attempt.end_trace(retry_decision.state, outcome.error, self.clock)
+        finish = self._attempts.result(attempt, outcome, retry_decision, then, now_us)
         self._inflight.move(attempt.local, "ending")
         self._finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
 

@@ -13,10 +13,10 @@ RECENT_ROWS = 100_000
 
 
 class Trouble(Record, frozen=True):
-    """A job's count of failures, and its encoded spells by the id of their alert."""
+    """A job's count of failures, and its encoded alert states by the id of their alert."""
 
     failures: int
-    spells: dict[str, bytes]
+    alert_states: dict[str, bytes]
 
 
 class PendingReport(Record, frozen=True):
@@ -61,7 +61,10 @@ class HealthStore(Protocol):
         ...
 
     async def jobs_with_failures_or_spells(self, job_ids: Sequence[int]) -> dict[int, Trouble]:
-        """Return those of these jobs that count failures, or have a value in ``spell_scope``."""
+        """Return those of these jobs that count failures, or have an alert state.
+
+        Its name has the earlier word for that state, because the metrics use it as a label.
+        """
         ...
 
     async def last_releases_us(self, job_ids: Sequence[int], before_us: int) -> dict[int, int]:

@@ -45,7 +45,7 @@ class SlotEnd(NamedTuple):
     slot_us: int
     ended_us: int
     searched_from_us: int
-    """The earliest slot at which to search for a run that makes it good."""
+    """The earliest slot at which to search for a run that supersedes it."""
 
 
 class WorkStore(Protocol):
@@ -57,7 +57,7 @@ class WorkStore(Protocol):
       unless its work is done. If the work is listed already, the run becomes its last one, with or
       without input. A dismissal only ends when ``enqueue`` stores another run of the work.
     - Lists and counts leave out work that is dismissed, or that a linked run has done. A slot is
-      also made good by a later slot, and by a manual run without input that ends after its time.
+      also superseded by a later slot, and by a manual run without input that ends after its time.
     """
 
     async def read_links(self, keys: Sequence[RunKey]) -> list[tuple[RunKey, RunKey]]:
@@ -125,16 +125,16 @@ class WorkStore(Protocol):
         ...
 
     async def settled_work(self, limit: int, after: RunKey | None = None) -> dict[RunKey, bool]:
-        """Return a page of all failed work, sorted by job and key, and whether each is settled.
+        """Return a page of all failed work, sorted by job and key, and whether each is closed.
 
-        Settled work is done, or has neither its last run nor an unfinished one.
+        Closed work is done, or has neither its last run nor an unfinished one.
         """
         ...
 
     async def forget_work(self, keys: Sequence[RunKey]) -> None:
-        """Delete work that is still settled. Unless it is done or dismissed, it has expired.
+        """Delete work that is still closed. Unless it is done or dismissed, it has expired.
 
-        A slot that isn't made good stays, as dismissed, for as long as its job.
+        A slot that isn't superseded stays, as dismissed, for as long as its job.
         """
         ...
 

@@ -1,10 +1,10 @@
 """The shared operations (``stores.sql``) on the list of failed work.
 
-``stores.work`` defines *listed*, *made good* and *stand-in*, and the aliases in these statements.
+``stores.work`` defines when work is listed or superseded, and the aliases in these statements.
 
-- Failed work is *settled* if it is made good, or if its last run has left the history and no
+- Failed work is *closed* if it is superseded, or if its last run has left the history and no
   stand-in is unfinished. Its row is then no longer needed.
-- It has *expired* if it is settled while still listed. Expired work is only counted, for each job.
+- It has *expired* if it is closed while still listed. Expired work is only counted, for each job.
 
 Changes of the list wait for each other, and for changes of jobs (``lock_definitions``). So each one
 sees the retries that another has queued, without locking a row that a node needs.
@@ -36,8 +36,8 @@ from everbell.stores.work import (
     has_key,
     is_gone,
     is_listed,
-    is_made_good,
     is_retrying,
+    is_superseded,
     join_run,
     keys_json,
 )
@@ -228,8 +228,8 @@ async def dismiss_expired(sql: Sql, where: WorkFilter) -> int:
 # --- cleaning up ---
 
 
-def _is_settled(dialect: Dialect) -> str:
-    return f"({is_made_good(dialect, WORK)} OR {_has_left_history(dialect)})"
+def _is_closed(dialect: Dialect) -> str:
+    return f"({is_superseded(dialect, WORK)} OR {_has_left_history(dialect)})"
 
 
 def _has_left_history(dialect: Dialect) -> str:
@@ -244,7 +244,7 @@ async def settled_work(sql: Sql, limit: int, after: RunKey | None = None) -> dic
     """See WorkStore.settled_work."""
     start = after or RunKey(0, 0)
     query = f"""
-        SELECT {WORK}, {_as_column(_is_settled(sql.dialect))} FROM failed_work w
+        SELECT {WORK}, {_as_column(_is_closed(sql.dialect))} FROM failed_work w
         WHERE (job_id, slot_us, trigger_id) > ($1, $2, $3)
         ORDER BY job_id, slot_us, trigger_id LIMIT $4
     """
@@ -257,12 +257,12 @@ async def forget_work(sql: Sql, keys: Sequence[RunKey]) -> None:
     await lock_definitions(sql)
     dialect = sql.dialect
     given_work = _given_work(dialect, "$1")
-    is_settled = _is_settled(dialect)
+    is_closed = _is_closed(dialect)
     is_expired_slot = f"w.trigger_id = '' AND {_has_left_history(dialect)} AND {is_listed(dialect)}"
     count_expired = f"""
         INSERT INTO expired_work (job_id, project_id, amount)
         SELECT w.job_id, w.project_id, count(*) FROM {given_work}
-        WHERE {is_settled} AND {is_listed(dialect)} GROUP BY 1, 2
+        WHERE {is_closed} AND {is_listed(dialect)} GROUP BY 1, 2
         ON CONFLICT (job_id) DO UPDATE SET amount = expired_work.amount + excluded.amount
     """
     # An expired slot keeps its row, as dismissed, so that it isn't counted again.
@@ -272,7 +272,7 @@ async def forget_work(sql: Sql, keys: Sequence[RunKey]) -> None:
     """
     delete_others = f"""
         DELETE FROM failed_work WHERE ({rows.KEY}) IN
-        (SELECT {WORK} FROM {given_work} WHERE {is_settled} AND NOT ({is_expired_slot}))
+        (SELECT {WORK} FROM {given_work} WHERE {is_closed} AND NOT ({is_expired_slot}))
     """
     statements = (count_expired, dismiss_expired_slots, delete_others)
     await sql.execute_together(statements, keys_json(keys))

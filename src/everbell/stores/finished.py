@@ -1,7 +1,7 @@
 """The SQL conditions for one-time jobs, and for those that have nothing left to do.
 
-They describe a row of ``jobs``. Failed work is *made good* if a retry, a manual run or a later slot
-has done it, and it is *listed* until it is made good or dismissed. If it leaves the history while
+They describe a row of ``jobs``. Failed work is superseded if a retry, a manual run or a later slot
+has done it, and it is *listed* until it is superseded or dismissed. If it leaves the history while
 it is listed, it is counted in ``expired_work``. A run with an empty ``trigger_id`` is a slot's.
 """
 
@@ -11,7 +11,7 @@ from everbell.domain.machines.machines import EACH
 from everbell.ports.job_filter import JobFilter
 from everbell.stores import conditions, rows
 from everbell.stores.dialect import Dialect
-from everbell.stores.work import NEVER_RAN, Key, is_listed, is_made_good
+from everbell.stores.work import NEVER_RAN, Key, is_listed, is_superseded
 
 
 def finished_terms(where: JobFilter, dialect: Dialect) -> list[str]:
@@ -50,7 +50,7 @@ def _needs_no_attention(dialect: Dialect) -> str:
             SELECT {rows.KEY} FROM {dialect.ledger} r
             WHERE r.job_id = jobs.id AND r.trigger_id = '' AND {NEVER_RAN}
         ) s
-        WHERE NOT {is_made_good(dialect, Key.of("s"))} LIMIT 1
+        WHERE NOT {is_superseded(dialect, Key.of("s"))} LIMIT 1
     """
     did_its_work = (
         f"failures = 0 AND coalesce({conditions.last_state(dialect)}, '') <> 'lost'"

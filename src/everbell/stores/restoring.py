@@ -35,7 +35,7 @@ _LEFT = (
     "UPDATE nodes SET state = 'left', lease_until_us = heartbeat_us, running = 0, queued = 0"
     " WHERE state <> 'dead'"
 )
-SETTLE = (_BEGUN, _LEFT)
+RECOVER = (_BEGUN, _LEFT)
 """Claimed runs of ``at_most_once`` jobs count as started, because they may have run since the
 backup. The nodes of the backup count as shut down, not as crashed."""
 ACTIVE_JOBS = (

@@ -66,9 +66,9 @@ T = TypeVar("T")
 When = datetime | str
 JobLike = AppJob[..., Any] | JobSchedule | str
 
-SETTLE_PASSES = 200
+IDLE_ITERATIONS = 200
 """Passes of the loop after each step of time: enough for a run that does not wait."""
-SETTLE_ROUNDS = 100
+IDLE_ROUNDS = 100
 """Ends the wait for jobs that start each other forever."""
 NUDGE_S = 1e-5
 """A tiny step past each instant, so that runs due at that instant have started."""
@@ -136,7 +136,7 @@ class Time:
             await self._engine.stop(0)
             await self._pass(target_us)
             await self._begin()
-            await _settle()
+            await _run_until_idle()
 
         self._drive(restart())
 
@@ -222,14 +222,14 @@ class Time:
     def perform(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine at the current time, and start the runs that it causes."""
 
-        async def then_settle() -> T:
+        async def then_idle() -> T:
             answer = await work
             self._engine.run_loop.wake()
-            await _settle()
+            await _run_until_idle()
             await self._engine.finisher.flush()
             return answer
 
-        return self._drive(then_settle())
+        return self._drive(then_idle())
 
     # --- inside ----------------------------------------------------------------------------------
 
@@ -333,7 +333,7 @@ class Time:
         if self._copier is None:
             self._copier = asyncio.create_task(self._keep_copies())
         self._jobs_changed.set()
-        await _settle()
+        await _run_until_idle()
 
     def _new_engine(self) -> NodeEngine:
         labels = labels_of(HOST, _selected_labels(self._app))
@@ -354,7 +354,7 @@ class Time:
         wait_s = target_s - loop.time()
         self._at_us = target_us
         await loop.create_task(self._dependencies.clock.sleep(wait_s))
-        await _settle()
+        await _run_until_idle()
         await self._engine.finisher.flush()
         if self._engine.failure:
             message = f"the engine failed: {self._engine.failure}"
@@ -507,16 +507,16 @@ def _services(dependencies: NodeDependencies, hints: Hints) -> Services:
     )
 
 
-async def _settle() -> None:
+async def _run_until_idle() -> None:
     loop = asyncio.get_running_loop()
     seen_calls = -1
     assert isinstance(loop, KitLoop)
     # A function that calls the node uses up passes, so count again after it.
-    for _ in range(SETTLE_ROUNDS):
+    for _ in range(IDLE_ROUNDS):
         if seen_calls == loop.nested_calls:
             return
         seen_calls = loop.nested_calls
-        for _ in range(SETTLE_PASSES):
+        for _ in range(IDLE_ITERATIONS):
             await asyncio.sleep(0)
         await loop.outside_of_calls()
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from everbell.core.batching import batching
 from everbell.core.batching.store import RUNS_OF_JOB_MAX
-from everbell.domain.alerts.spells import spell_scope
+from everbell.domain.alerts.alert_state import alert_state_scope
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import UNFINISHED, RunKey
 from everbell.ports.bulk import AttemptKey
@@ -131,10 +131,10 @@ class BulkContract:
 
         assert await store.pending_reports(alert.id, 10) == [last]
 
-    async def test_jobs_with_failures_or_spells_are_found(self, store):
+    async def test_jobs_with_failures_or_incidents_are_found(self, store):
         healthy, failing, reported = [await add_job(store, name) for name in "abc"]
         await store.change_job(replace(failing, failures=1), 1, NOW)
-        await store.remember(spell_scope(reported.id), "9", b"\xff", NOW)
+        await store.remember(alert_state_scope(reported.id), "9", b"\xff", NOW)
 
         found = await store.jobs_with_failures_or_spells([healthy.id, failing.id, reported.id, 99])
 

@@ -168,7 +168,7 @@ class WorkContract:
         manual = await store.enqueue(new_run(job, "plain"), NOW)
         assert await store.count_failed(ALL) == FailedCount(retrying=1)
         await ended(store, manual.key, "succeeded", "no")
-        await self._is_settled(store, job)
+        await self._is_closed(store, job)
         assert await is_finished(store, job)
 
     async def test_a_later_slot_makes_a_slot_good_but_no_other_work(self, store):
@@ -179,9 +179,9 @@ class WorkContract:
         assert await listed(store) == ["given"]
         await store.decide("n1", [only_slot(job, mark(NOW + SEC, "queued"))], NOW)
         assert await store.dismiss_failed([other], NOW) == 1
-        await self._is_settled(store, job)
+        await self._is_closed(store, job)
 
-    async def _is_settled(self, store, job):
+    async def _is_closed(self, store, job):
         slot = RunKey(NOW, job.id)
         assert await store.count_failed(ALL) == FailedCount()
         assert (await store.settled_work(9))[slot]

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from everbell.domain.alerts.spells import spell_scope
+from everbell.domain.alerts.alert_state import alert_state_scope
 from everbell.domain.errors import NotFoundError
 from everbell.ports.bulk import Remembered
 from everbell.ports.health import Trouble
@@ -58,9 +58,11 @@ class MemoryBulk:
     async def jobs_with_failures_or_spells(self, job_ids):
         troubles = {}
         for job in await self.get_jobs(job_ids):
-            spells = {key: value for _, key, value in await self.recall([spell_scope(job.id)])}
-            if job.failures or spells:
-                troubles[job.id] = Trouble(job.failures, spells)
+            alert_states = {
+                key: value for _, key, value in await self.recall([alert_state_scope(job.id)])
+            }
+            if job.failures or alert_states:
+                troubles[job.id] = Trouble(job.failures, alert_states)
         return troubles
 
     async def last_releases_us(self, job_ids, before_us):

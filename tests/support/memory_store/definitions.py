@@ -37,7 +37,7 @@ from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored
 from support.memory_store.deleted_jobs import MemoryDeletedJobs
-from support.memory_store.failures import is_made_good
+from support.memory_store.failures import is_superseded
 from support.memory_store.limits import MemoryLimits
 from support.memory_store.planned_holds import MemoryPlannedHolds
 from support.memory_store.secrets import MemorySecrets
@@ -277,7 +277,7 @@ class MemoryDefinitions(
     async def _is_finished(self, job: Job, where: JobFilter) -> bool:
         runs, before_us = self._data.runs.get(job.id, {}), where.finished_before_us or 1 << 62
         passed_over = any(
-            never_ran(run) and not is_made_good(self._data, key) for key, run in runs.items()
+            never_ran(run) and not is_superseded(self._data, key) for key, run in runs.items()
         )
         return (
             job.definition.is_one_time

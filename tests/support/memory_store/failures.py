@@ -28,7 +28,7 @@ def _has_later_slot(data, work):
     return not work.trigger_id and max(slots) > work.slot_us
 
 
-def is_made_good(data, work):
+def is_superseded(data, work):
     """Return whether work is done, or a later slot does it."""
     runs = (data.run(work), *_attempts(data, work))
     return any(is_done(run) for run in runs if run) or _has_later_slot(data, work)
@@ -47,7 +47,7 @@ def has_left(data, work):
 def list_failure(data, key, listing, *, renews):
     """List the work of a run; return whether that changed anything."""
     run, work = data.run(key), data.links.get(key) or work_in_key(key) or key
-    if listing == "no" or run is None or is_made_good(data, work):
+    if listing == "no" or run is None or is_superseded(data, work):
         return False
     if run.state not in FAILED and not never_ran(run):
         return False

@@ -13,8 +13,8 @@ from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.failures import (
     has_left,
-    is_made_good,
     is_retrying,
+    is_superseded,
     linked_runs,
     list_failure,
 )
@@ -34,7 +34,7 @@ def _listed(data, where):
         if _is_owned(data, key.job_id, where) and (where.keys is None or key in where.keys)
         if where.from_us is None or row.failed_us >= where.from_us
         if where.to_us is None or row.failed_us <= where.to_us
-        if not row.is_dismissed and not is_made_good(data, key)
+        if not row.is_dismissed and not is_superseded(data, key)
     )
 
 
@@ -164,13 +164,13 @@ class MemoryWork(MemoryNeeds):
         data = self._data
         places = sorted((key.job_id, key) for key in data.failed)
         keys = [key for job_id, key in places if not after or (job_id, key) > (after.job_id, after)]
-        return {key: is_made_good(data, key) or has_left(data, key) for key in keys[:limit]}
+        return {key: is_superseded(data, key) or has_left(data, key) for key in keys[:limit]}
 
     async def forget_work(self, keys):
         data = self._data
         for key in filter((await self.settled_work(None)).get, {*keys}):
             row = data.failed.pop(key)
-            if not (row.is_dismissed or is_made_good(data, key)):
+            if not (row.is_dismissed or is_superseded(data, key)):
                 data.expired[key.job_id] = data.expired.get(key.job_id, 0) + 1
                 if not key.trigger_id:
                     data.failed[key] = row._replace(is_dismissed=True)

@@ -238,7 +238,7 @@ def test_a_should_run_that_hangs_does_not_block_a_manual_run(monkeypatch, capsys
     monkeypatch.setattr(
         calls, "load_command_class", command_with(should_run=lambda: leave.wait(30))
     )
-    monkeypatch.setattr("everbell.domain.attempts.settle.CHECK_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("everbell.domain.attempts.retries.CHECK_TIMEOUT_S", 0.01)
     assert calls._may_run("by_hand", "by_hand")
     leave.set()
     assert "should_run failed, so the job runs: no answer after 0.01 s" in capsys.readouterr().err

@@ -9,9 +9,9 @@ from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.job import US, Misfire, Needs, Then
 from everbell.domain.run_input import RunInput
 from everbell.domain.schedule.base import to_us
+from everbell.executors.notify.incident_runs import IncidentRuns
 from everbell.executors.notify.message import Report
 from everbell.executors.notify.repairs import Adviser
-from everbell.executors.notify.spell_runs import SpellRuns
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.explain_run import why
@@ -243,6 +243,6 @@ async def test_an_alert_that_is_ahead_of_its_run_leaves_out_an_earlier_outage(sm
         on="failure", run=run_id, job_id=job.id, job=job.name, at_us=minute(4), failures=2
     )
 
-    report = await Adviser(small.services.store, "").with_repair(Report(event), job, SpellRuns())
+    report = await Adviser(small.services.store, "").with_repair(Report(event), job, IncidentRuns())
 
     assert await repair(small, from_us=report.repair.selection.since_us) == {"export": [3, 4]}

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
+from everbell.domain.alerts.alert_state import alert_state_scope
 from everbell.domain.alerts.alerts import decode_event, scope_of
-from everbell.domain.alerts.spells import spell_scope
 from everbell.domain.job import US, Definition, Misfire, NotifyAction, OnFailure, Rights
 from everbell.domain.remembered import ATTENTION
-from everbell.domain.run import NewRun, RunKey, Settlement
+from everbell.domain.run import NewRun, RetryDecision, RunKey
 from everbell.domain.runs.keys import later_key
 from everbell.ports.store import Finish, JobFilter, Page
 from everbell.shapes.job import Draft
@@ -63,7 +63,7 @@ class Watched:
         [run] = await self.store.take_queued("other", self.now(), 1, [key])
         failures = {"succeeded": "reset", "lost": "keep"}.get(state, "count")
         successors = self.small.cluster.lives[0].engine.parts.successors
-        end = Settlement(state=state, failures=failures)
+        end = RetryDecision(state=state, failures=failures)
         for message in await successors.find(run, self.job, end, self.now()):
             await self.store.enqueue(message, self.now())
         times = {"started_us": self.now(), "finished_us": self.now()}
@@ -116,7 +116,7 @@ async def test_retention_ends_no_failure_and_repeats_no_alert(small, state):
     assert await it.check() == ["failure", "recovered"]
     assert await it.problem() is None
     await it.purge()
-    assert not await small.store.recall([ATTENTION, spell_scope(it.job.id)])
+    assert not await small.store.recall([ATTENTION, alert_state_scope(it.job.id)])
 
 
 @on_small_cluster()
@@ -137,10 +137,10 @@ async def test_a_missed_slot_outlasts_its_row_until_a_person_accepts_it(small):
 async def test_a_miss_that_release_1_0_reported_is_not_reported_again(small, monkeypatch):
     it = await Watched(small).create(schedule="@every 1h", misfire=Misfire(policy="skip"))
 
-    async def without_a_spell(*_):
+    async def without_alert_state(*_):
         """That release remembers nothing about its message."""
 
-    monkeypatch.setattr("everbell.engine.run_loop.report_missed", without_a_spell)
+    monkeypatch.setattr("everbell.engine.run_loop.report_missed", without_alert_state)
     await passes(1)
     missed = replace(it.job, next_slot_us=it.now() - 700 * US)
     await small.store.change_job(missed, 1, it.job.created_us)
@@ -209,7 +209,7 @@ async def test_the_record_of_a_deleted_job_goes_too(small):
     await it.check()
     await jobs.delete(small.services, LOCAL, it.job.id)
     await health_alerts.keep_stopped_in_view(small.store, it.now())
-    assert not await small.store.recall([ATTENTION, spell_scope(it.job.id)])
+    assert not await small.store.recall([ATTENTION, alert_state_scope(it.job.id)])
 
 
 @on_small_cluster()

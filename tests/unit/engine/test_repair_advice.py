@@ -11,7 +11,7 @@ from everbell.core.pipelines.repair import repair_of
 from everbell.domain.job import US, Misfire, Needs, OnFailure, Then
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
-from everbell.executors.notify import reader, repairs, spell_runs
+from everbell.executors.notify import incident_runs, reader, repairs
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
@@ -81,7 +81,7 @@ async def type_twice(small, text):
 @pytest.mark.parametrize("name", ["export", "mail"])
 @pytest.mark.parametrize("on", ["failure", "recovered"])
 @on_small_cluster()
-async def test_an_alert_repairs_its_whole_spell_and_no_earlier_one(small, on, name):
+async def test_an_alert_repairs_its_whole_incident_and_no_earlier_one(small, on, name):
     receivers = await alerted(small, after=2, on=(on,))
     await edit_alert(small, timezone="Asia/Tokyo")
     await small.job("mail")
@@ -100,7 +100,7 @@ async def test_an_alert_repairs_its_whole_spell_and_no_earlier_one(small, on, na
 @pytest.mark.parametrize("minutes", [5, 20], ids=["single rows", "a range"])
 @pytest.mark.parametrize("on", ["missed", "failure", "recovered"])
 @on_small_cluster()
-async def test_a_spell_can_begin_with_missed_slots(small, on, minutes):
+async def test_a_incident_can_begin_with_missed_slots(small, on, minutes):
     receivers = await alerted(small, on=(on,))
     await small.job("export", **EACH)
     await fail_until(small, 1)
@@ -142,7 +142,7 @@ async def test_a_summary_names_the_missed_slots_of_all_jobs_that_caught_up(small
 @pytest.mark.parametrize("streak_max", [2000, 1], ids=["short", "too long to read"])
 @on_small_cluster()
 async def test_a_recovery_counts_what_its_command_runs(small, monkeypatch, streak_max):
-    for module in (repairs, spell_runs):
+    for module in (repairs, incident_runs):
         monkeypatch.setattr(module, "STREAK_MAX", streak_max)
     receivers = await alerted(small, on=("recovered",))
     await small.job("export", **EACH)
@@ -168,12 +168,12 @@ async def test_a_summary_has_one_command_for_all_events(small, monkeypatch, list
 
     [text] = receivers.texts(A)
     assert await type_twice(small, text) == {"a": [2], "b": [2], "c": of_last}
-    # The spell of an unlisted event isn't read, so only the list has its older slots.
+    # The incident of an unlisted event isn't read, so only the list has its older slots.
     assert "everbell failed list --include scheduled" in text
 
 
 @on_small_cluster()
-async def test_a_long_summary_of_failures_leaves_earlier_spells_alone(small, monkeypatch):
+async def test_a_long_summary_of_failures_leaves_earlier_incidents_alone(small, monkeypatch):
     monkeypatch.setattr(reader, "LISTED", 2)
     for name in "abc":
         await small.job(name, **EACH)
@@ -244,7 +244,7 @@ async def test_one_command_repairs_all_slots_of_a_pipeline(small, source, name, 
 
 
 @on_small_cluster()
-async def test_the_hint_of_a_pipeline_leaves_earlier_spells_alone(small):
+async def test_the_hint_of_a_pipeline_leaves_earlier_incidents_alone(small):
     await small.job("orders", **EACH)
     report = await small.job("report", **EACH, needs=Needs(("orders",), 5.0))
     await fail_until(small, 1, "orders")

@@ -208,7 +208,7 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
         return
     confirm("Raise the fencing token and the next ids, and prepare the database?", yes=yes)
     # Raise the ids first, because the hold and its audit entry need new ones.
-    asyncio.run(restoring.settle_postgres(loaded, secrets, upgrade=note))
+    asyncio.run(restoring.recover_postgres(loaded, secrets, upgrade=note))
     _open_once(loaded, secrets, skipped_ids, held=held)
     if state().form != "table":
         print_record({"data": {"held": held}}, RESTORED[-1:])

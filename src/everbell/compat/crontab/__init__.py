@@ -5,7 +5,7 @@ from __future__ import annotations
 from everbell.compat.crontab.export import crontab_text
 from everbell.compat.crontab.jobs import Choices, job_bodies
 from everbell.compat.crontab.model import Crontab, Entry, Finding, Source
-from everbell.compat.crontab.names import STDIN, Line, Names, Owner, Stored, settle_names
+from everbell.compat.crontab.names import STDIN, Line, Names, Owner, Stored, assign_names
 from everbell.compat.crontab.parse import parse_crontab
 
 __all__ = [
@@ -19,8 +19,8 @@ __all__ = [
     "Owner",
     "Source",
     "Stored",
+    "assign_names",
     "crontab_text",
     "job_bodies",
     "parse_crontab",
-    "settle_names",
 ]

@@ -155,7 +155,7 @@ class Stored(NamedTuple):
     line: Line
 
 
-class Settled(NamedTuple):
+class AssignedNames(NamedTuple):
     """The names that an import uses, in the order of its jobs.
 
     ``adopted``: an earlier version has imported jobs from this crontab. ``same``: names of jobs
@@ -168,13 +168,13 @@ class Settled(NamedTuple):
     same: tuple[str, ...]
 
 
-def settle_names(
+def assign_names(
     wanted: Sequence[tuple[str, Line]],
     stored: Mapping[str, Stored],
     owner: Owner,
     *,
     copy: bool = False,
-) -> Settled:
+) -> AssignedNames:
     """Return a name for each wanted job that no job of another owner has.
 
     A job that was imported before keeps its name. If another owner has the name, the host name is
@@ -206,7 +206,7 @@ def settle_names(
             name = _free_name(wanted_name, stored, owner, taken)
         names.append(name)
         taken.add(name)
-    return Settled(tuple(names), adopted, tuple(same))
+    return AssignedNames(tuple(names), adopted, tuple(same))
 
 
 def _free_name(name: str, stored: Mapping[str, Stored], owner: Owner, taken: set[str]) -> str:

@@ -185,8 +185,8 @@ def _match_by_variables(
 
 def _match_edited(result: Match, recorded: Sequence[Copy], lines: Sequence[Line]) -> None:
     """Give the remaining copies the remaining lines, whose variables were edited."""
-    settled = result.lines.keys() | result.unclear
-    left = [number for number in range(len(recorded)) if number not in settled]
+    matched = result.lines.keys() | result.unclear
+    left = [number for number in range(len(recorded)) if number not in matched]
     taken = set(result.lines.values())
     disputed = {recorded[number].variables for number in result.unclear}
     free = [line for line in lines if line not in taken and line.variables not in disputed]

@@ -42,7 +42,7 @@ class Receipts(Record, frozen=True):
         """Return whether an address has received the message."""
         return name in self.keys or (is_mail and ALL_MAIL in self.keys)
 
-    def is_settled(self, name: str, *, is_mail: bool) -> bool:
+    def is_done(self, name: str, *, is_mail: bool) -> bool:
         """Return whether an address has received the message, or has refused it for good."""
         has_refused = _refusal(name) in self.keys or (is_mail and _refusal(ALL_MAIL) in self.keys)
         return has_refused or self.has_received(name, is_mail=is_mail)

@@ -3,7 +3,7 @@
 There are three steps, each with its own record:
 
 1. An ``Outcome`` is what the executor reports. ``outcome_of_error`` makes one if it raises instead.
-2. A ``Settlement`` is what that means for the run: it ends, or it gets another attempt at
+2. A ``RetryDecision`` is what that means for the run: it ends, or it gets another attempt at
    ``next_due_us``. Its ``listing`` says whether the run appears in the list of failed work.
 3. A ``Finish`` has both, in the form that the store writes.
 """
@@ -15,13 +15,13 @@ import logging
 from msgspec.structs import replace
 
 from everbell.core.attempts.error_reports import log_failure
-from everbell.domain.attempts.settle import Defaults, settle
+from everbell.domain.attempts.retries import Defaults, decide_retry
 from everbell.domain.errors import RefusedError, UserError
 from everbell.domain.job import Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import CUT_OFF
 from everbell.domain.pipelines.needs import NEEDS, reason_after_wait
-from everbell.domain.run import NewRun, Outcome, Run, Settlement
+from everbell.domain.run import NewRun, Outcome, RetryDecision, Run
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.runs.work import listing_of
 from everbell.ports.executor import AttemptRequest
@@ -49,7 +49,7 @@ def outcome_of_error(error: Exception, work: AttemptRequest) -> Outcome:
     return Outcome(state="failed", error=f"executor failed: {type(error).__name__}: {error}")
 
 
-def settle_attempt(
+def decide_after_attempt(
     run: Run,
     outcome: Outcome,
     job: Job | None,
@@ -58,49 +58,49 @@ def settle_attempt(
     *,
     stopped: str,
     may_repeat: bool = True,
-) -> Settlement:
+) -> RetryDecision:
     """Decide whether a run ends or gets another attempt.
 
     ``stopped`` is the reason why the run was stopped, or empty if it wasn't. A run that a shutdown
     has cut off is repeated, if its job and ``may_repeat`` allow that. Otherwise it has failed.
     """
     if job is None:  # without the job's rules, the outcome is final
-        return Settlement(state=outcome.state, listing=listing_of(run, None, outcome.state))
+        return RetryDecision(state=outcome.state, listing=listing_of(run, None, outcome.state))
     if stopped == "node_stopped" and outcome.state == "cancelled":
         # If the work runs elsewhere, the attempt has only waited for it, so nothing runs twice.
         only_waits = kind_of(job.definition.action).runs_elsewhere
         may_run_twice = may_repeat and job.definition.delivery == "at_least_once"
         if only_waits or may_run_twice:
-            return Settlement(state="cancelled", next_due_us=now_us)
+            return RetryDecision(state="cancelled", next_due_us=now_us)
         outcome = Outcome(state="failed", error=CUT_OFF, retryable=False)
-    settlement = settle(run, outcome, job.definition, defaults, now_us)
+    decision = decide_retry(run, outcome, job.definition, defaults, now_us)
     if outcome.reason == NEEDS:
         # The jobs that it needs ended the run; the job itself hasn't failed.
-        settlement = Settlement(state=outcome.state)
+        decision = RetryDecision(state=outcome.state)
     # A cancelled run isn't retried, whatever its outcome was. But a run that failed by itself just
     # as its node was shutting down keeps its retries.
     if stopped not in {"", "node_stopped"}:
-        settlement = replace(settlement, next_due_us=None)
-    is_last_attempt = settlement.next_due_us is None
-    if is_last_attempt and settlement.state in {"failed", "timed_out"}:
+        decision = replace(decision, next_due_us=None)
+    is_last_attempt = decision.next_due_us is None
+    if is_last_attempt and decision.state in {"failed", "timed_out"}:
         log_failure(run, job, outcome)
-        settlement = replace(settlement, listing=listing_of(run, job.definition, settlement.state))
-    return settlement
+        decision = replace(decision, listing=listing_of(run, job.definition, decision.state))
+    return decision
 
 
 def result_of(
-    run: Run, outcome: Outcome, settlement: Settlement, then: tuple[NewRun, ...], finished_us: int
+    run: Run, outcome: Outcome, decision: RetryDecision, then: tuple[NewRun, ...], finished_us: int
 ) -> Finish:
     """Return what is stored about an attempt.
 
     ``outcome`` includes its start and output size. ``then`` are the runs to queue with the result.
     """
-    is_cut_off = outcome.state == "cancelled" and settlement.state == "failed"
-    if settlement.next_due_us is not None:
-        run = _with_cause_of_retry(run, settlement)
+    is_cut_off = outcome.state == "cancelled" and decision.state == "failed"
+    if decision.next_due_us is not None:
+        run = _with_cause_of_retry(run, decision)
     return Finish(
         run=run,
-        state=settlement.state,
+        state=decision.state,
         started_us=outcome.started_us,
         finished_us=finished_us,
         code=outcome.code,
@@ -110,17 +110,17 @@ def result_of(
         truncated=outcome.truncated,
         cpu_ms=outcome.cpu_ms,
         memory_bytes=outcome.memory_bytes,
-        next_due_us=settlement.next_due_us,
-        failures=settlement.failures,
-        park_after=settlement.park_after,
+        next_due_us=decision.next_due_us,
+        failures=decision.failures,
+        park_after=decision.park_after,
         then=then,
-        listing=settlement.listing,
+        listing=decision.listing,
     )
 
 
-def _with_cause_of_retry(run: Run, settlement: Settlement) -> Run:
+def _with_cause_of_retry(run: Run, decision: RetryDecision) -> Run:
     """Return a run with the ``waited_for`` of its next attempt."""
-    if settlement.is_put_off:
+    if decision.is_put_off:
         return replace(run, waited_for=Wait.RETRY_AFTER.code)
     if run.waited_for == Wait.RETRY_AFTER.code:
         return replace(run, waited_for=None)

@@ -24,7 +24,7 @@ from everbell.core.runs import work_key
 from everbell.core.secrets.redaction import Redaction
 from everbell.core.secrets.secrets import Filled, SecretReader
 from everbell.domain.alerts.alerts import MESSAGES
-from everbell.domain.attempts.settle import Defaults, may_want_check, timeout_of, wants_check
+from everbell.domain.attempts.retries import Defaults, may_want_check, timeout_of, wants_check
 from everbell.domain.errors import RefusedError, ScheduleError
 from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
 from everbell.domain.jobs.kinds import kind_of

@@ -21,7 +21,7 @@ from everbell.core.attempts.error_reports import Raised
 from everbell.core.attempts.stop_signals import StopSignals
 from everbell.core.secrets.redaction import RedactedWriter, Redaction
 from everbell.domain.attempts.expect import judge
-from everbell.domain.attempts.settle import CHECK_TIMEOUT_S, read_check
+from everbell.domain.attempts.retries import CHECK_TIMEOUT_S, read_check
 from everbell.domain.job import Action, Expect
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.reasons import RESENT_NOTE

@@ -1,8 +1,8 @@
 """Reads a few facts about many jobs that have only missed slots.
 
 On an overloaded node, thousands of jobs miss a slot and recover each second. Reading all their
-``Facts`` would cost more than running them, so the node would miss even more. But ``Spells`` has
-only three questions about such a job:
+``Facts`` would cost more than running them, so the node would miss even more. But ``AlertStates``
+has only three questions about such a job:
 
 - When did it last succeed, and when did a person last act on it?
 - How many runs have failed in a row?

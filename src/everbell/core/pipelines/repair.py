@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import NamedTuple
 
-from everbell.core.owed import origin_of, spell_start_us
+from everbell.core.owed import incident_start_us, origin_of
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
 from everbell.core.projects import read_hint_project
 from everbell.core.runs import with_replacements, work_key
@@ -196,7 +196,7 @@ class _Search:
         self._project = project
         self._for_later = for_later
         self._by_id = by_id
-        self._spell_starts_us: list[int] = []
+        self._incident_starts_us: list[int] = []
         self._may_owe_older_slots = False
         self._slot_by_command: dict[str, int] = {}
         self._selections: list[Selection] = []
@@ -220,7 +220,7 @@ class _Search:
         selection = covering(first_job, self._selections)
         # Slots before a success may have been repaired by hand.
         if selection is not None and self._may_owe_older_slots:
-            selection = selection._replace(since_us=min(self._spell_starts_us))
+            selection = selection._replace(since_us=min(self._incident_starts_us))
         return Repair(
             project=self._project,
             commands=tuple(line for line in by_slot if f"{line} --downstream" not in by_slot),
@@ -284,8 +284,8 @@ class _Search:
         advice = advise(job, run, origin, self._project, needed_us=slot_us, downstream=downstream)
         if origin == "slot" and advice.selection is not None:
             self._selections.append(advice.selection)
-            if not self._for_later:  # an alert knows the start of its own spell
-                self._spell_starts_us.append(await spell_start_us(self._store, job, slot_us))
+            if not self._for_later:  # an alert knows the start of its own incident
+                self._incident_starts_us.append(await incident_start_us(self._store, job, slot_us))
                 if any(owes_each_slot(member.definition) for member in (job, *waiters)):
                     self._may_owe_older_slots = True
         elif advice.command:

@@ -56,7 +56,7 @@ UNEVEN_COUNT = 1.5
 """Shards without load move if a node has this many times as many shards as another one."""
 MIN_GAIN = 0.05
 """Rebalancing must reduce the spread by this fraction of a mean node's load."""
-SETTLED_US = 1_000_000
+WARM_UP_US = 1_000_000
 """The CPU readings of a node count from this age (us) on."""
 _IDLE_FACTORS = {0.5: 1.0, 0.25: 0.7, 0.1: 0.4}
 _IDLE_FACTOR_MIN = 0.2
@@ -135,7 +135,7 @@ def _of_one_machine(nodes: list[Node], now_us: int) -> list[Node]:
         if node.is_agent:
             continue  # it doesn't measure its machine
         alive = node.state not in {"dead", "left"} and node.lease_until_us >= now_us
-        if alive and node.heartbeat_us - node.started_us >= SETTLED_US:
+        if alive and node.heartbeat_us - node.started_us >= WARM_UP_US:
             readings.setdefault(node.host, []).append(node)
     shared: list[Node] = []
     for node in nodes:

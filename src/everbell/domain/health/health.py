@@ -62,7 +62,7 @@ REMEMBERED_FAILURES = 10
 """The most failed runs that a record keeps of those that ``job.failures`` doesn't count."""
 REMEMBERED_ERROR_CHARS = 500
 """A record keeps this much of each run's error."""
-SETTLED_US = 10 * US
+WRITE_DELAY_US = 10 * US
 """What was noted less than this long ago may be about a change that isn't stored yet."""
 
 Code = Literal[
@@ -234,7 +234,7 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
     if displaced is not None:
         runs += [displaced.slot, displaced.behind]
     snapshots = {run.key: replace(run, error=run.error[:REMEMBERED_ERROR_CHARS]) for run in runs}
-    is_gone = _is_container_gone(facts) or record.gone_us > now_us - SETTLED_US
+    is_gone = _is_container_gone(facts) or record.gone_us > now_us - WRITE_DELAY_US
     next_record = replace(
         record,
         runs=tuple(snapshots.values()),

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from everbell.domain.attempts.settle import retry_delay_s
+from everbell.domain.attempts.retries import retry_delay_s
 from everbell.domain.job import Retry
 from everbell.domain.run import Run
 

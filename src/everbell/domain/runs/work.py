@@ -154,7 +154,7 @@ def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
 def listing_of(run: Run, definition: Definition | None, state: State) -> Listing:
     """Return whether a run that ends in this state is failed work. None = the job is unreadable.
 
-    That is work which no other run of the job makes good. The next slot of a recurring job does
+    That is work which no other run of the job supersedes. The next slot of a recurring job does
     the same work again, and so does the next manual run without input.
 
     The answer ``with_input`` means "only if the run has an input", which the store looks up.

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.core.attempts.outcomes import result_of, settle_attempt
+from everbell.core.attempts.outcomes import decide_after_attempt, result_of
 from everbell.core.batching import batching, together
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
@@ -143,12 +143,12 @@ class AgentResults:
     async def end_without_agent(self, run: Run, job: Job, outcome: Outcome) -> None:
         """End a run that no agent reports on. A locked one stays as it is. Raises StoreError."""
         now_us = self._clock.now_us()
-        settlement = settle_attempt(run, outcome, job, self._defaults, now_us, stopped="")
+        retry_decision = decide_after_attempt(run, outcome, job, self._defaults, now_us, stopped="")
         then: tuple[NewRun, ...] = ()
         is_cancelled_before_start = outcome.state == "cancelled" and run.state != "running"
         if not is_cancelled_before_start:
-            then = await self._successors.find(run, job, settlement, now_us)
-        await self._store_ends([result_of(run, outcome, settlement, then, now_us)])
+            then = await self._successors.find(run, job, retry_decision, now_us)
+        await self._store_ends([result_of(run, outcome, retry_decision, then, now_us)])
 
     async def _store_ends(self, finishes: Sequence[Finish]) -> list[Finished]:
         """Store the ends of attempts, and start what waits for them."""
@@ -259,7 +259,7 @@ class AgentResults:
         if run.cancel_requested:
             stopped = "cancelled"
         job, _ = await self._catalog.read(run)
-        settlement = settle_attempt(
+        retry_decision = decide_after_attempt(
             run,
             outcome,
             job,
@@ -269,9 +269,9 @@ class AgentResults:
             may_repeat=run.attempt < MAX_ATTEMPTS,
         )
         then: tuple[NewRun, ...] = ()
-        if job is not None and self._successors.may_follow(run, job, settlement):
+        if job is not None and self._successors.may_follow(run, job, retry_decision):
             started = replace(run, started_us=started_us, finished_us=finished_us)
             then = await self._successors.find(
-                started, job, settlement, now_us, result.output_bytes
+                started, job, retry_decision, now_us, result.output_bytes
             )
-        return result_of(run, outcome, settlement, then, finished_us)
+        return result_of(run, outcome, retry_decision, then, finished_us)

@@ -28,7 +28,7 @@ from everbell.domain.agents.takeover import (
     holds_up_next_slot,
 )
 from everbell.domain.alerts.alerts import AlertEvent, reports
-from everbell.domain.attempts.settle import is_retry_ahead, recover
+from everbell.domain.attempts.retries import is_retry_ahead, recover
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job

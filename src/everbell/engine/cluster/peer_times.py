@@ -29,7 +29,7 @@ class PeerTimes:
         self._joined_s = clock.monotonic()
         self._oldest_beat_us: int | None = None
         """The oldest heartbeat of the nodes that were alive when this one joined."""
-        self._settling_s = 2 * settings.lease
+        self._warm_up_s = 2 * settings.lease
         """How long after joining all live nodes must have seen this node, and renewed."""
 
     def on_joined(self, nodes: Sequence[Node]) -> None:
@@ -40,7 +40,7 @@ class PeerTimes:
             return
         self._oldest_beat_us = min(peer.heartbeat_us for peer in peers)
         longest_lease_us = max(peer.lease_until_us - peer.heartbeat_us for peer in peers)
-        self._settling_s = max(self._settling_s, min(longest_lease_us, LEASE_MAX_US) / US)
+        self._warm_up_s = max(self._warm_up_s, min(longest_lease_us, LEASE_MAX_US) / US)
 
     def on_nodes_seen(self, nodes: Sequence[Node], own_id: str) -> None:
         """Note the latest heartbeats of the other nodes."""
@@ -72,7 +72,7 @@ class PeerTimes:
         now_us = self._clock.now_us()
         if since_joined_s < self._settings.lease:
             return 0
-        if since_joined_s < self._settling_s and self._oldest_beat_us is not None:
+        if since_joined_s < self._warm_up_s and self._oldest_beat_us is not None:
             return min(now_us, self._oldest_beat_us + round(since_joined_s * US))
         return now_us
 

@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
-from everbell.domain.attempts.settle import may_want_check
+from everbell.domain.attempts.retries import may_want_check
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
 from everbell.domain.job import Action, Job, Record, compile_schedule

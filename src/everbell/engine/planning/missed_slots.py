@@ -3,9 +3,9 @@
 A *decision* says what happens to the due slots of one job. Its *marks* record the slots that this
 node doesn't claim; one mark can stand for many slots in a row.
 
-An *alert* is a job that sends messages to people. A *spell* is what one alert has reported about a
-job since the job last worked. A job is *drained* if the machines that could run it were set to
-take no work. Its missed slots are expected then, so they cause no message.
+An *alert* is a job that sends messages to people. An alert state is what one alert has reported
+about a job since the job last worked. A job is *drained* if the machines that could run it were set
+to take no work. Its missed slots are expected then, so they cause no message.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import Notice, enqueue, messages_of_group, read_alerts
-from everbell.core.alerts.spells import Change, Spells, only_missing, store_changes
+from everbell.core.alerts.deduplication import AlertStates, Change, only_missing, store_changes
 from everbell.core.batching import batching, together
 from everbell.core.health.brief import brief_facts
 from everbell.core.health.ends import Ends
@@ -45,7 +45,7 @@ class _Gap(Record, frozen=True, kw_only=True):
 
 
 class _News(NamedTuple):
-    """What an alert reports about a gap, if this node can store the change of its spell."""
+    """What an alert reports about a gap, if this node can store the change of its alert state."""
 
     notice: Notice
     change: Change
@@ -151,29 +151,33 @@ async def _report(store: Store, clock: Clock, gaps: Sequence[_Gap], alerts: Sequ
     facts = await brief_facts(store, only_missing(jobs, troubles), now_us, with_passed=True)
     ends = Ends(store)
     news: list[_News] = []
-    with_queries: list[tuple[_Gap, Spells]] = []
+    with_queries: list[tuple[_Gap, AlertStates]] = []
     for gap in gaps:
         job = gap.job
-        stored = troubles[job.id].spells if job.id in troubles else {}
-        spells = Spells(store, job, stored, now_us, facts.get(job.id), ends=ends)
-        if spells.has_facts_for_misses():  # a task would cost more than the answer
-            news += await _news(gap, spells, alerts, now_us)
+        stored = troubles[job.id].alert_states if job.id in troubles else {}
+        alert_states = AlertStates(store, job, stored, now_us, facts.get(job.id), ends=ends)
+        if alert_states.has_facts_for_misses():  # a task would cost more than the answer
+            news += await _news(gap, alert_states, alerts, now_us)
         else:
-            with_queries.append((gap, spells))
-    answers = await together(_news(gap, spells, alerts, now_us) for gap, spells in with_queries)
+            with_queries.append((gap, alert_states))
+    answers = await together(
+        _news(gap, alert_states, alerts, now_us) for gap, alert_states in with_queries
+    )
     news += chain.from_iterable(answers)
 
-    stored_spells = await store_changes(store, [item.change for item in news])
+    stored_states = await store_changes(store, [item.change for item in news])
     by_alert: dict[int, list[Notice]] = {}
     for notice, change in news:
-        if change.new in stored_spells:
+        if change.new in stored_states:
             by_alert.setdefault(notice.alert.id, []).append(notice)
     groups = await together(messages_of_group(store, clock, group) for group in by_alert.values())
     for runs_of_notices in groups:
         await enqueue(store, clock, chain.from_iterable(runs_of_notices))
 
 
-async def _news(gap: _Gap, spells: Spells, alerts: Sequence[Job], now_us: int) -> list[_News]:
+async def _news(
+    gap: _Gap, alert_states: AlertStates, alerts: Sequence[Job], now_us: int
+) -> list[_News]:
     """Return an item for each alert to which a gap is news."""
     job = gap.job
     last_mark = gap.marks[-1]
@@ -187,7 +191,7 @@ async def _news(gap: _Gap, spells: Spells, alerts: Sequence[Job], now_us: int) -
     news = []
     for alert in alerts:
         if reports(alert, job):
-            change = await spells.on_missed(alert, run_id, from_us, until_us)
+            change = await alert_states.on_missed(alert, run_id, from_us, until_us)
             if change is not None:
                 news.append(_News(Notice(alert, event, "missed"), change))
     return news

@@ -3,9 +3,9 @@
 The caller stores them together with that end, so neither exists without the other. Callers are the
 run loop, recovery, and the code that stores the results of agents.
 
-A *follower* is a run of a job in ``then``. A *settlement* says whether a run ends after an attempt,
-and in which state. An *alert* is a job that sends messages to people; each message is a run of it.
-A *spell* is what one alert has reported about a job since the job last worked.
+A *follower* is a run of a job in ``then``. A retry decision says whether a run ends after an
+attempt, and in which state. An *alert* is a job that sends messages to people; each message is a
+run of it. An alert state is what one alert has reported about a job since the job last worked.
 
 A job's *health record* names runs that the health checks must read, although they may not be among
 the job's latest runs. ``find`` also adds runs to that record.
@@ -25,7 +25,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import Notice, is_first_late, messages_of_group, read_alerts
-from everbell.core.alerts.spells import Spells, may_end_problem, only_missing
+from everbell.core.alerts.deduplication import AlertStates, may_end_problem, only_missing
 from everbell.core.batching import Batches, batching, together
 from everbell.core.health.brief import brief_facts
 from everbell.core.health.durations import ShortRuns, Success
@@ -38,7 +38,7 @@ from everbell.domain.job import AlertOn, Job, Record
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import PLANNED, NewRun, Run, RunKey, Settlement, State
+from everbell.domain.run import PLANNED, NewRun, RetryDecision, Run, RunKey, State
 from everbell.domain.runs.work import may_be_other_work
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.ports.clock import Clock
@@ -59,7 +59,7 @@ class _End(Record, frozen=True, kw_only=True):
 
     run: Run
     job: Job
-    settlement: Settlement
+    retry_decision: RetryDecision
     at_us: int
     output_bytes: int
     alerts: Sequence[Job]
@@ -68,7 +68,7 @@ class _End(Record, frozen=True, kw_only=True):
     @property
     def is_success(self) -> bool:
         """Whether the run has succeeded."""
-        return self.settlement.state == "succeeded"
+        return self.retry_decision.state == "succeeded"
 
 
 class _Past(Record, frozen=True, kw_only=True):
@@ -76,7 +76,7 @@ class _Past(Record, frozen=True, kw_only=True):
 
     failures: int
     """The job's failures in a row. The cached job doesn't have the current number."""
-    spells: Spells
+    alert_states: AlertStates
     is_short: bool
 
 
@@ -119,16 +119,16 @@ class Successors(Service):
             self._has_claimed = False
         return IDLE_S
 
-    def may_follow(self, run: Run, job: Job, settlement: Settlement) -> bool:
+    def may_follow(self, run: Run, job: Job, retry_decision: RetryDecision) -> bool:
         """Return whether a follower or a message may follow the end of a run.
 
         This needs no query. For most successful runs it returns False, and ``find`` isn't called.
         """
-        if settlement.next_due_us is not None:
+        if retry_decision.next_due_us is not None:
             return False  # the run hasn't ended: it gets another attempt
         return (
             bool(job.definition.then)
-            or settlement.state in FAILED
+            or retry_decision.state in FAILED
             or _is_old(run, self.clock.now_us())
             or _slot_behind(run, job, self.clock.now_us()) is not None
             or job.project_id in self._alerts
@@ -136,20 +136,20 @@ class Successors(Service):
         )
 
     async def find(
-        self, run: Run, job: Job, settlement: Settlement, now_us: int, output_bytes: int = 0
+        self, run: Run, job: Job, retry_decision: RetryDecision, now_us: int, output_bytes: int = 0
     ) -> tuple[NewRun, ...]:
         """Return the runs to queue when ``run`` ends. Raises StoreUnavailable.
 
         ``run`` must include the time at which it started. If the health checks could overlook this
         end, the run is first written to its job's health record.
         """
-        state = settlement.state
+        state = retry_decision.state
         then: tuple[NewRun, ...] = ()
         if job.definition.then:
             then = await followers(self._store, run, job, state, now_us)
         if kind_of(job.definition.action).sends_messages:
             return then  # the end of a message causes no further message here
-        if await self._may_be_overlooked(run, settlement, now_us):
+        if await self._may_be_overlooked(run, retry_decision, now_us):
             await self._health.note(run.key)  # adds the run to its job's health record
         slot = _slot_behind(run, job, now_us)
         if slot is not None and await self._store.read_input(run.key):
@@ -166,7 +166,7 @@ class Successors(Service):
         end = _End(
             run=run,
             job=job,
-            settlement=settlement,
+            retry_decision=retry_decision,
             at_us=now_us,
             output_bytes=output_bytes,
             alerts=alerts,
@@ -211,7 +211,8 @@ class Successors(Service):
 
         stored_jobs = await store.get_jobs([end.job.id for end in notable.values()])
         jobs_by_id = {job.id: job for job in stored_jobs}
-        # A count of failures is stored after its spell, so the spell must be read after the count.
+        # A count of failures is stored after its alert state, so the alert state must be read after
+        # the count.
         failing_ids = {job.id for job in stored_jobs if job.failures}
         failing_ids.update(end.job.id for end in notable.values() if not end.is_success)
         troubles |= await self._read_troubles(failing_ids)
@@ -223,10 +224,10 @@ class Successors(Service):
                 continue
             is_planned_success = end.is_success and end.run.trigger in PLANNED
             facts = brief.get(job.id) if is_planned_success else None
-            stored = troubles[job.id].spells if job.id in troubles else {}
+            stored = troubles[job.id].alert_states if job.id in troubles else {}
             pasts[position] = _Past(
                 failures=job.failures,
-                spells=Spells(store, job, stored, end.at_us, facts, ends=self._health),
+                alert_states=AlertStates(store, job, stored, end.at_us, facts, ends=self._health),
                 is_short=end.run.key in short_keys,
             )
         return pasts
@@ -240,13 +241,13 @@ class Successors(Service):
         past = await self._screenings.ask(end, group=end.is_success)
         if past is None:
             return []
-        state = end.settlement.state
+        state = end.retry_decision.state
         failures = past.failures + 1 if state in FAILED else past.failures
 
         message_runs: list[NewRun] = []
         why = f"after {end.run.id} {state}"
         for alert in end.alerts:
-            event_name, spell_failures = await self._main_event(end, alert, past.spells)
+            event_name, incident_failures = await self._main_event(end, alert, past.alert_states)
             event_names: list[AlertOn] = [] if event_name is None else [event_name]
             # "Works again" doesn't show what the run wrote, unlike the message about a failure.
             if event_name == "recovered" and end.output_bytes and has_event(alert, "output"):
@@ -262,41 +263,43 @@ class Successors(Service):
                     job_id=end.job.id,
                     job=end.job.name,
                     at_us=end.at_us,
-                    failures=spell_failures or failures,
+                    failures=incident_failures or failures,
                 )
                 notice = Notice(alert, event, why)
                 message_runs += await self._notices.ask(notice, group=(alert.id, alert.version))
         return message_runs
 
     async def _main_event(
-        self, end: _End, alert: Job, spells: Spells
+        self, end: _End, alert: Job, alert_states: AlertStates
     ) -> tuple[AlertOn | None, int]:
-        """Return the most important event for an alert, or None, and the failures in its spell.
+        """Return the most important event for an alert, or None, and the failures in a row.
 
         A failure or a recovery comes first, then output, then a late start. Only the first kind
         has a number of failures; for the others it is 0.
         """
-        failure_or_recovery = await spells.on_end(alert, end.run, end.settlement)
+        failure_or_recovery = await alert_states.on_end(alert, end.run, end.retry_decision)
         if failure_or_recovery is not None:
             return failure_or_recovery
         if end.output_bytes:
-            event_name = output_event(alert, end.settlement.state)
+            event_name = output_event(alert, end.retry_decision.state)
             if event_name is not None:
                 return event_name, 0
-        may_report_late = has_event(alert, "late") and not spells.is_open(alert)
+        may_report_late = has_event(alert, "late") and not alert_states.is_open(alert)
         if may_report_late and await is_first_late(self._store, alert, end.job, end.run, end.at_us):
             return "late", 0
         return None, 0
 
-    async def _may_be_overlooked(self, run: Run, settlement: Settlement, now_us: int) -> bool:
+    async def _may_be_overlooked(
+        self, run: Run, retry_decision: RetryDecision, now_us: int
+    ) -> bool:
         """Return whether the end of a run changes its job's health in a way that could be missed.
 
         That is the case if neither the job's count of failures nor its latest runs show it.
         """
-        if settlement.state in FAILED:
-            is_uncounted = settlement.failures == "keep"  # the job's count stays as it is
+        if retry_decision.state in FAILED:
+            is_uncounted = retry_decision.failures == "keep"  # the job's count stays as it is
             return is_uncounted or _is_old(run, now_us)
-        if settlement.state != "succeeded" or not _is_old(run, now_us):
+        if retry_decision.state != "succeeded" or not _is_old(run, now_us):
             return False
         # An old success only matters if the job has a health record, whose problem it may end.
         _, stored_record = await read_record(self._store, run.key.job_id)

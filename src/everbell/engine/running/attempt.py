@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from everbell.config.schema import Settings
 from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
+    decide_after_attempt,
     outcome_of_error,
     result_of,
-    settle_attempt,
 )
 from everbell.core.attempts.preparation import Preparation, Prepared, reads_database
 from everbell.core.attempts.sequence import Worker, perform
@@ -33,13 +33,13 @@ from everbell.core.attempts.unreadable_inputs import UnreadableInputs
 from everbell.core.defaults import job_defaults
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.core.waiting import must_queue_again
-from everbell.domain.attempts.settle import may_want_check, stores_its_start
+from everbell.domain.attempts.retries import may_want_check, stores_its_start
 from everbell.domain.errors import Bug
 from everbell.domain.job import Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
-from everbell.domain.run import Outcome, Run, Settlement
+from everbell.domain.run import Outcome, RetryDecision, Run
 from everbell.domain.run_input import UnreadableInput
 from everbell.domain.runs.run_rules import holding
 from everbell.domain.secrets.signing import signing_secrets
@@ -336,9 +336,9 @@ class AttemptRunner:
             self._observer.called(work.action, outcome)
         return outcome
 
-    def settle(
+    def decide_retry(
         self, attempt: Attempt, outcome: Outcome, job: Job | None, now_us: int
-    ) -> Settlement:
+    ) -> RetryDecision:
         """Decide whether the run ends with this outcome, or gets another attempt."""
         stopped = ""
         if attempt.cancel.is_set():
@@ -346,21 +346,21 @@ class AttemptRunner:
         run = attempt.run
         if outcome.state == "succeeded" and job is not None and self._retry_turns is not None:
             self._retry_turns.on_accepted(run, job)
-        return settle_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
+        return decide_after_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
 
     async def paced(
-        self, run: Run, job: Job, outcome: Outcome, settlement: Settlement
-    ) -> Settlement:
+        self, run: Run, job: Job, outcome: Outcome, retry_decision: RetryDecision
+    ) -> RetryDecision:
         """Put off the retry of a refused callback until its turn. May wait for the database."""
         if self._retry_turns is None:
-            return settlement
-        return await self._retry_turns.paced(run, job, outcome, settlement)
+            return retry_decision
+        return await self._retry_turns.paced(run, job, outcome, retry_decision)
 
     def result(
         self,
         attempt: Attempt,
         outcome: Outcome,
-        settlement: Settlement,
+        retry_decision: RetryDecision,
         then: tuple[NewRun, ...],
         now_us: int,
     ) -> Finish:
@@ -372,7 +372,7 @@ class AttemptRunner:
             output_bytes=attempt.local.earlier_bytes + attempt.sink.total_bytes,
             truncated=attempt.sink.truncated,
         )
-        return result_of(attempt.run, measured, settlement, then, now_us)
+        return result_of(attempt.run, measured, retry_decision, then, now_us)
 
     def stop_overrun(self, attempts: Iterable[Attempt]) -> None:
         """Abandon the executors of runs that are still running long after their timeouts.

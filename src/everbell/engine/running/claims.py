@@ -86,7 +86,7 @@ class Claims:
         """Held while the reply to a claim is pending: a claim that isn't known yet isn't lost."""
         self.lost = LostClaims(clock, store, inflight, events, self.claiming)
 
-    def is_settled(self) -> bool:
+    def is_empty(self) -> bool:
         """Return whether this node has no claim, and no lost reply may have given it one."""
         return self._inflight.is_empty() and not self.lost.are_expected()
 

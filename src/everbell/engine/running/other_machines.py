@@ -12,7 +12,7 @@ import math
 from collections.abc import Mapping, Sequence
 
 from everbell.domain.agents.agents import is_loopback
-from everbell.domain.attempts.settle import stores_its_start
+from everbell.domain.attempts.retries import stores_its_start
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import US, Action, HttpAction, Job
 from everbell.domain.jobs.action_rules import read_url

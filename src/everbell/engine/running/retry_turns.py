@@ -7,9 +7,9 @@ import math
 from msgspec.structs import replace
 
 from everbell.core.batching.store import RUNS_OF_JOB_MAX
-from everbell.domain.attempts.settle import Defaults, retry_delay_s
+from everbell.domain.attempts.retries import Defaults, retry_delay_s
 from everbell.domain.job import US, HttpAction, Job
-from everbell.domain.run import Outcome, Run, Settlement
+from everbell.domain.run import Outcome, RetryDecision, Run
 from everbell.domain.runs.turns import Turns
 from everbell.engine.base.service import until_available
 from everbell.engine.job_cache.catalog import Catalog
@@ -37,16 +37,16 @@ class RetryTurns:
             self._turns.on_accepted(run, url, self._clock.monotonic())
 
     async def paced(
-        self, run: Run, job: Job, outcome: Outcome, settlement: Settlement
-    ) -> Settlement:
-        """Return the settlement of a refused call, with a retry that waits for its turn."""
+        self, run: Run, job: Job, outcome: Outcome, decision: RetryDecision
+    ) -> RetryDecision:
+        """Return the retry decision of a refused call, with a retry that waits for its turn."""
         url = self._paced_url(job)
-        due_us = settlement.next_due_us
+        due_us = decision.next_due_us
         if url is None or due_us is None:
-            return settlement
+            return decision
         # A retry keeps its place in its job and its shared limits, so its turn would block others.
         if job.definition.limits or await self._is_place_wanted(run, job):
-            return settlement
+            return decision
         # The retries that are left need time too, at least as much as this one.
         retry = job.definition.retry or self._default_retry
         retry_after_s = outcome.retry_after_s or 0.0
@@ -54,7 +54,7 @@ class RetryTurns:
         later_retries = retry.max - run.used_retries - 1
         room_s = self._room_s(job, due_us) - later_retries * delay_s
         wait_s = self._turns.take(run, url, retry_after_s, room_s, self._clock.monotonic())
-        return replace(settlement, next_due_us=due_us + int(wait_s * US))
+        return replace(decision, next_due_us=due_us + int(wait_s * US))
 
     def _paced_url(self, job: Job) -> str | None:
         """Return the URL of a callback with retries and without batches; None for other jobs."""

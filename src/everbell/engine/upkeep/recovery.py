@@ -18,12 +18,12 @@ from collections.abc import Callable, Sequence
 
 from everbell.core.batching import together
 from everbell.domain.agents.agents import is_session_id
-from everbell.domain.attempts.settle import Defaults, has_only_waited, is_retry_ahead, recover
+from everbell.domain.attempts.retries import Defaults, has_only_waited, is_retry_ahead, recover
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import LIVING, Node
-from everbell.domain.run import Run, RunKey, Settlement
+from everbell.domain.run import RetryDecision, Run, RunKey
 from everbell.domain.runs.work import listing_of
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.base.node_clock import NodeClock
@@ -246,7 +246,7 @@ class Recovery(Service):
         state, reason = recover(run, definition, self._defaults, now_us)
         then: tuple[NewRun, ...] = ()
         if state == "lost" and job is not None and definition is not None:
-            then = await self._successors.find(run, job, Settlement(state="lost"), now_us)
+            then = await self._successors.find(run, job, RetryDecision(state="lost"), now_us)
         listing = listing_of(run, definition, state)
         return Verdict(run=run, state=state, reason=reason, then=then, listing=listing)
 

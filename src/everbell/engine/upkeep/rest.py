@@ -136,7 +136,7 @@ class Rest(Service):
     def _is_idle(self) -> bool:
         # ``difference`` describes how the machine's clock differs from the node's time; "" = none.
         clocks_agree = not self.clock.difference()
-        has_no_runs = self._claims.is_settled()
+        has_no_runs = self._claims.is_empty()
         return self._is_alone and clocks_agree and has_no_runs and self._is_working()
 
     async def _next_work_us(self) -> int:

@@ -1,6 +1,6 @@
 """Deletes old history: ended runs, audit entries, credentials and the rows of stopped nodes.
 
-*Work* is a run together with its retries. The database lists *failed work* until it is *settled*:
+*Work* is a run together with its retries. The database lists *failed work* until it is *closed*:
 until one of its runs has done it, or its runs are gone. Each retry is *linked* to its first run.
 
 ``stores.expiry`` has the rule of each table.
@@ -69,7 +69,7 @@ class Retention(Service):
         self._noted_us = 0
         """The start of the history that this node has last stored."""
         self._summarizer: Summarizer | None = None
-        """That of the present period, once its settled work is forgotten."""
+        """That of the present period, once its closed work is forgotten."""
         self._is_history_purged = False
         """Whether only other tables have batches left in this period."""
         self._last_work: RunKey | None = None
@@ -107,11 +107,11 @@ class Retention(Service):
             return min(WRONG_CLOCK_S, self.period_s)
         now_us = self.clock.certain_us()
 
-        # 1. Settled work. First, because work whose successful retry was deleted would count as
+        # 1. Closed work. First, because work whose successful retry was deleted would count as
         #    expired.
         if self._summarizer is None:
             self._is_history_purged = False
-            has_more_work = await self._forget_settled_work()
+            has_more_work = await self._forget_closed_work()
             if has_more_work:
                 return BATCH_PAUSE_S
             self._summarizer = Summarizer(self._store, self._history_start_us(now_us))
@@ -156,13 +156,13 @@ class Retention(Service):
             await self._store.purge_deleted_jobs(now_us - KEPT_US, PURGE_MAX),
         )
 
-    async def _forget_settled_work(self) -> bool:
+    async def _forget_closed_work(self) -> bool:
         """Check the next page of failed work, and return whether there is more."""
         if self._last_work is None:
             await self._link_runs_after_upgrade()
         page = await self._store.settled_work(PURGE_MAX, self._last_work)
-        if settled := [key for key, is_settled in page.items() if is_settled]:
-            await self._store.forget_work(settled)
+        if closed := [key for key, is_closed in page.items() if is_closed]:
+            await self._store.forget_work(closed)
         has_more = len(page) == PURGE_MAX
         self._last_work = list(page)[-1] if has_more else None
         return has_more

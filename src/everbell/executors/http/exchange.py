@@ -75,8 +75,8 @@ class Request(Struct):
 
     ``timed_out`` returns, after a cancellation, whether the reason was a timeout. ``keep_bytes`` of
     the response are stored.
-    ``settled`` becomes its outcome once so much has arrived that the response's end is irrelevant.
-    ``sending`` is its progress, once it has begun.
+    ``early_outcome`` becomes its outcome once so much has arrived that the response's end is
+    irrelevant. ``sending`` is its progress, once it has begun.
     ``tls_context`` is made from ``tls`` then; True = aiohttp's default, which verifies the server.
     """
 
@@ -93,13 +93,13 @@ class Request(Struct):
     tls: ProjectTls | None = None
     is_alert: bool = False
     tls_context: ssl.SSLContext | bool = True
-    settled: Outcome | None = None
+    early_outcome: Outcome | None = None
     sending: Sending | None = None
 
     def interrupted_outcome(self, deadline: Deadline, timeout_s: float) -> Outcome:
         """Return the outcome of a run that was cancelled or timed out during this request."""
-        if deadline.timed_out and self.settled is not None:
-            return self.settled
+        if deadline.timed_out and self.early_outcome is not None:
+            return self.early_outcome
         name = None if self.sending is None else self.sending.pending_name
         if deadline.timed_out and name is not None:
             error = f"the DNS lookup of {name} failed: no answer within {timeout_s:g} s"
@@ -170,11 +170,13 @@ class Exchange:
         self._count_result(request, has_failed=response.status >= 500)
         outcome = self._outcome(request, response)
         if outcome.state != "succeeded":
-            request.settled = outcome  # the status decides about a retry; the body only explains it
+            request.early_outcome = (
+                outcome  # the status decides about a retry; the body only explains it
+            )
         try:
             await _read_response(request, sending, response, outcome, sink)
         except Exception as error:  # noqa: BLE001 - the executor boundary
-            return request.settled or _incomplete(error, request.target, response)
+            return request.early_outcome or _incomplete(error, request.target, response)
         finally:
             # A connection can only be reused if its response was read completely.
             if response.content.at_eof():
@@ -359,7 +361,7 @@ async def _read_response(
                 if outcome.state != "succeeded" or response.content_type.startswith(STREAMS):
                     break
                 if response.content_type == EVENTS:
-                    request.settled = outcome
+                    request.early_outcome = outcome
             data = await content.readany()
             data = data[:bytes_to_keep]
             if data:

@@ -251,7 +251,7 @@ class NotifyExecutor:
         for address in addresses:
             name = address.name
             is_in_order = all(
-                other.is_settled(name, is_mail=address.is_mail) for other in earlier_receipts
+                other.is_done(name, is_mail=address.is_mail) for other in earlier_receipts
             )
             if receipts.has_received(name, is_mail=address.is_mail):
                 outcomes[address] = _SENT

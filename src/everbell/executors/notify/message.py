@@ -105,7 +105,7 @@ class Report(NamedTuple):
     no_machine: str = ""
     was_taken_over: bool = False
     repair: Repair = Repair()
-    """What repeats the undone work of the spell, and lets its pipeline continue."""
+    """What repeats the undone work of the incident, and lets its pipeline continue."""
     slot_retry: SlotRetry | None = None
     """The slot that ``repair`` leaves out because its job runs at most once."""
     passed_over: Selection | None = None

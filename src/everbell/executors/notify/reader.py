@@ -40,9 +40,14 @@ from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
 from everbell.domain.runs.undone import CountUndone
 from everbell.domain.runs.work import FailedCount
+from everbell.executors.notify.incident_runs import (
+    STREAK_MAX,
+    IncidentRuns,
+    end_order,
+    read_incident,
+)
 from everbell.executors.notify.message import LISTED, Message, Report, one_event, several_events
 from everbell.executors.notify.repairs import Adviser, summary_selection
-from everbell.executors.notify.spell_runs import STREAK_MAX, SpellRuns, end_order, read_spell
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import WorkFilter
@@ -231,15 +236,15 @@ class AlertReader:
         jobs = await self._store.get_jobs([run.key.job_id])
         return jobs[0].name if jobs else f"job {run.key.job_id}"
 
-    async def _with_spell(self, report: Report, job: Job) -> Report:
+    async def _with_incident(self, report: Report, job: Job) -> Report:
         """Return a report with the start of the job's failures, and with their repair."""
         event = report.event
-        spell = SpellRuns()
+        incident = IncidentRuns()
         if event.on in OF_HEALTH and not event.is_stall:
-            spell = await read_spell(self._store, event, report.run)
+            incident = await read_incident(self._store, event, report.run)
         if event.failures > 1 or event.on == "recovered":
-            report = report._replace(since_us=spell.failing_since_us)
-        report = await self._adviser.with_repair(report, job, spell)
+            report = report._replace(since_us=incident.failing_since_us)
+        report = await self._adviser.with_repair(report, job, incident)
         return await self._with_undone_slots(report, job)
 
     async def _with_undone_slots(self, report: Report, job: Job) -> Report:
@@ -336,13 +341,13 @@ class AlertReader:
             was_taken_over=any(attempt.error == NO_CONTACT for attempt in attempts),
         )
         if run is None or no_machine:
-            return await self._with_spell(report, job)
+            return await self._with_incident(report, job)
         max_bytes = max(mailed_bytes, TAIL_BYTES)
         chunks = await self._store.read_output(run.key, run.attempt, -max_bytes, max_bytes)
         lines = end_of_text(chunks, TAIL_BYTES).rstrip().split("\n")[-TAIL_LINES:]
         report = report._replace(output="\n".join(lines).strip("\n"))
         report = await self._explained(report)
-        report = await self._with_spell(report, job)
+        report = await self._with_incident(report, job)
         # The output of a run that recovers has its own event.
         if not mailed_bytes or event.on == "recovered":
             return report

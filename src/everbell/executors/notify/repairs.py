@@ -1,10 +1,10 @@
-"""Widens the advice about one run to the whole spell of an event, or to all events of a summary."""
+"""Widens the advice about one run to its whole incident, or to all events of a summary."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.core.owed import Debtors, origin_of, spell_start_us
+from everbell.core.owed import Debtors, incident_start_us, origin_of
 from everbell.core.pipelines.repair import Repair, is_in_pipeline, repair_after
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
 from everbell.domain.job import Job
@@ -14,8 +14,8 @@ from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.repair_advice import Selection, advise, can_repeat, covering
 from everbell.domain.runs.work import never_ran
+from everbell.executors.notify.incident_runs import STREAK_MAX, IncidentRuns
 from everbell.executors.notify.message import Report
-from everbell.executors.notify.spell_runs import STREAK_MAX, SpellRuns
 from everbell.ports.store import RunFilter, Store
 
 
@@ -27,9 +27,9 @@ class Adviser:
         self._project = project
         self._debtors: Debtors | None = None
 
-    async def with_repair(self, report: Report, job: Job, spell: SpellRuns) -> Report:
+    async def with_repair(self, report: Report, job: Job, incident: IncidentRuns) -> Report:
         """Return a report with the commands that repeat its undone work, if it has any."""
-        report = await self._advised(report, job, spell)
+        report = await self._advised(report, job, incident)
         repair = report.repair
         if repair.selection is None or repair.selection.since_us is not None:
             return report
@@ -38,12 +38,12 @@ class Adviser:
 
         # Without a start, the command would also run failures that were accepted long ago.
         event = report.event
-        starts_us = [_event_slot_us(event), spell.first_slot_us]
-        starts_us += [run.key.slot_us for run in spell.undone]
+        starts_us = [_event_slot_us(event), incident.first_slot_us]
+        starts_us += [run.key.slot_us for run in incident.undone]
         starts_us += [cause.slot_us for cause in repair.causes]
         selection = repair.selection._replace(
             since_us=min(start_us for start_us in starts_us if start_us is not None),
-            may_miss_older=spell.first_slot_us is None and not _begins_spell(event),
+            may_miss_older=incident.first_slot_us is None and not _begins_incident(event),
         )
         return report._replace(repair=repair._replace(selection=selection))
 
@@ -53,13 +53,13 @@ class Adviser:
             return report.may_owe_slots
         return report.run is None or await origin_of(self._store, job, report.run) != "listed"
 
-    async def _advised(self, report: Report, job: Job, spell: SpellRuns) -> Report:
+    async def _advised(self, report: Report, job: Job, incident: IncidentRuns) -> Report:
         event = report.event
         run = report.run
         if not can_repeat(job) or event.is_stall:  # a node may still run a stalled job's slots
             return report
         if event.on == "recovered":
-            return await self._after_recovery(report, job, spell)
+            return await self._after_recovery(report, job, incident)
         if event.on == "skipped" and run is not None:
             return report._replace(repair=await repair_after(self._store, job, run))
         if event.on not in OF_HEALTH:
@@ -69,19 +69,23 @@ class Adviser:
             since_us = None
             if owes_each_slot(job.definition):
                 key = RunKey.parse(event.run)
-                since_us = await spell_start_us(self._store, job, slot_in_key(key) or key.slot_us)
+                since_us = await incident_start_us(
+                    self._store, job, slot_in_key(key) or key.slot_us
+                )
             selection = Selection(job.name, since_us, never_ran=event.on == "missed")
             return report._replace(repair=Repair(self._project, selection=selection))
-        return await self._after_problem(report, job, run, spell)
+        return await self._after_problem(report, job, run, incident)
 
-    async def _after_recovery(self, report: Report, job: Job, spell: SpellRuns) -> Report:
+    async def _after_recovery(self, report: Report, job: Job, incident: IncidentRuns) -> Report:
         if self._debtors is None:  # all jobs of a message have the same project
             self._debtors = await Debtors.read(self._store, [job])
         if self._debtors.can_owe(job) and self._debtors.owes_each_slot(job):
-            since_us = spell.first_slot_us or await self._start_of_long_failure(job, report.event)
-            selection = Selection(job.name, since_us, any(map(never_ran, spell.undone)))
+            since_us = incident.first_slot_us or await self._start_of_long_failure(
+                job, report.event
+            )
+            selection = Selection(job.name, since_us, any(map(never_ran, incident.undone)))
             report = report._replace(may_owe_slots=True)
-        elif report.undone.failed:  # this count includes the work of earlier spells
+        elif report.undone.failed:  # this count includes the work of earlier incidents
             selection = Selection(job.name)
         else:
             return report
@@ -97,22 +101,26 @@ class Adviser:
         )
         is_long = recovery.failures > STREAK_MAX
         latest = await self._store.list_runs(where, 1) if is_long else []
-        return await spell_start_us(self._store, job, latest[0].key.slot_us) if latest else None
+        return await incident_start_us(self._store, job, latest[0].key.slot_us) if latest else None
 
-    async def _after_problem(self, report: Report, job: Job, run: Run, spell: SpellRuns) -> Report:
+    async def _after_problem(
+        self, report: Report, job: Job, run: Run, incident: IncidentRuns
+    ) -> Report:
         pipeline = await repair_after(self._store, job, run)
         owes_each = owes_each_slot(job.definition)
-        is_replaced = never_ran(run) and not owes_each and spell.latest_tried_us > run.key.slot_us
+        is_replaced = (
+            never_ran(run) and not owes_each and incident.latest_tried_us > run.key.slot_us
+        )
         has_other_remedy = pipeline.hint and pipeline.selection is None and not owes_each
         if is_replaced:
             # The latest slot makes up for them, unless the owner knows that each has its own work.
-            first_us = min(missed.key.slot_us for missed in (run, *spell.undone))
+            first_us = min(missed.key.slot_us for missed in (run, *incident.undone))
             report = report._replace(passed_over=Selection(job.name, first_us))
         if is_replaced or has_other_remedy:
             return report._replace(repair=pipeline)
 
         origin = await origin_of(self._store, job, run)
-        slot_runs = [other for other in spell.undone if is_of_slot(other.key)]
+        slot_runs = [other for other in incident.undone if is_of_slot(other.key)]
         if origin == "manual" and slot_runs:  # a person's attempt to make up for them has failed
             run = slot_runs[0]
             origin = await origin_of(self._store, job, run)
@@ -125,9 +133,9 @@ class Adviser:
             report = report._replace(slot_retry=advice.slot_retry)
 
         needs_missed = pipeline.selection is not None and pipeline.selection.never_ran
-        owes_missed = owes_each and any(map(never_ran, spell.undone))
+        owes_missed = owes_each and any(map(never_ran, incident.undone))
         selection = advice.selection._replace(
-            since_us=spell.first_slot_us,
+            since_us=incident.first_slot_us,
             never_ran=advice.selection.never_ran or needs_missed or owes_missed,
         )
         return report._replace(repair=pipeline._replace(project=self._project, selection=selection))
@@ -141,17 +149,17 @@ def _event_slot_us(event: AlertEvent) -> int:
     return min(slot_in_key(key) or key.slot_us, key.slot_us, event.at_us)
 
 
-def _begins_spell(event: AlertEvent) -> bool:
+def _begins_incident(event: AlertEvent) -> bool:
     return event.on != "recovered" and event.failures <= 1
 
 
 def _from_event(event: AlertEvent) -> Selection:
-    """Return the selection for an event whose spell is unknown."""
+    """Return the selection for an event whose incident is unknown."""
     return Selection(
         event.job,
         _event_slot_us(event),
         never_ran=event.on == "missed",
-        may_miss_older=not _begins_spell(event),
+        may_miss_older=not _begins_incident(event),
     )
 
 
@@ -170,8 +178,8 @@ def summary_selection(reports: Sequence[Report], events: Sequence[AlertEvent]) -
         # Most recoveries owe nothing, and the alert about the failure had the command.
         if event.on == "recovered" and not has_undone_work:
             continue
-        # The spells of these events aren't read. Only a first failure or miss shows its start.
-        if _begins_spell(event) or event.job_id not in seen_ids:
+        # The incidents of these events aren't read. Only a first failure or miss shows its start.
+        if _begins_incident(event) or event.job_id not in seen_ids:
             selections.append(_from_event(event))
         seen_ids.add(event.job_id)
     return covering(None, selections)

@@ -3,7 +3,7 @@
 A result is *ordinary* if it has its start time, and lists no failed work.
 ``_end`` stores the ordinary results that end their runs, and ``_retry`` those with a next attempt.
 Both are fast because they refuse anything unusual, such as a cancelled, locked or taken-over run.
-``_settle`` then stores whatever is left, one result after the other.
+``_finish_one_by_one`` then stores whatever is left, one result after the other.
 
 The functions pass results by their *position* in the batch, because the answers need that order.
 """
@@ -102,7 +102,7 @@ async def _finish(session: Session, finishes: Sequence[Finish], now_us: int) -> 
         answers |= await _retry(session, retries, now_us)
     if len(answers) < len(finishes):
         rest = {position: end for position, end in enumerate(finishes) if position not in answers}
-        answers |= await _settle(session, rest, now_us)
+        answers |= await _finish_one_by_one(session, rest, now_us)
     return [answers[position] for position in range(len(finishes))]
 
 
@@ -110,34 +110,35 @@ def _ordinary_results(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], di
     """Return the results for ``_end`` and those for ``_retry``, by position; each run once.
 
     If the batch counts a failure of a job, the order of that job's results decides whether it is
-    parked. So after the first that may change the count, the others are left for ``_settle``.
+    parked. So after the first that may change the count, the others are left for
+    ``_finish_one_by_one``.
     """
     ends: dict[int, Finish] = {}
     retries: dict[int, Finish] = {}
     seen: set[RunKey] = set()
     failing_jobs = {end.run.key.job_id for end in finishes if end.failures == "count"}
-    jobs_to_settle: set[int] = set()
+    slow_path_jobs: set[int] = set()
     for position, end in enumerate(finishes):
         key = end.run.key
         is_unusual = end.started_us is None or end.listing != "no"
         if is_unusual:
             if key.job_id in failing_jobs:
-                jobs_to_settle.add(key.job_id)
+                slow_path_jobs.add(key.job_id)
             continue
-        if key in seen or key.job_id in jobs_to_settle:
+        if key in seen or key.job_id in slow_path_jobs:
             continue
         seen.add(key)
         if end.next_due_us is None:
             ends[position] = end
             if end.failures != "keep" and key.job_id in failing_jobs:
-                jobs_to_settle.add(key.job_id)
+                slow_path_jobs.add(key.job_id)
         elif end.failures == "keep" and not end.then:  # `_RETRY` changes only the run
             retries[position] = end
     return ends, retries
 
 
 async def _end(session: Session, finishes: dict[int, Finish], now_us: int) -> dict[int, Finished]:
-    """End all of these runs. If any of them needs ``_settle``, end none and return nothing."""
+    """End all of these runs. If one needs ``_finish_one_by_one``, end none and return nothing."""
     runs = [
         ended(end, end.started_us, end.reason or end.run.reason, end.error)
         for end in finishes.values()
@@ -182,7 +183,7 @@ async def _end(session: Session, finishes: dict[int, Finish], now_us: int) -> di
 
 
 async def _retry(session: Session, finishes: dict[int, Finish], now_us: int) -> dict[int, Finished]:
-    """Claim runs again for their next attempt, except those that need ``_settle``."""
+    """Claim runs again for their next attempt, except those that need ``_finish_one_by_one``."""
     values = (
         (
             *rows.key_of(end.run),
@@ -208,7 +209,7 @@ async def _retry(session: Session, finishes: dict[int, Finish], now_us: int) -> 
     }
 
 
-async def _settle(
+async def _finish_one_by_one(
     session: Session, finishes: dict[int, Finish], now_us: int
 ) -> dict[int, Finished]:
     """End attempts of any kind, one after the other; return a result for each."""

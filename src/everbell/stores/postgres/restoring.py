@@ -20,7 +20,7 @@ async def restarts(sql: PostgresSql, now_us: int) -> restoring.Restarts:
     return restoring.restarts(active, late, alerts, _COMMAND, copies=copies)
 
 
-async def settle(sql: PostgresSql) -> None:
+async def recover(sql: PostgresSql) -> None:
     """Continue tokens and ids after any that were used since the backup, and end its nodes."""
     await locks.lock_definitions(sql)
     await sql.value("SELECT setval('fence', nextval('fence') + $1)", restoring.UNKNOWN_TOKENS)
@@ -29,6 +29,6 @@ async def settle(sql: PostgresSql) -> None:
             await sql.value(_SKIP_AUDIT_IDS, restoring.UNKNOWN_IDS)
         else:
             await sql.new_ids(table, restoring.UNKNOWN_IDS)
-    for statement in restoring.SETTLE:
+    for statement in restoring.RECOVER:
         await sql.change(statement)
     sql.changed = True

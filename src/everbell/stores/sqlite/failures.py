@@ -1,6 +1,6 @@
 """Lists failed work in the transaction that stores a result or a decision.
 
-``stores.work`` defines work, links and *made good*, and the aliases in this statement.
+``stores.work`` defines work and links, and the aliases in this statement.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from everbell.ports.store import Finish, Verdict
 from everbell.stores import rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.failed_work import FAILURE_COLUMNS, failures_json, failures_of
-from everbell.stores.work import GIVEN, IS_DONE, NEVER_RAN, Key, has_key, is_made_good
+from everbell.stores.work import GIVEN, IS_DONE, NEVER_RAN, Key, has_key, is_superseded
 
 
 def listing_statement(parameter: str, *, renews: bool) -> str:
@@ -47,7 +47,7 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
         ) f
         WHERE (f.meets_rule OR EXISTS (SELECT 1 FROM failed_work w WHERE {has_key("w", work)}))
         AND NOT EXISTS (SELECT 1 FROM runs r WHERE {has_key("r", work)} AND {IS_DONE})
-        AND NOT {is_made_good(SQLITE, work)}
+        AND NOT {is_superseded(SQLITE, work)}
         ON CONFLICT (job_id, slot_us, trigger_id) DO {on_conflict}
     """.strip()
 

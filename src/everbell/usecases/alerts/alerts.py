@@ -15,7 +15,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, is_first_late, messages, read_alerts, runs_before
-from everbell.core.alerts.spells import Spells
+from everbell.core.alerts.deduplication import AlertStates
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import (
     LATE_US,
@@ -259,7 +259,7 @@ async def _should_report(
     """Return whether a long, late or skipped run adds to what an alert has reported."""
     if on == "skipped":
         return True
-    reported_problems = await Spells.read(store, job, now_us)
+    reported_problems = await AlertStates.read(store, job, now_us)
     if reported_problems.is_open(alert):
         return False  # the alert has reported a problem, and the job hasn't recovered since
     if on == "late":

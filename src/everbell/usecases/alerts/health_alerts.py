@@ -11,14 +11,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
-from everbell.core.alerts.spells import Spells, after_of
+from everbell.core.alerts.deduplication import AlertStates, after_of
 from everbell.core.health.health import Examiner
 from everbell.core.health.pauses import enabled_us
 from everbell.core.health.records import keep_in_view, read_record, store_record
+from everbell.domain.alerts.alert_state import AlertState, alert_state_scope
 from everbell.domain.alerts.alerts import AlertEvent, has_event, reported_scope, reports
-from everbell.domain.alerts.spells import Spell, spell_scope
 from everbell.domain.health.health import (
-    SETTLED_US,
+    WRITE_DELAY_US,
     Facts,
     Problem,
     failed_runs,
@@ -42,10 +42,10 @@ READ_BACK = 100_000
 
 
 class _News(NamedTuple):
-    """A change of a spell; without ``is_sent``, the alert knows it already or doesn't want it."""
+    """A new alert state; without ``is_sent``, the alert knows it already or doesn't want it."""
 
     alert: Job
-    spell: Spell
+    alert_state: AlertState
     failures: int = 0
     is_sent: bool = True
 
@@ -89,27 +89,27 @@ async def _check(services: Services, jobs: Sequence[Job]) -> None:
         await clock.sleep(CONFIRM_S)
         examiner = Examiner(store, clock.now_us(), read_back=READ_BACK)
         for job in await store.get_jobs(changed_ids):
-            spells, news = await _examine(services, examiner, job, alerts)
+            alert_states, news = await _examine(services, examiner, job, alerts)
             for change in news:
                 await _send(services, job, change)
-                await spells.note(change.alert, change.spell)
+                await alert_states.note(change.alert, change.alert_state)
 
 
 async def _send(services: Services, job: Job, news: _News) -> None:
-    """Queue the messages about a change of a spell. Several nodes queue the same ones."""
+    """Queue the messages about a change of an alert state. Several nodes queue the same ones."""
     store = services.store
     clock = services.clock
-    spell = news.spell
+    alert_state = news.alert_state
     if news.is_sent:
         event = AlertEvent(
-            on=spell.on,
-            run=spell.run,
+            on=alert_state.on,
+            run=alert_state.run,
             job_id=job.id,
             job=job.name,
-            at_us=spell.at_us,
+            at_us=alert_state.at_us,
             failures=news.failures,
         )
-        reason = f"job {job.id} is stalled" if event.is_stall else f"after {spell.run}"
+        reason = f"job {job.id} is stalled" if event.is_stall else f"after {alert_state.run}"
         runs = await messages(store, clock, news.alert, event, reason)
         await enqueue(store, clock, runs)
 
@@ -129,43 +129,49 @@ async def keep_stopped_in_view(store: Store, now_us: int) -> None:
         batch = job_ids[offset : offset + FAILING_MAX]
         existing_ids = {job.id for job in await store.get_jobs(batch)}
         for job_id in sorted(set(batch) - existing_ids):
-            for _, key, value in await store.recall([spell_scope(job_id)]):
-                await store.revise(spell_scope(job_id), key, now_us, old=value, new=None)
+            for _, key, value in await store.recall([alert_state_scope(job_id)]):
+                await store.revise(alert_state_scope(job_id), key, now_us, old=value, new=None)
             await store_record(store, job_id, records[job_id], None)
 
 
 async def _examine(
     services: Services, examiner: Examiner, job: Job, alerts: Sequence[Job]
-) -> tuple[Spells, list[_News]]:
-    """Update a job's record; return its spells, and their changes."""
+) -> tuple[AlertStates, list[_News]]:
+    """Update a job's record; return its alert states, and their changes."""
     store = services.store
     now_us = services.clock.now_us()
     record, stored = await read_record(store, job.id)
     facts = await examiner.facts(job, record)
     job_problems = problems(facts, now_us)
-    spells = await Spells.read(store, job, now_us, facts)
+    alert_states = await AlertStates.read(store, job, now_us, facts)
     alerts = [alert for alert in alerts if reports(alert, job)]
-    next_record = to_remember(facts, now_us, is_reported=any(map(spells.is_open, alerts)))
+    next_record = to_remember(facts, now_us, is_reported=any(map(alert_states.is_open, alerts)))
     if await store_record(store, job.id, stored, next_record):
-        await spells.keep(forever=next_record is not None)
+        await alert_states.keep(forever=next_record is not None)
     news = []
     for alert in alerts:
-        spell = spells.of(alert)
-        if spell is not None and spell.at_us > now_us - SETTLED_US:
+        alert_state = alert_states.of(alert)
+        if alert_state is not None and alert_state.at_us > now_us - WRITE_DELAY_US:
             continue
         if job_problems:
-            news += await _bad_news(store, spells, alert, _Verdict(facts, job_problems), now_us)
-        elif spell is not None and spell.is_open:
-            news += _good_news(alert, spell, facts, now_us)
-    return spells, news
+            news += await _bad_news(
+                store, alert_states, alert, _Verdict(facts, job_problems), now_us
+            )
+        elif alert_state is not None and alert_state.is_open:
+            news += _good_news(alert, alert_state, facts, now_us)
+    return alert_states, news
 
 
-def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_News]:
-    since_us = spell.at_us
-    if spell.is_lasting:  # an agent that returns may bring a success from before the alert
-        since_us = RunKey.parse(spell.run).slot_us - SETTLED_US
-    if spell.is_recorded:  # a run may have succeeded just while its missed slots were recorded
-        recording_us = max(spell.at_us - SETTLED_US, RunKey.parse(spell.run).slot_us)
+def _good_news(alert: Job, alert_state: AlertState, facts: Facts, now_us: int) -> list[_News]:
+    since_us = alert_state.at_us
+    if alert_state.is_lasting:  # an agent that returns may bring a success from before the alert
+        since_us = RunKey.parse(alert_state.run).slot_us - WRITE_DELAY_US
+    if (
+        alert_state.is_recorded
+    ):  # a run may have succeeded just while its missed slots were recorded
+        recording_us = max(
+            alert_state.at_us - WRITE_DELAY_US, RunKey.parse(alert_state.run).slot_us
+        )
         since_us = min(since_us, recording_us)
     success = last_success(facts.results)
     if success is None or (success.finished_us or 0) <= since_us:
@@ -175,12 +181,12 @@ def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_New
         return []
     if facts.is_paused and problems(replace(facts, is_paused=False, undecided_us=None), now_us):
         return []  # a hold only hides the run that hangs or waits
-    is_sent = has_event(alert, "recovered") and not spell.is_counted
-    return [_News(alert, Spell(on="recovered", run=success.id, at_us=now_us), is_sent=is_sent)]
+    is_sent = has_event(alert, "recovered") and not alert_state.is_counted
+    return [_News(alert, AlertState(on="recovered", run=success.id, at_us=now_us), is_sent=is_sent)]
 
 
 async def _failure_while_disabled(
-    store: Store, spells: Spells, alert: Job, verdict: _Verdict, now_us: int
+    store: Store, alert_states: AlertStates, alert: Job, verdict: _Verdict, now_us: int
 ) -> _News | None:
     """Return a failure that lasts, and that the alert has missed because it was disabled."""
     facts = verdict.facts
@@ -193,41 +199,46 @@ async def _failure_while_disabled(
     if problem.is_stall or not (failed and is_enough and has_event(alert, on)):
         return None
     end_us = failed[0].finished_us or 0
-    if end_us >= alert.updated_us or await spells.knows_failure(alert):
+    if end_us >= alert.updated_us or await alert_states.knows_failure(alert):
         return None
     if end_us >= await enabled_us(store, alert):
         return None
-    spell = Spell(on=on, run=failed[0].id, at_us=now_us, is_counted=job.failures >= after)
-    return _News(alert, spell, problem.failures)
+    alert_state = AlertState(
+        on=on, run=failed[0].id, at_us=now_us, is_counted=job.failures >= after
+    )
+    return _News(alert, alert_state, problem.failures)
 
 
 async def _bad_news(
-    store: Store, spells: Spells, alert: Job, verdict: _Verdict, now_us: int
+    store: Store, alert_states: AlertStates, alert: Job, verdict: _Verdict, now_us: int
 ) -> list[_News]:
     facts = verdict.facts
     last = verdict.problems[-1]
-    if unseen := await _failure_while_disabled(store, spells, alert, verdict, now_us):
+    if unseen := await _failure_while_disabled(store, alert_states, alert, verdict, now_us):
         return [unseen]
     if last.code in {"lost", "gave_up"} and last.run is not None and has_event(alert, "failure"):
-        is_new = (last.run.finished_us or 0) > alert.created_us and not spells.is_open(alert)
+        is_new = (last.run.finished_us or 0) > alert.created_us and not alert_states.is_open(alert)
         if is_new and (last.code == "gave_up" or last.failures >= after_of(alert)):
-            # A run that gave up was reported at its end, even if release 1.0 left no spell for it.
-            is_sent = last.code == "lost" and not await spells.knows_failure(alert)
-            spell = Spell(on="failure", run=last.run.id, at_us=now_us)
-            return [_News(alert, spell, last.failures, is_sent)]
+            # A run that gave up was reported at its end, even if release 1.0 left no alert state
+            # for it.
+            is_sent = last.code == "lost" and not await alert_states.knows_failure(alert)
+            alert_state = AlertState(on="failure", run=last.run.id, at_us=now_us)
+            return [_News(alert, alert_state, last.failures, is_sent)]
     stall = verdict.problems[0]
     if not (stall.is_stall and has_event(alert, "missed")):
         return []
-    if await spells.knows_stall(alert, stall.since_us):
+    if await alert_states.knows_stall(alert, stall.since_us):
         return []
-    # Release 1.0 kept no spells. It remembered the first slot of a stall that it had reported.
+    # Release 1.0 kept no alert states. It remembered the first slot of a stall that it had
+    # reported.
     is_sent = not await store.recall([reported_scope(alert, "missed", stall.first)])
     if stall.is_missed and stall.run is not None and not facts.record.has_unreported:
-        # Missed slots were reported when they were recorded, even if 1.0 left no spell for them.
+        # Missed slots were reported when they were recorded, even if 1.0 left no alert state for
+        # them.
         active_us = max(alert.created_us, await enabled_us(store, alert))
         recorded_us = stall.run.finished_us or stall.since_us
         if active_us <= recorded_us:
             is_sent = False
     is_lasting = stall.code == "no_contact"
-    spell = Spell(on="missed", run=stall.first.id, at_us=now_us, is_lasting=is_lasting)
-    return [_News(alert, spell, is_sent=is_sent)]
+    alert_state = AlertState(on="missed", run=stall.first.id, at_us=now_us, is_lasting=is_lasting)
+    return [_News(alert, alert_state, is_sent=is_sent)]

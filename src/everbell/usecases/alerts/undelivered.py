@@ -1,7 +1,7 @@
 """Reports a problem again if its message didn't arrive.
 
-A spell opens when its message is queued, so that several nodes send only one. The problem stays
-pending until that message has succeeded.
+An alert state opens when its message is queued, so that several nodes send only one. The problem
+stays pending until that message has succeeded.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from everbell.core.alerts.alerts import enqueue, read_alerts
+from everbell.core.alerts.deduplication import AlertStates
 from everbell.core.alerts.receipts import note_received, read_receipts
-from everbell.core.alerts.spells import Spells
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import (
     FIRST,
@@ -28,7 +28,7 @@ from everbell.domain.alerts.alerts import (
     sent_scope,
 )
 from everbell.domain.errors import NotFoundError
-from everbell.domain.health.health import SETTLED_US
+from everbell.domain.health.health import WRITE_DELAY_US
 from everbell.domain.job import AlertOn, Job, NotifyAction
 from everbell.domain.run import FINAL, NewRun, Run, RunKey
 from everbell.domain.times import HOUR_US
@@ -57,7 +57,7 @@ async def _check(services: Services, alert: Job, pending: Sequence[PendingReport
     is_quiet = quiet_at(action.quiet, alert.definition.timezone, now_us) is not None
 
     def is_due(report: PendingReport) -> bool:
-        wait_us = HOUR_US if report.alert_version == alert.version else SETTLED_US
+        wait_us = HOUR_US if report.alert_version == alert.version else WRITE_DELAY_US
         return not is_quiet and report.queued_us + wait_us <= now_us
 
     # Problems share a new message if the same addresses have received them.
@@ -122,13 +122,13 @@ async def _repeat(
     events: dict[int, AlertEvent] = {}
     for job in await store.get_jobs(list(by_job)):
         report = by_job[job.id]
-        spell = (await Spells.read(store, job, now_us)).of(alert)
+        alert_state = (await AlertStates.read(store, job, now_us)).of(alert)
         event = None
         if reports(alert, job):
             event = await _event(examiner, alert, job, report.event, now_us)
         if event is not None:
             events[job.id] = event
-        elif spell is not None and spell.is_open:  # a hold may only hide the problem
+        elif alert_state is not None and alert_state.is_open:  # a hold may only hide the problem
             await store.move_reports([report], report.message_slot_us, alert.version, now_us)
         else:
             await store.end_reports([report])

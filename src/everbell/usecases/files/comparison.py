@@ -14,7 +14,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import (
     Job,
-    settle_override,
+    normalize_override,
 )
 from everbell.domain.jobs.changes import FieldChange, field_changes
 from everbell.domain.jobs.edits import with_stored_parts
@@ -70,7 +70,7 @@ def _repeated_name_error(draft: Draft) -> ValidationError:
 
 def _addition(services: Services, request: ApplyRequest, file_job: FileJob) -> Step:
     project = file_job.project
-    definition = settle_override(replace(file_job.draft.definition, owner=request.owner))
+    definition = normalize_override(replace(file_job.draft.definition, owner=request.owner))
     # The default project has no uuid until its first job creates it.
     draft = replace(file_job.draft, definition=definition, project=project.uuid or None)
     uuid = request.uuids.get(definition.name) or uuid7(services.clock, services.entropy)
@@ -90,7 +90,7 @@ def _change(request: ApplyRequest, file_job: FileJob, job: SeenJob) -> Step | No
     counts_from_creation = old.anchor_us is None and old.start_us is None and new.start_us is None
     if counts_from_creation and new.anchor_us == job.created_us:
         new = replace(new, anchor_us=None)
-    new = settle_override(new)
+    new = normalize_override(new)
     new = with_hidden_choices(new, old, request.format)
 
     project = file_job.project

@@ -12,7 +12,7 @@ from itertools import count as numbers
 from pathlib import Path, PurePath
 from typing import Any, Literal, NamedTuple
 
-from everbell.compat.crontab import Line, Owner, Stored, settle_names
+from everbell.compat.crontab import Line, Owner, Stored, assign_names
 from everbell.compat.crontab.environment import CronEnvironment
 from everbell.compat.crontab.late_lines import has_several_times, only_halts
 from everbell.compat.crontab.mail import alert_body, set_mail_tag
@@ -187,23 +187,23 @@ def _name_jobs(
     stored = {name: Stored(job["owner"], _line(job)) for name, job in jobs.items()}
     stored |= dict.fromkeys(owned_jobs, Stored("", Line(())))  # only their names matter now
     wanted = [(body["name"], _line(body)) for body in new]
-    settled = settle_names(wanted, stored, owner, copy=take_over is False)
-    if settled.same and take_over is None:
-        name = settled.same[0]
-        more = len(settled.same) - 1
+    assigned = assign_names(wanted, stored, owner, copy=take_over is False)
+    if assigned.same and take_over is None:
+        name = assigned.same[0]
+        more = len(assigned.same) - 1
         others = "1 other job" if more == 1 else f"{more:,} other jobs"
         which = f"`{name}` and {others} were" if more else f"`{name}` was"
         message = f"{which} imported from the same crontab as {stored[name].owner}"
         hint = "if it was moved, add --take-over; to run both copies, add --no-take-over"
         raise SameCrontab(message, hint=hint)
-    for body, name in zip(new, settled.names, strict=True):
+    for body, name in zip(new, assigned.names, strict=True):
         if name != body["name"]:
             if namesake := stored.get(body["name"]):
                 whose = f" of {namesake.owner}" if namesake.owner else ""
                 text = f"there is already a job `{body['name']}`{whose}; this one is named `{name}`"
                 remarks.append(Remark("note", text))
             body["name"] = name
-    return bool(take_over) or settled.adopted
+    return bool(take_over) or assigned.adopted
 
 
 def _keep_zones(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> list[Remark]:

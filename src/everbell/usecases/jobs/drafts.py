@@ -14,7 +14,7 @@ from everbell.domain.errors import (
     ValidationError,
     invalid_fields_text,
 )
-from everbell.domain.job import Definition, Job, settle_override
+from everbell.domain.job import Definition, Job, normalize_override
 from everbell.domain.jobs.edits import (
     first_slot,
     reschedules,
@@ -36,9 +36,9 @@ def checked_new(
 ) -> tuple[list[Draft], list[int | None], int]:
     """Return the drafts to store, their first slots, and now (us). Raises as ``check_drafts``."""
     now_us = services.clock.now_us()
-    settled = [settled_draft(draft) for draft in drafts]
-    firsts = check_drafts(services, settled, uuids, now_us, only_schedules=only_schedules)
-    return settled, firsts, now_us
+    normalized = [normalized_draft(draft) for draft in drafts]
+    firsts = check_drafts(services, normalized, uuids, now_us, only_schedules=only_schedules)
+    return normalized, firsts, now_us
 
 
 def check_drafts(
@@ -112,7 +112,7 @@ def check_together(services: Services, pairs: Sequence[tuple[Draft, Job | None]]
     for draft, job in pairs:
         uuid = "" if job is None else job.uuid
         definition = draft.definition if job is None else restarted(job, draft.definition, now_us)
-        checked = settled_draft(replace(draft, definition=definition))
+        checked = normalized_draft(replace(draft, definition=definition))
         try:
             check_drafts(services, [checked], [uuid], now_us, job)
         except (ScheduleError, ValidationError) as error:
@@ -148,9 +148,9 @@ def _duplicates(drafts: Sequence[Draft]) -> list[FieldProblem]:
     return problems
 
 
-def settled_draft(draft: Draft, stored: Job | None = None) -> Draft:
+def normalized_draft(draft: Draft, stored: Job | None = None) -> Draft:
     """Return a draft in the form in which it is stored, with what it keeps of a stored job."""
-    definition = settle_override(with_clear_phrases(draft.definition, stored))
+    definition = normalize_override(with_clear_phrases(draft.definition, stored))
     definition = (
         without_pins(definition) if stored is None else with_stored_parts(definition, stored)
     )

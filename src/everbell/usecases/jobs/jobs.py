@@ -43,7 +43,7 @@ from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs import deletions, histories, kept_definitions, left_undone, referrers
 from everbell.usecases.jobs.change_account import account_for, warn_of
-from everbell.usecases.jobs.drafts import check_drafts, checked_new, settled_draft
+from everbell.usecases.jobs.drafts import check_drafts, checked_new, normalized_draft
 from everbell.usecases.jobs.renames import follow_rename
 from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
@@ -286,7 +286,7 @@ async def _edited(
     requested = await services.offload.run(edit, seen)
     if not is_readable(job) and requested.definition.action == job.definition.action:
         raise unreadable_definition()  # that is the placeholder's action
-    draft = await services.offload.run(settled_draft, requested, seen)
+    draft = await services.offload.run(normalized_draft, requested, seen)
     new = draft.definition
     if new.start_by_url and not job.definition.start_by_url:
         versions = await services.store.job_versions(job.id)

@@ -8,7 +8,7 @@ import msgspec
 
 from everbell.core.defaults import job_defaults
 from everbell.domain.attempts.expect import expect_warnings
-from everbell.domain.attempts.settle import timeout_of
+from everbell.domain.attempts.retries import timeout_of
 from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.errors import FieldProblem, MissingOnNode, RefusedError, UserError
 from everbell.domain.job import Action, Definition, ScriptAction

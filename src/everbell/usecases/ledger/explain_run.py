@@ -11,7 +11,7 @@ from everbell.core.health import failures
 from everbell.core.health.failures import Comparison, compare, last_line, response_start, with_line
 from everbell.core.health.health import Examiner
 from everbell.core.ledger import deleted_until_us
-from everbell.core.owed import origin_of, spell_start_us
+from everbell.core.owed import incident_start_us, origin_of
 from everbell.core.pipelines.repair import blocked_by, is_in_pipeline, repair_for, repair_of
 from everbell.core.projects import read_hint_project
 from everbell.core.results import recent_results
@@ -553,7 +553,7 @@ class _Explainer:
         since_us = None
         if origin == "slot" and owes_each_slot(self._job.definition):
             slot_us = slot_in_key(run.key) or run.key.slot_us
-            since_us = await spell_start_us(self._store, self._job, slot_us)
+            since_us = await incident_start_us(self._store, self._job, slot_us)
         elif origin == "slot" and has_later_slot:
             return Advice()  # the later slot does the same work
         project = await read_hint_project(self._store, self._job.project_id)

@@ -51,10 +51,10 @@ async def keep_copies(
 ) -> None:
     """Update the copies every 2 seconds until cancelled; ``awake`` waits while nothing changes."""
     logged: set[tuple[str, int, str]] = set()
-    settled: dict[int, int] = {}
+    updated_versions: dict[int, int] = {}
     while True:
         try:
-            for template, name, error in await update_copies(services, settled):
+            for template, name, error in await update_copies(services, updated_versions):
                 if (template.uuid, template.version, name) not in logged:
                     logged.add((template.uuid, template.version, name))
                     log.warning("can't create job %s: %s", name, error.message)
@@ -66,12 +66,13 @@ async def keep_copies(
 
 
 async def update_copies(
-    services: Services, settled: dict[int, int] | None = None
+    services: Services, updated_versions: dict[int, int] | None = None
 ) -> list[tuple[Job, str, UserError]]:
     """Create, change, disable and delete copies; return those that can't be created, and why.
 
     The copy for a machine that was removed, or has lost its label, is retired; see ``retiring``.
-    A poll passes the same ``settled`` each time, which gets the versions of the updated jobs.
+    A poll passes the same ``updated_versions`` each time, which gets the versions of the updated
+    jobs.
     """
     bound = [job async for job in all_jobs(services.store, JobFilter(on_each=True))]
     # Leave a job and its copies to other nodes if this one can't read one of them.
@@ -81,8 +82,10 @@ async def update_copies(
     unmatched = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
     refused: list[tuple[Job, str, UserError]] = []
     versions = {job.id: job.version for job in bound}
-    is_settled = versions == settled
-    nodes = await _nodes_for(services.store, bound, is_settled=is_settled) if templates else []
+    is_up_to_date = versions == updated_versions
+    nodes = (
+        await _nodes_for(services.store, bound, is_up_to_date=is_up_to_date) if templates else []
+    )
     latest = _machines(nodes)
     workers = _deciding_workers(nodes, services.clock.now_us())
     for template in templates.values():
@@ -91,7 +94,7 @@ async def update_copies(
             copy = unmatched.pop((template.id, definition.run_on), None)
             try:
                 updated = await _update(services, template, definition, copy, host)
-                if _may_have_returned(updated, settled or {}, services.clock.now_us()):
+                if _may_have_returned(updated, updated_versions or {}, services.clock.now_us()):
                     await retiring.catch_up(services, template, updated)
             except (ConflictError, NotFoundError) as error:
                 if await _is_name_taken(services.store, template, definition.name):
@@ -112,9 +115,9 @@ async def update_copies(
                     await retiring.retire(
                         services, templates[copy.copy_of], copy, is_removed=is_removed
                     )
-    if settled is not None:
-        settled.clear()
-        settled.update(versions)
+    if updated_versions is not None:
+        updated_versions.clear()
+        updated_versions.update(versions)
     return refused
 
 
@@ -130,9 +133,9 @@ def _host_of(copy: Job) -> str:
     return host_in([copy.definition.run_on])
 
 
-def _may_have_returned(copy: Job, settled: Mapping[int, int], now_us: int) -> bool:
+def _may_have_returned(copy: Job, updated_versions: Mapping[int, int], now_us: int) -> bool:
     """Return whether a copy has a recent change, not yet handled here, that may have enabled it."""
-    is_changed = copy.version > 1 and settled.get(copy.id) != copy.version
+    is_changed = copy.version > 1 and updated_versions.get(copy.id) != copy.version
     return copy.enabled and is_changed and now_us - copy.updated_us < CATCH_UP_US
 
 
@@ -154,12 +157,12 @@ async def _end_runs(
                 await retiring.end_runs(services, copy, own_runs)
 
 
-async def _nodes_for(store: Store, bound: Iterable[Job], *, is_settled: bool) -> list[Node]:
+async def _nodes_for(store: Store, bound: Iterable[Job], *, is_up_to_date: bool) -> list[Node]:
     """Return the nodes that decide about copies, if possible without the many that have ended.
 
     Those only matter for machines that are off: if one has a copy, or a changed job may need one.
     """
-    if is_settled:
+    if is_up_to_date:
         nodes = await store.current_nodes()
         running = {f"host={host}" for host in _machines(nodes)}
         if all(job.definition.run_on in running for job in bound if job.copy_of and job.enabled):

@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
 from everbell.core.runs import link_earlier_runs
-from everbell.domain.attempts.settle import has_unasked_check
+from everbell.domain.attempts.retries import has_unasked_check
 from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Job

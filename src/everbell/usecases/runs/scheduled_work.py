@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from msgspec.structs import replace
 
 from everbell.core.ledger import deleted_until_us
-from everbell.domain.attempts.settle import has_unasked_check
+from everbell.domain.attempts.retries import has_unasked_check
 from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import backfill_id, repair_key

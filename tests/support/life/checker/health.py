@@ -38,7 +38,7 @@ LATE = 300
 SLACK = 10
 """A message follows its event within this time."""
 BAD = {"missed": 1, "failure": 2, "parked": 3}
-"""The events that open a spell. Within one, each must be worse than those before."""
+"""The events that open an incident. Within one, each must be worse than those before."""
 FAILURE_CODES = {"failed", "lost", "gave_up"}
 
 
@@ -329,14 +329,14 @@ class Health:
         now = message.at
         event = message.event
         told = [sent for sent in earlier if sent.event in {*BAD, "recovered"}]
-        spell = list(itertools.takewhile(lambda sent: sent.event in BAD, reversed(told)))
+        incident = list(itertools.takewhile(lambda sent: sent.event in BAD, reversed(told)))
         # A message waits while no node can send it.
         up = max([0, *(begin for begin, _ in self.sending if begin <= now)])
         is_prompt = now - up > RECOVERED
         if event == "late":
             return "" if message.is_takeover or self._was_late(message) else "false `late`"
         if event == "recovered":
-            if not spell:
+            if not incident:
                 return "recovery without an alert"
             is_bad = self._lasting(now - RECOVERED, now + 2)
             lasting = {what for _, what in self._stalls(now + 2)}
@@ -347,10 +347,10 @@ class Health:
         if is_prompt and not self._possible(now, 30):
             return "false alarm"
         row = self.job.rows.get(message.run)
-        if event == "missed" and not message.is_stall and told and not spell and row:
+        if event == "missed" and not message.is_stall and told and not incident and row:
             return "old slots reported again" if row.until < told[-1].at - SLACK else ""
-        is_worse = all(BAD[event] > BAD[sent.event] for sent in spell[:1])
-        return "" if is_worse or self._may_be_new(spell[0], message) else "reported twice"
+        is_worse = all(BAD[event] > BAD[sent.event] for sent in incident[:1])
+        return "" if is_worse or self._may_be_new(incident[0], message) else "reported twice"
 
     def _may_be_new(self, first: Message, second: Message) -> bool:
         """Return whether a user has ended a trouble between two messages."""

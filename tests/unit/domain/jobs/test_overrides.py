@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from everbell.domain.job import CommandAction, Definition, compile_schedule, settle_override
+from everbell.domain.job import CommandAction, Definition, compile_schedule, normalize_override
 
 US = 1_000_000
 
@@ -47,7 +47,7 @@ def test_an_override_alone_plans_a_job_that_was_only_triggered():
     ],
 )
 def test_an_override_equal_to_the_default_is_stored_as_none(default, override):
-    assert settle_override(definition(schedule=default, override=override)).override is None
+    assert normalize_override(definition(schedule=default, override=override)).override is None
 
 
 @pytest.mark.parametrize(
@@ -65,12 +65,12 @@ def test_an_override_equal_to_the_default_is_stored_as_none(default, override):
 )
 def test_another_override_stays(default, override):
     made = definition(schedule=default, override=override)
-    assert settle_override(made) is made
+    assert normalize_override(made) is made
 
 
 def test_a_fixed_time_overrides_a_hashed_one():
     for default in ("0 H * * *", "0 H(2-3) * * *"):
-        assert settle_override(definition(schedule=default, override=default)).override is None
+        assert normalize_override(definition(schedule=default, override=default)).override is None
         for hour in range(24):
             made = definition(schedule=default, override=f"0 {hour} * * *")
-            assert settle_override(made) is made
+            assert normalize_override(made) is made

@@ -9,14 +9,14 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.alerts.spells import Spells
+from everbell.core.alerts.deduplication import AlertStates
 from everbell.core.health.brief import brief_facts
 from everbell.core.health.records import note_resolved
+from everbell.domain.alerts.alert_state import AlertState, alert_state_scope, encode_alert_state
 from everbell.domain.alerts.alerts import decode_event, scope_of
-from everbell.domain.alerts.spells import Spell, encode_spell, spell_scope
 from everbell.domain.health.health import INTENDED
 from everbell.domain.job import NEW_ALERT_ON, Misfire, NotifyAction
-from everbell.domain.run import FINAL, Run, RunKey, Settlement, State
+from everbell.domain.run import FINAL, RetryDecision, Run, RunKey, State
 from everbell.engine.planning.missed_slots import report_missed
 from everbell.engine.results.successors import Successors
 from everbell.ports.store import RunFilter
@@ -38,7 +38,7 @@ from support.effort import EFFORT
 
 ALERT = NotifyAction(to=("ops@example.com",), on=NEW_ALERT_ON)
 EACH_SECOND = {"schedule": "* * * * * *", "misfire": Misfire(policy="skip")}
-SUCCESS = Settlement(state="succeeded", failures="reset")
+SUCCESS = RetryDecision(state="succeeded", failures="reset")
 
 
 def clock_at(at_us):
@@ -133,12 +133,12 @@ async def test_brief_facts_give_the_answers_of_all_facts():
             store._writer._transaction.db.execute(insert, values)
         if chance.random() < 0.1:
             await note_resolved(store, job.id, now_us - 57 * SEC)
-        spell = Spell(on="missed", run="", at_us=now_us - chance.randrange(45, 75) * SEC)
+        alert_state = AlertState(on="missed", run="", at_us=now_us - chance.randrange(45, 75) * SEC)
 
         for is_miss in (True, False):
             brief = await brief_facts(store, [job], now_us, with_passed=is_miss)
             if brief:
-                question = (store, alert, job, spell, now_us, is_miss)
+                question = (store, alert, job, alert_state, now_us, is_miss)
                 expected = await answer(*question, facts=None)
                 assert await answer(*question, facts=brief[job.id]) == expected, number
                 seen[is_miss, expected is None] += 1
@@ -146,15 +146,15 @@ async def test_brief_facts_give_the_answers_of_all_facts():
     assert min(seen[True, True], seen[True, False], seen[False, False]) > 20
 
 
-async def answer(store, alert, job, spell, now_us, is_miss, *, facts):
-    """Return what an alert with an open spell says about a missed slot, or a success."""
+async def answer(store, alert, job, alert_state, now_us, is_miss, *, facts):
+    """Return what an alert with an open alert state says about a missed slot, or a success."""
     store._writer._transaction.db.execute(
         "REPLACE INTO remembered VALUES (?, ?, ?, 0)",
-        (spell_scope(job.id), str(alert.id), encode_spell(spell)),
+        (alert_state_scope(job.id), str(alert.id), encode_alert_state(alert_state)),
     )
-    spells = await Spells.read(store, job, now_us, facts)
+    alert_states = await AlertStates.read(store, job, now_us, facts)
     key = RunKey(now_us - SEC, job.id)
     if is_miss:
-        return await spells.on_missed(alert, key.id, key.slot_us, key.slot_us)
+        return await alert_states.on_missed(alert, key.id, key.slot_us, key.slot_us)
     run = Run(key=key, project_id=1, version=1, state="running", started_us=key.slot_us)
-    return await spells.on_end(alert, run, SUCCESS)
+    return await alert_states.on_end(alert, run, SUCCESS)

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from everbell.config.schema import Settings
-from everbell.domain.attempts.settle import Defaults
+from everbell.domain.attempts.retries import Defaults
 from everbell.domain.job import Retry
 from everbell.domain.run import Run, RunKey
 from everbell.engine.agents.silent import SilentAgents

@@ -104,9 +104,9 @@ async def open_latest_slots(store: Store, jobs: Sequence[Job], now_us: int) -> l
         for slot in slots
         if not slot.is_under_way
     ]
-    made_good_ids = await store.jobs_with_later_run(ends, now_us) if ends else set()
+    superseded_ids = await store.jobs_with_later_run(ends, now_us) if ends else set()
     return [
-        slot for slot in slots if slot.job.id not in made_good_ids or await _is_needed(store, slot)
+        slot for slot in slots if slot.job.id not in superseded_ids or await _is_needed(store, slot)
     ]
 
 

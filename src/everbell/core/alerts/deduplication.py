@@ -1,16 +1,16 @@
 """Decides whether an alert has news about a job, so that all nodes together report it once.
 
 An alert is a job that sends messages about other jobs. It reports the first problem of a job, and
-then its recovery. A spell is the last such event that one alert has reported about one job. The
+then its recovery. An alert's state is the last such event that one alert has reported about one job. The
 store keeps it, and it is open until the job recovers. A stall is overdue work, as opposed to failed
 work. To resolve a job is what a person does to end its failures without a success.
 A job is parked when it is switched off after repeated failures.
 
 The engine calls ``on_end`` and ``on_missed`` just before it stores the end of a run, or missed
-slots. That write can fail and be repeated, so a spell that names the same run gives the same answer
+slots. That write can fail and be repeated, so a state that names the same run gives the same answer
 again. The periodic check in ``usecases.alerts`` reports what no such moment has reported.
 
-Two flags of a spell matter here (``domain.alerts.spells`` has the record):
+Two flags of a state matter here (``domain.alerts.alert_state`` has the record):
 
 - ``is_counted``: the job's own count, ``job.failures``, had reached the alert's ``after``. That
   count leaves out runs that were lost, or that gave up waiting for another job.
@@ -27,15 +27,15 @@ from msgspec.structs import replace
 
 from everbell.core.health.ends import Ends
 from everbell.core.health.health import RESULTS, read_results
-from everbell.domain.alerts.alerts import action_of, has_event, reported_scope
-from everbell.domain.alerts.spells import (
-    Spell,
-    decode_spell,
-    encode_spell,
+from everbell.domain.alerts.alert_state import (
+    AlertState,
+    alert_state_scope,
+    decode_alert_state,
+    encode_alert_state,
     knows_failure,
     knows_stall,
-    spell_scope,
 )
+from everbell.domain.alerts.alerts import action_of, has_event, reported_scope
 from everbell.domain.health.health import (
     Facts,
     acted_us,
@@ -47,7 +47,7 @@ from everbell.domain.health.health import (
 from everbell.domain.job import AlertOn, Job
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.remembered import FOREVER_US
-from everbell.domain.run import Run, Settlement
+from everbell.domain.run import RetryDecision, Run
 from everbell.ports.bulk import Remembered, Revision
 from everbell.ports.health import Trouble
 from everbell.ports.store import Store
@@ -61,7 +61,7 @@ class News(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A spell to store, and the encoded spell that it replaces; None = the alert has none."""
+    """A state to store, and the encoded state that it replaces; None = the alert has none."""
 
     new: Remembered
     old: bytes | None
@@ -79,13 +79,13 @@ def after_of(alert: Job) -> int:
     return action_of(alert).after
 
 
-def _is_about(spell: Spell | None, on: AlertOn, run_id: str) -> bool:
-    """Return whether a spell is this event of this run, from an earlier try to store its end."""
-    return spell is not None and spell.on == on and spell.run == run_id
+def _is_about(state: AlertState | None, on: AlertOn, run_id: str) -> bool:
+    """Return whether a state is this event of this run, from an earlier try to store its end."""
+    return state is not None and state.on == on and state.run == run_id
 
 
 async def store_changes(store: Store, changes: Sequence[Change]) -> set[Remembered]:
-    """Do ``Spells.note`` for many; return the new spells for which no other node was faster."""
+    """Do ``AlertStates.note`` for many; return the new states that this node stored first."""
     stored = {new for new, old in changes if new.value == old}
     if firsts := [new for new, old in changes if old is None]:
         earlier = await store.remember_many(firsts)
@@ -97,24 +97,24 @@ async def store_changes(store: Store, changes: Sequence[Change]) -> set[Remember
 
 
 def may_end_problem(trouble: Trouble | None, run: Run) -> bool:
-    """Return whether ``on_end`` may have news about a success. Most have only closed spells."""
+    """Return whether ``on_end`` may have news about a success. Most have only closed states."""
     if trouble is None:
         return False
-    spells = map(decode_spell, trouble.spells.values())
-    return bool(trouble.failures) or any(spell.is_open or spell.run == run.id for spell in spells)
+    states = map(decode_alert_state, trouble.alert_states.values())
+    return bool(trouble.failures) or any(state.is_open or state.run == run.id for state in states)
 
 
 def only_missing(jobs: Sequence[Job], troubles: Mapping[int, Trouble]) -> list[Job]:
-    """Return the jobs whose only open spells are about missed slots; see ``core.health.brief``."""
+    """Return the jobs whose only open states are about missed slots; see ``core.health.brief``."""
 
     def has_only_missed(trouble: Trouble) -> bool:
-        spells = map(decode_spell, trouble.spells.values())
-        return {spell.on for spell in spells if spell.is_open} == {"missed"}
+        states = map(decode_alert_state, trouble.alert_states.values())
+        return {state.on for state in states if state.is_open} == {"missed"}
 
     return [job for job in jobs if job.id in troubles and has_only_missed(troubles[job.id])]
 
 
-class Spells:
+class AlertStates:
     """What the alerts have said about one job. Methods raise StoreError."""
 
     def __init__(
@@ -129,7 +129,7 @@ class Spells:
     ) -> None:
         self._store = store
         self._job = job
-        self._stored = stored  # the encoded spells as they were read, by the id of their alert
+        self._stored = stored  # the encoded states as they were read, by the id of their alert
         self._now_us = now_us
         self._facts = facts
         self._ends = ends
@@ -141,46 +141,48 @@ class Spells:
         job: Job,
         now_us: int,
         facts: Facts | None = None,
-    ) -> Spells:
-        """Read the spells of a job.
+    ) -> AlertStates:
+        """Read the states of a job.
 
         ``facts`` describe the job's health. Without them, they are read when they are needed.
         """
-        entries = await store.recall([spell_scope(job.id)])
+        entries = await store.recall([alert_state_scope(job.id)])
         stored = {key: value for _, key, value in entries}
         return cls(store, job, stored, now_us, facts, ends=Ends(store))
 
-    def of(self, alert: Job) -> Spell | None:
-        """Return the latest spell that an alert reported."""
+    def of(self, alert: Job) -> AlertState | None:
+        """Return the latest state that an alert reported."""
         value = self._stored.get(str(alert.id))
-        return None if value is None else decode_spell(value)
+        return None if value is None else decode_alert_state(value)
 
     def is_open(self, alert: Job) -> bool:
         """Return whether an alert has reported a problem, and no recovery since."""
-        spell = self.of(alert)
-        return spell is not None and spell.is_open
+        state = self.of(alert)
+        return state is not None and state.is_open
 
-    async def note(self, alert: Job, spell: Spell) -> bool:
+    async def note(self, alert: Job, state: AlertState) -> bool:
         """Store what an alert reports; return False if another node has stored something first."""
-        new, old = self._change(alert, spell)
+        new, old = self._change(alert, state)
         if old is None:
             return await self._store.remember(*new) is None
         return await self._store.revise(new.scope, new.key, new.at_us, old=old, new=new.value)
 
-    def _change(self, alert: Job, spell: Spell) -> Change:
+    def _change(self, alert: Job, state: AlertState) -> Change:
         key = str(alert.id)
-        new = Remembered(spell_scope(self._job.id), key, encode_spell(spell), self._now_us)
+        new = Remembered(
+            alert_state_scope(self._job.id), key, encode_alert_state(state), self._now_us
+        )
         return Change(new, self._stored.get(key))
 
     async def keep(self, *, forever: bool) -> None:
-        """Protect the open spells from retention; without ``forever``, end that protection."""
+        """Protect the open states from retention; without ``forever``, end that protection."""
         if not self._stored:
             return
         # Retention deletes entries by their time, so an entry with ``FOREVER_US`` is protected.
-        scope = spell_scope(self._job.id)
+        scope = alert_state_scope(self._job.id)
         protected = {key for _, key, _ in await self._store.recall([scope], FOREVER_US)}
         for key, encoded in sorted(self._stored.items()):
-            needs_protection = forever and decode_spell(encoded).is_open
+            needs_protection = forever and decode_alert_state(encoded).is_open
             if needs_protection != (key in protected):
                 at_us = FOREVER_US if needs_protection else self._now_us
                 await self._store.revise(scope, key, at_us, old=encoded, new=encoded)
@@ -193,52 +195,52 @@ class Spells:
         success_us = await self._success_us()
         if knows_failure(self.of(alert), self._job, success_us, history.resolved_us):
             return True
-        # Release 1.0 kept no spells. It remembered each failed run that an alert had covered.
+        # Release 1.0 kept no states. It remembered each failed run that an alert had covered.
         failed = failed_runs(self._job, history.results, history.resolved_us)
         scopes = [reported_scope(alert, "failure", run) for run in failed[:RESULTS]]
         return bool(scopes and await self._store.recall(scopes))
 
     async def knows_stall(self, alert: Job, since_us: int) -> bool:
-        """Return whether an open spell covers a stall that began at ``since_us``."""
-        spell = self.of(alert)
-        if spell is None or not spell.is_open:
+        """Return whether an open state covers a stall that began at ``since_us``."""
+        state = self.of(alert)
+        if state is None or not state.is_open:
             return False
-        if spell.at_us >= since_us:
+        if state.at_us >= since_us:
             return True
-        # The spell is older than the stall. It covers it if the job has been broken ever since.
+        # The state is older than the stall. It covers it if the job has been broken ever since.
         facts = await self._read_facts()
         success_us = await self._success_us()
-        is_failing = knows_failure(spell, self._job, success_us, facts.record.resolved_us)
-        return is_failing or knows_stall(spell, since_us, success_us, acted_us(facts))
+        is_failing = knows_failure(state, self._job, success_us, facts.record.resolved_us)
+        return is_failing or knows_stall(state, since_us, success_us, acted_us(facts))
 
     # --- new events ------------------------------------------------------------------------------
 
     def has_facts_for_misses(self) -> bool:
         """Return whether ``on_missed`` needs no query."""
-        spells = map(decode_spell, self._stored.values())
-        return self._facts is not None or not any(spell.is_open for spell in spells)
+        states = map(decode_alert_state, self._stored.values())
+        return self._facts is not None or not any(state.is_open for state in states)
 
     async def on_missed(
         self, alert: Job, run_id: str, since_us: int, until_us: int
     ) -> Change | None:
-        """Return the change of a spell if an alert should report slots missed in a span of time.
+        """Return the change of a state if an alert should report slots missed in a span of time.
 
         ``run_id`` is the last row of these slots in the ledger. The caller passes the change to
         ``store_changes``, and reports the slots only if that has stored it.
         """
-        spell = self.of(alert)
-        if spell is not None:
-            if not spell.is_open and until_us < spell.at_us:
+        state = self.of(alert)
+        if state is not None:
+            if not state.is_open and until_us < state.at_us:
                 return None  # the job has recovered since
-            if spell.is_recorded and _is_about(spell, "missed", run_id):
+            if state.is_recorded and _is_about(state, "missed", run_id):
                 # The rows weren't stored that time, so the messages may not be.
-                return self._change(alert, spell)
+                return self._change(alert, state)
         if await self.knows_stall(alert, since_us):
             return None
-        missed = Spell(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
+        missed = AlertState(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
         return self._change(alert, missed)
 
-    async def on_end(self, alert: Job, run: Run, end: Settlement) -> News | None:
+    async def on_end(self, alert: Job, run: Run, end: RetryDecision) -> News | None:
         """Return what an alert should report about the end of a run; None = nothing."""
         if end.state == "succeeded":
             return await self._on_success(alert, run)
@@ -246,18 +248,18 @@ class Spells:
             return await self._on_failure(alert, run, end)
         return None
 
-    async def _on_failure(self, alert: Job, run: Run, end: Settlement) -> News | None:
+    async def _on_failure(self, alert: Job, run: Run, end: RetryDecision) -> News | None:
         job = self._job
-        spell = self.of(alert)
+        state = self.of(alert)
         history = await self._history(alert)
         # Both numbers include this run. Only ``in_a_row`` has the failures that the job leaves out.
         in_a_row = failures_in_a_row(job, history.results, history.resolved_us) + 1
         own_count = job.failures + 1 if end.failures == "count" else job.failures
         is_counted = own_count >= after_of(alert)
-        failure = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=is_counted)
+        failure = AlertState(on="failure", run=run.id, at_us=self._now_us, is_counted=is_counted)
 
         # 1. Parking is reported even after a failure, and nothing is worse.
-        if job.parked and spell is not None and spell.on == "parked" and spell.run != run.id:
+        if job.parked and state is not None and state.on == "parked" and state.run != run.id:
             return None
         parks_job = 0 < end.park_after <= own_count
         if parks_job and has_event(alert, "parked"):
@@ -270,36 +272,36 @@ class Spells:
         if not is_enough or not has_event(alert, "failure"):
             return None
 
-        # 3. Only the first failure is news. A later one may still have to update the spell.
-        is_repeated = _is_about(spell, "failure", run.id)
+        # 3. Only the first failure is news. A later one may still have to update the state.
+        is_repeated = _is_about(state, "failure", run.id)
         if not is_repeated and await self.knows_failure(alert):
-            is_up_to_date = spell is not None and spell.is_open and spell.is_counted == is_counted
+            is_up_to_date = state is not None and state.is_open and state.is_counted == is_counted
             if not is_up_to_date:
                 await self.note(alert, failure)
             return None
         is_noted = await self._note_end(alert, failure)
         return News("failure", in_a_row) if is_noted else None
 
-    async def _note_end(self, alert: Job, spell: Spell) -> bool:
+    async def _note_end(self, alert: Job, state: AlertState) -> bool:
         """Store what an alert reports about a run's end; return False if another end was first.
 
         Several nodes may end the same run, as when they recover it. Any of them can be the one that
         stores the end with its messages, so all of them must find those.
         """
-        if await self.note(alert, spell):
+        if await self.note(alert, state):
             return True
-        current = await Spells.read(self._store, self._job, self._now_us)
-        return _is_about(current.of(alert), spell.on, spell.run)
+        current = await AlertStates.read(self._store, self._job, self._now_us)
+        return _is_about(current.of(alert), state.on, state.run)
 
     async def _on_success(self, alert: Job, run: Run) -> News | None:
         job = self._job
-        spell = self.of(alert)
-        is_repeated = _is_about(spell, "recovered", run.id)
+        state = self.of(alert)
+        is_repeated = _is_about(state, "recovered", run.id)
 
         # 1. Most successes end no problem, and need no query.
-        ends_spell = spell is not None and spell.is_open and not spell.is_lasting
+        closes_state = state is not None and state.is_open and not state.is_lasting
         ends_count = job.failures >= after_of(alert)
-        if not (ends_spell or ends_count or is_repeated):
+        if not (closes_state or ends_count or is_repeated):
             return None
         if self._facts is not None and self._facts.is_brief:
             return await self._close(alert, run, failures=0)  # the job has only missed slots
@@ -308,38 +310,38 @@ class Spells:
 
         # 2. If the job is still broken, leave its recovery to the periodic check.
         if is_news and not is_repeated and await self._stays_broken(run):
-            if spell is None or not spell.is_open:
-                spell = Spell(on="failure", run=run.id, at_us=self._now_us)
+            if state is None or not state.is_open:
+                state = AlertState(on="failure", run=run.id, at_us=self._now_us)
             await self._ends.note(run.key)
-            await self.note(alert, replace(spell, is_counted=False, is_lasting=True))
+            await self.note(alert, replace(state, is_counted=False, is_lasting=True))
             return None
 
-        # 3. Close the spell.
+        # 3. Close the state.
         failures = failures_in_a_row(job, history.results, history.resolved_us)
         news = await self._close(alert, run, failures=failures)
         return news if is_news else None
 
     async def _close(self, alert: Job, success: Run, *, failures: int) -> News | None:
         """Store a recovery, even if the alert doesn't report recoveries."""
-        recovery = Spell(on="recovered", run=success.id, at_us=self._now_us)
+        recovery = AlertState(on="recovered", run=success.id, at_us=self._now_us)
         is_noted = await self._note_end(alert, recovery)
         return News("recovered", failures) if is_noted and has_event(alert, "recovered") else None
 
     async def _is_recovery_unreported(self, alert: Job, history: _History) -> bool:
         """Return whether no earlier success has ended the problem that this success ends."""
-        spell = self.of(alert)
-        if spell is None:
+        state = self.of(alert)
+        if state is None:
             return True
         if self._job.failures < after_of(alert):
-            # The spell is open. If it is a counted one, the count was reset since. A success that
-            # did that has reported the recovery, even if it left the spell open, as 1.0 did.
-            return not spell.is_counted or await self._success_us() < spell.at_us
-        if spell.is_open:
+            # The state is open. If it is a counted one, the count was reset since. A success that
+            # did that has reported the recovery, even if it left the state open, as 1.0 did.
+            return not state.is_counted or await self._success_us() < state.at_us
+        if state.is_open:
             return True
         # The last report was a recovery. It is outdated if a run has failed since.
         failed = failed_runs(self._job, history.results, history.resolved_us)
         last_failure_us = (failed[0].finished_us or 0) if failed else self._now_us
-        return spell.at_us < last_failure_us
+        return state.at_us < last_failure_us
 
     async def _stays_broken(self, run: Run) -> bool:
         """Return whether the job is parked, or has other overdue work, once a run has succeeded."""

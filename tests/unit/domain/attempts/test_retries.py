@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from everbell.config.schema import Execution
-from everbell.domain.attempts.settle import (
+from everbell.domain.attempts.retries import (
     RETRY_AFTER_MAX_S,
     Defaults,
+    decide_retry,
     read_check,
     recover,
     retry_delay_s,
-    settle,
     timeout_of,
     wants_check,
 )
@@ -56,44 +56,48 @@ def job(**changes) -> Definition:
 def test_waits_grow_by_the_multiplier_up_to_the_cap(attempt, wait_s):
     retry = Retry(max=10, delay_s=2, multiplier=3, cap_s=20)
     assert retry_delay_s(retry, run(attempt)) == wait_s
-    settled = settle(run(attempt), FAILED, job(retry=retry), DEFAULTS, NOW)
-    assert settled.next_due_us == NOW + int(wait_s * US)
-    assert settled.state == "failed"
-    assert settled.failures == "keep"
+    decision = decide_retry(run(attempt), FAILED, job(retry=retry), DEFAULTS, NOW)
+    assert decision.next_due_us == NOW + int(wait_s * US)
+    assert decision.state == "failed"
+    assert decision.failures == "keep"
 
 
 def test_retries_end_after_max_and_count_as_one_failure():
     definition = job(retry=Retry(max=2), on_failure=OnFailure(park_after=3))
-    settled = settle(run(3), FAILED, definition, DEFAULTS, NOW)
-    assert settled.next_due_us is None
-    assert (settled.failures, settled.park_after) == ("count", 3)
+    decision = decide_retry(run(3), FAILED, definition, DEFAULTS, NOW)
+    assert decision.next_due_us is None
+    assert (decision.failures, decision.park_after) == ("count", 3)
 
 
 def test_crashes_use_up_no_retry():
     definition = job(retry=Retry(max=1))
-    assert settle(run(3, crashes=2), FAILED, definition, DEFAULTS, NOW).next_due_us is not None
-    assert settle(run(3, crashes=1), FAILED, definition, DEFAULTS, NOW).next_due_us is None
+    assert (
+        decide_retry(run(3, crashes=2), FAILED, definition, DEFAULTS, NOW).next_due_us is not None
+    )
+    assert decide_retry(run(3, crashes=1), FAILED, definition, DEFAULTS, NOW).next_due_us is None
 
 
 def test_only_listed_states_and_retryable_outcomes_are_tried_again():
     definition = job(retry=Retry(max=5, on=("timed_out",)))
-    assert settle(run(), FAILED, definition, DEFAULTS, NOW).next_due_us is None
+    assert decide_retry(run(), FAILED, definition, DEFAULTS, NOW).next_due_us is None
     late = Outcome(state="timed_out")
-    assert settle(run(), late, definition, DEFAULTS, NOW).next_due_us is not None
+    assert decide_retry(run(), late, definition, DEFAULTS, NOW).next_due_us is not None
     final = Outcome(state="timed_out", retryable=False)
-    assert settle(run(), final, definition, DEFAULTS, NOW).next_due_us is None
+    assert decide_retry(run(), final, definition, DEFAULTS, NOW).next_due_us is None
 
 
 def test_the_nodes_retry_holds_for_jobs_that_say_nothing():
     defaults = msgspec.structs.replace(DEFAULTS, retry=Retry(max=1))
-    assert settle(run(), FAILED, job(), defaults, NOW).next_due_us is not None
-    assert settle(run(), FAILED, job(retry=Retry(max=0)), defaults, NOW).next_due_us is None
+    assert decide_retry(run(), FAILED, job(), defaults, NOW).next_due_us is not None
+    assert decide_retry(run(), FAILED, job(retry=Retry(max=0)), defaults, NOW).next_due_us is None
 
 
 def test_messages_are_retried_every_ten_minutes_for_hours():
     message = Definition(name="ops", action=NotifyAction(to=("ops@example.com",)))
     waits, attempt = [], 1
-    while (next_us := settle(run(attempt), FAILED, message, DEFAULTS, NOW).next_due_us) is not None:
+    while (
+        next_us := decide_retry(run(attempt), FAILED, message, DEFAULTS, NOW).next_due_us
+    ) is not None:
         waits.append((next_us - NOW) / US)
         attempt += 1
     assert (max(waits), sum(waits) > 12 * 3600) == (600, True)
@@ -117,8 +121,8 @@ def test_no_wait_overflows_or_is_negative(attempt, multiplier, delay, crashes):
     retry = Retry(max=2_000_000, delay_s=delay, multiplier=multiplier, cap_s=3600)
     wait = retry_delay_s(retry, run(attempt, crashes=crashes))
     assert 0 <= wait <= 3600
-    settled = settle(run(attempt, crashes), FAILED, job(retry=retry), DEFAULTS, NOW)
-    assert settled.next_due_us is not None
+    decision = decide_retry(run(attempt, crashes), FAILED, job(retry=retry), DEFAULTS, NOW)
+    assert decision.next_due_us is not None
 
 
 def test_retry_after_lengthens_the_wait_and_is_bounded():
@@ -126,7 +130,7 @@ def test_retry_after_lengthens_the_wait_and_is_bounded():
 
     def due(seconds):
         asked = Outcome(state="failed", retry_after_s=seconds)
-        return settle(run(), asked, definition, DEFAULTS, NOW).next_due_us
+        return decide_retry(run(), asked, definition, DEFAULTS, NOW).next_due_us
 
     assert due(60.0) == NOW + 60 * US
     assert due(1.0) == NOW + 5 * US
@@ -136,18 +140,18 @@ def test_retry_after_lengthens_the_wait_and_is_bounded():
 
 
 def test_success_resets_the_failures_and_a_cancel_keeps_them():
-    done = settle(run(), Outcome(state="succeeded"), job(), DEFAULTS, NOW)
+    done = decide_retry(run(), Outcome(state="succeeded"), job(), DEFAULTS, NOW)
     assert (done.state, done.failures) == ("succeeded", "reset")
     for state in ("cancelled", "skipped"):
-        ended = settle(run(), Outcome(state=state), job(retry=Retry(max=5)), DEFAULTS, NOW)
+        ended = decide_retry(run(), Outcome(state=state), job(retry=Retry(max=5)), DEFAULTS, NOW)
         assert (ended.state, ended.failures, ended.next_due_us) == (state, "keep", None)
 
 
 def test_at_most_once_is_never_tried_again():
     definition = job(delivery="at_most_once", retry=Retry(max=5))
-    settled = settle(run(), FAILED, definition, DEFAULTS, NOW)
-    assert settled.next_due_us is None
-    assert settled.failures == "count"
+    decision = decide_retry(run(), FAILED, definition, DEFAULTS, NOW)
+    assert decision.next_due_us is None
+    assert decision.failures == "count"
 
 
 def test_recovery_by_policy():

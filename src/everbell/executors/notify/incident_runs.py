@@ -1,4 +1,4 @@
-"""Reads the runs of an event's spell: those that failed or were missed since the job worked."""
+"""Reads the runs of an event's incident: those that failed or were missed since the job worked."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ OTHERS_MAX = 100
 """How many rows are read besides the failures: missed slots, overlapping runs, and a success."""
 
 
-class SpellRuns(NamedTuple):
-    """What the newest rows of a job say about a spell. A time is None if it is unknown."""
+class IncidentRuns(NamedTuple):
+    """What the newest rows of a job say about an incident. A time is None if it is unknown."""
 
     undone: Sequence[Run] = ()
     first_slot_us: int | None = None
@@ -36,14 +36,14 @@ def end_order(run: Run) -> tuple[int, RunKey]:
     return run.finished_us or run.key.slot_us, run.key
 
 
-async def read_spell(store: Store, event: AlertEvent, run: Run | None) -> SpellRuns:
-    """Read the spell of an event, whose run may not be stored. Raises StoreError.
+async def read_incident(store: Store, event: AlertEvent, run: Run | None) -> IncidentRuns:
+    """Read the incident of an event, whose run may not be stored. Raises StoreError.
 
     The message may be sent much later, so runs that ended after the event don't count.
     """
     failures = 0 if event.on == "missed" else event.failures
     if failures > STREAK_MAX or (run is None and event.on != "recovered"):
-        return SpellRuns()
+        return IncidentRuns()
     # The end of a run may be stored with a slightly later time than its event.
     until_us = event.at_us if run is None else max(event.at_us, run.finished_us or 0)
     where = RunFilter(
@@ -69,7 +69,7 @@ async def read_spell(store: Store, event: AlertEvent, run: Run | None) -> SpellR
     failed = [row for row in ended if row.state in FAILED]
     knows_first_failure = 0 < failures <= len(failed)  # retention may have deleted it
     tried_us = [slot_in_key(row.key) or 0 for row in rows if row.state != "missed"]
-    return SpellRuns(
+    return IncidentRuns(
         undone=undone,
         first_slot_us=first_slot_us if has_start and has_all_failures else None,
         failing_since_us=failed[failures - 1].key.slot_us if knows_first_failure else None,

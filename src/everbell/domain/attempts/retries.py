@@ -16,7 +16,7 @@ from everbell.domain.job import (
     Retry,
 )
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.run import PLANNED, Outcome, Run, Settlement
+from everbell.domain.run import PLANNED, Outcome, RetryDecision, Run
 from everbell.domain.runs.keys import is_of_slot, repeats_slot
 from everbell.domain.runs.run_rules import awaits_retry
 
@@ -126,17 +126,17 @@ def retry_delay_s(retry: Retry, run: Run) -> float:
     return delay * (1 - retry.jitter * int.from_bytes(digest, "big") / 2**64)
 
 
-def settle(
+def decide_retry(
     run: Run, outcome: Outcome, definition: Definition, defaults: Defaults, now_us: int
-) -> Settlement:
+) -> RetryDecision:
     """Decide how a run continues after an outcome: it ends, or is retried.
 
     ``at_most_once`` is never retried, because a failed target may have done its work.
     """
     if outcome.state == "succeeded":
-        return Settlement(state="succeeded", failures="reset")
+        return RetryDecision(state="succeeded", failures="reset")
     if outcome.state in {"cancelled", "skipped"}:
-        return Settlement(state=outcome.state)
+        return RetryDecision(state=outcome.state)
     retry = retry_of(definition, defaults)
     may_retry = outcome.retryable and definition.delivery == "at_least_once"
     if may_retry and outcome.state in retry.on and run.used_retries < retry.max:
@@ -146,8 +146,10 @@ def settle(
             # The smaller value first: NaN loses every comparison and so has no effect.
             delay_s = max(delay_s, min(outcome.retry_after_s, RETRY_AFTER_MAX_S))
         due_us = now_us + int(delay_s * US)
-        return Settlement(state=outcome.state, next_due_us=due_us, is_put_off=delay_s > backoff_s)
-    return Settlement(
+        return RetryDecision(
+            state=outcome.state, next_due_us=due_us, is_put_off=delay_s > backoff_s
+        )
+    return RetryDecision(
         state=outcome.state, failures="count", park_after=definition.on_failure.park_after
     )
 
