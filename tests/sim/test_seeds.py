@@ -18,7 +18,8 @@ DEEP_SEEDS = (
 
 
 @pytest.mark.parametrize(
-    "seed", [*FOUND_BUGS, *(pytest.param(seed, marks=pytest.mark.deep) for seed in DEEP_SEEDS)]
+    "seed",
+    [*FOUND_BUGS, *(pytest.param(seed, marks=pytest.mark.deep) for seed in DEEP_SEEDS)],
 )
 def test_all_promises_hold_in_simulated_clusters(seed):
     broken = simulate(draw(seed, minutes=1.5, agents=0, needs=False)).violations

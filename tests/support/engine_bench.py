@@ -27,11 +27,11 @@ from everbell.ports.store import (
     Finish,
     Finished,
     JobFilter,
-    Marked,
     OutputChunk,
     Page,
     RunFilter,
     Store,
+    WriteOutcome,
 )
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
 from support.sim.world import SimSink
@@ -147,7 +147,9 @@ class FakeStore:
             for one in finishes
         ]
 
-    async def mark_running(self, runs: Sequence[tuple[Run, int]], now_us: int) -> list[Marked]:
+    async def mark_running(
+        self, runs: Sequence[tuple[Run, int]], now_us: int
+    ) -> list[WriteOutcome]:
         await self._maybe()
         return ["busy" if run.key.job_id in self.locked else "stored" for run, _ in runs]
 

@@ -83,13 +83,15 @@ async def ledger(store: SqliteStore, plain: Job, held: Job, limited: Job) -> Non
         await store.finish([making.end(run, state=state, code=None, error="bad \0 Ä")], NOW)
     run = await making.claimed(store, plain)
     await store.finish([making.end(run, state="failed", next_due_us=NOW + SEC)], NOW)
-    marks = (
+    unclaimed_slots = (
         making.mark(NOW - 5 * DAY, "missed"),
         making.mark(NOW - 4 * DAY, "skipped"),
         replace(making.mark(NOW - 3 * DAY, "missed"), until_us=NOW - 2 * DAY, count=24),
         making.mark(NOW - DAY, "queued", "overlap"),
     )
-    await store.decide("n2", [making.decision(held, next_us=NOW + DAY, marks=marks)], NOW)
+    await store.decide(
+        "n2", [making.decision(held, next_us=NOW + DAY, unclaimed_slots=unclaimed_slots)], NOW
+    )
     first = making.decision(limited, claims=(making.claim(NOW), making.claim(NOW + SEC)))
     [answer] = await store.decide("n2", [first], NOW)
     await store.mark_running([(answer.runs[0], NOW + 1)], NOW)

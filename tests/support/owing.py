@@ -18,7 +18,9 @@ async def record_slots(store, job_id, now_us, *states):
         job = await store.get_job(job_id)
         decided = decision(job, claims=(claim(slot_us),), next_us=end_us)
         if state == "missed":
-            decided = replace(decided, claims=(), marks=(mark(slot_us, state, "misfire"),))
+            decided = replace(
+                decided, claims=(), unclaimed_slots=(mark(slot_us, state, "misfire"),)
+            )
         [answer] = await store.decide("n1", [decided], slot_us)
         if state != "missed":
             result = {"failures": "count", "error": "HTTP 503"} if state == "failed" else {}

@@ -36,7 +36,7 @@ class RestoreTarget:
         """Return whether there is a database that will be replaced."""
         return self.path.exists()
 
-    def release(self) -> backup.Marks | None:
+    def release(self) -> backup.UsedIds | None:
         """Return numbers that must not be used again. Raises ConflictError if it is in use."""
         return backup.release_file(self.path)
 
@@ -58,10 +58,10 @@ class _Cluster(RestoreTarget):
     def exists(self) -> bool:
         return self.release() is not None
 
-    def release(self) -> backup.Marks | None:
+    def release(self) -> backup.UsedIds | None:
         from everbell.stores.rqlite import copies
 
-        return _with_rqlite(self._loaded, copies.last_marks)
+        return _with_rqlite(self._loaded, copies.last_used_ids)
 
     def replace(self, staged: Path, old: Path) -> None:
         from everbell.stores.rqlite import copies

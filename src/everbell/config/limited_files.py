@@ -97,37 +97,37 @@ def _bracket_problem(text: str, max_values: int, *, is_toml: bool) -> str:
     values = 0
     depth = 0
     dots = 0  # in the latest key or value
-    previous_mark = ""
+    previous_symbol = ""
     is_header = False
     pattern = _TOML if is_toml else _JSON
     for token in pattern.finditer(text):
-        mark = text[token.start()]
-        if mark in "[{":
+        symbol = text[token.start()]
+        if symbol in "[{":
             if is_toml and not outer_depths:
-                is_header = previous_mark != "="
+                is_header = previous_symbol != "="
                 if is_header:
                     depth = 0
             outer_depths.append(depth)
             values += 1
             depth += 1
-            if previous_mark == "=":
+            if previous_symbol == "=":
                 depth += dots
             dots = 0
-        elif mark in "]}":
+        elif symbol in "]}":
             if not outer_depths:
                 return ""  # the parser reports this
             outer_depth = outer_depths.pop()
             # The keys below a header stay at its depth.
             depth = depth + dots if is_header else outer_depth
             dots = 0
-        elif mark not in "=#" or previous_mark == mark or not is_toml:
+        elif symbol not in "=#" or previous_symbol == symbol or not is_toml:
             dots = len(_PARTS.findall(token[0])) - 1 if token.lastgroup else 0
             values += 1 + dots
-        previous_mark = mark
+        previous_symbol = symbol
         if depth > MAX_DEPTH or dots > MAX_DEPTH:
             return _TOO_DEEP
         # Only the `=` shows that the dots were those of a key, not of a number.
-        if mark == "=" and depth + dots > MAX_DEPTH:
+        if symbol == "=" and depth + dots > MAX_DEPTH:
             return _TOO_DEEP
         if values > max_values:
             return _TOO_MANY.format(max_values)

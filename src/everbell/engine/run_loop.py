@@ -46,9 +46,9 @@ from everbell.engine.base.service import Service, until_available
 from everbell.engine.cluster.peer_notifier import PeerNotifier
 from everbell.engine.planning.due_jobs import DueJobReader
 from everbell.engine.planning.late_slots import (
+    with_failed_work,
     with_held_catch_ups,
     with_late_runs,
-    with_listed_marks,
     with_repairs,
     with_reported_slots,
     with_stranded_runs,
@@ -360,7 +360,7 @@ class RunLoop(Service):
 
         ``replacing_ids``: the jobs whose decision replaces their older runs, if it is stored.
         """
-        decisions = with_listed_marks(self._catalog, decisions)
+        decisions = with_failed_work(self._catalog, decisions)
         try:
             answers = await self._store.decide(node_id, decisions, self.clock.now_us())
         except StoreUnknownOutcome:
@@ -384,10 +384,10 @@ class RunLoop(Service):
         self._needs.on_decided(stored)
         self._accept(node_id, claimed)
         queued = [
-            RunKey(mark.slot_us, decision.job_id)
+            RunKey(slot.slot_us, decision.job_id)
             for decision in stored
-            for mark in decision.marks
-            if mark.state == "queued"
+            for slot in decision.unclaimed_slots
+            if slot.state == "queued"
         ]
         if queued:
             self._announce_queued(queued)
@@ -399,7 +399,9 @@ class RunLoop(Service):
         for decision in decisions:
             if decision.job_id not in replacing_ids:
                 continue
-            slot_us = max(mark.slot_us for mark in decision.marks if mark.state == "queued")
+            slot_us = max(
+                slot.slot_us for slot in decision.unclaimed_slots if slot.state == "queued"
+            )
             # The clock may have gone back since the slot was planned.
             self._replaced_until_us[RunKey(slot_us, decision.job_id)] = max(now_us, slot_us)
 
@@ -583,7 +585,7 @@ class RunLoop(Service):
         others = self._other_machines
         if not others.exist or not await others.returns_refused(attempt.run, job):
             return
-        if not attempt.is_marked and not attempt.cancel.is_set():
+        if not attempt.is_start_stored and not attempt.cancel.is_set():
             attempt.started_us = None  # nothing was sent
             self._inflight.give_up([attempt.run])
             self._events.on_unverified()

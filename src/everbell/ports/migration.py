@@ -36,8 +36,8 @@ class Sequences(Record, frozen=True):
 class TargetState(Record, frozen=True):
     """The state of the target before a migration. ``schema`` 0 = it has no tables yet.
 
-    ``rows``: tables with data that would conflict. ``move``: the mark of an earlier migration.
-    ``nodes`` have a valid lease.
+    ``rows``: tables with data that would conflict. ``move``: the record of an earlier
+    migration. ``nodes`` have a valid lease.
     """
 
     schema: int

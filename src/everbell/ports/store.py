@@ -27,7 +27,6 @@ from everbell.domain.ledger.decision import (
     Decision,
     DueJob,
     Release,
-    SlotDecision,
     UndecidedSlots,
 )
 from everbell.domain.ledger.marks import RunCount
@@ -68,7 +67,6 @@ __all__ = [  # noqa: RUF022  (grouped by port)
     "Decision",
     "DueJob",
     "UndecidedSlots",
-    "SlotDecision",
     "NewJob",
     "Page",
     "JobFilter",
@@ -80,7 +78,7 @@ __all__ = [  # noqa: RUF022  (grouped by port)
     "Finish",
     "Verdict",
     "Finished",
-    "Marked",
+    "WriteOutcome",
     "BoundRun",
     "RunStore",
     "OutputChunk",
@@ -124,7 +122,7 @@ class DefinitionStore(SecretStore, LimitStore, DeletedJobStore, PlannedHoldStore
       version raise StoreConflict if the stored one differs.
     - ``change_job`` raises StoreConflict if the stored ``version`` differs from the given one. It
       increases the version, records a JobVersion and sets the cursor.
-    - ``change_job`` also stores the marks of ``undecided``, with the version that it replaces. It
+    - ``change_job`` also stores the slots of ``undecided``, with the version that it replaces. It
       raises StoreConflict if the cursor has changed or a range contains rows. The run ``instead``
       is queued in the same batch. ``ranged_until_us`` of a job is the end of the last range that
       was stored for it.
@@ -318,7 +316,7 @@ class Decided(Record, frozen=True, gc=False):
     ``done``: stored; ``runs`` are the claimed runs. ``blocked``: a claim would exceed
     ``max_active`` runs; nothing was stored. ``stale``: the job was edited, moved, held, disabled or
     deleted, or another process is changing it; nothing was stored. ``overlaps``: there are rows
-    within a range; nothing was stored, and each slot needs its own mark. A claim whose (job, slot)
+    within a range; nothing was stored, and each slot needs its own row. A claim whose (job, slot)
     already exists is left out of ``runs``.
     """
 
@@ -381,7 +379,7 @@ class Verdict(Record, frozen=True):
         return cls(run, "queued", run.reason, has_only_waited=True, waited_for=run.waited_for)
 
 
-Marked = Literal["stored", "stale", "busy"]
+WriteOutcome = Literal["stored", "stale", "busy"]
 
 
 class Finished(Record, frozen=True, gc=False):
@@ -391,7 +389,7 @@ class Finished(Record, frozen=True, gc=False):
     another process has locked the run or its job; try again.
     """
 
-    outcome: Marked
+    outcome: WriteOutcome
     run: Run | None = None
 
 
@@ -535,7 +533,7 @@ class RunStore(Protocol):
 
     async def mark_running(
         self, runs: Sequence[tuple[Run, int]], now_us: int, *, begins: bool = False
-    ) -> list[Marked]:
+    ) -> list[WriteOutcome]:
         """Store that runs started, each with its time (us)."""
         ...
 

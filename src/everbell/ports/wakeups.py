@@ -31,12 +31,12 @@ class WakeUps(Protocol):
 class Writes(Protocol):
     """Reports writes to a database by any process, except the heartbeats of this one."""
 
-    async def mark(self) -> Hashable:
+    async def version(self) -> Hashable:
         """Return a value that each such write changes. Raises StoreError."""
         ...
 
-    async def wait(self, mark: Hashable) -> None:
-        """Return when the mark has changed, or can't be watched. Raises StoreError."""
+    async def wait(self, version: Hashable) -> None:
+        """Return when the version has changed, or can't be watched. Raises StoreError."""
         ...
 
 

@@ -89,14 +89,14 @@ def _read(cert: Path, key: Path) -> ssl.SSLContext:
     return context
 
 
-def _read_pem(path: Path, setting: str, mark: bytes, description: str) -> bytes:
+def _read_pem(path: Path, setting: str, header: bytes, description: str) -> bytes:
     try:
         text = KEYS.read_bytes(path)
     except OSError as error:
         message = f"server.tls.{setting}: can't read {path}: {error.strerror or error}"
         hint = "the user that runs the node must be able to read the file"
         raise ConfigError(message, hint=hint) from error
-    if mark not in text:
+    if header not in text:
         message = f"server.tls.{setting}: {path} does not contain {description}"
         raise ConfigError(message, hint="it must be a PEM file")
     return text

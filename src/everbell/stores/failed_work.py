@@ -56,13 +56,13 @@ def failures_of(ends: Iterable[Finish | Verdict]) -> list[tuple[RunKey, Listing]
     return [(end.run.key, end.listing) for end in ends if end.listing != "no"]
 
 
-def listed_marks(decisions: Iterable[Decision]) -> list[tuple[RunKey, Listing]]:
+def failed_work_of(decisions: Iterable[Decision]) -> list[tuple[RunKey, Listing]]:
     """Return the same for the slots that decisions skip or miss."""
     return [
-        (RunKey(mark.slot_us, decision.job_id), "yes")
+        (RunKey(slot.slot_us, decision.job_id), "yes")
         for decision in decisions
-        if decision.lists_marks
-        for mark in decision.marks
+        if decision.is_failed_work
+        for slot in decision.unclaimed_slots
     ]
 
 

@@ -129,12 +129,12 @@ class Metrics:
     def decided(self, decisions: Sequence[Decision], answers: Sequence[Decided]) -> None:
         """See RunObserver."""
         for decision, answer in zip(decisions, answers, strict=True):
-            if not decision.marks or answer.outcome != "done":
+            if not decision.unclaimed_slots or answer.outcome != "done":
                 continue
-            for mark in decision.marks:
-                if mark.state != "queued":
-                    self.runs[mark.state, mark.trigger] += mark.count
-                    self._count_job(decision.job_id, mark.state, mark.count)
+            for slot in decision.unclaimed_slots:
+                if slot.state != "queued":
+                    self.runs[slot.state, slot.trigger] += slot.count
+                    self._count_job(decision.job_id, slot.state, slot.count)
 
     def lost(self, runs: Sequence[Run]) -> None:
         """See RunObserver."""

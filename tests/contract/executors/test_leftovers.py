@@ -263,4 +263,4 @@ async def test_a_cancel_and_the_end_of_output_can_arrive_in_one_poll(new_program
 
 def test_a_run_has_the_marks_that_earlier_releases_gave_it():
     work = assignment(CommandAction(argv=("true",)))
-    assert connection.marks_of(work) == range(4340472300964806656, 4340472300964872192)
+    assert connection.launch_ids_of(work) == range(4340472300964806656, 4340472300964872192)

@@ -122,8 +122,8 @@ async def test_a_range_keeps_only_its_own_day_until_its_last_slot_expires(
     job = await add_job(store)
     today = await con.fetchval(TODAY)
     first = mark((today - 9) * DAY_US, "missed")
-    marks = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
-    await store.decide("n1", [decision(job, marks=marks)], NOW)
+    unclaimed_slots = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
+    await store.decide("n1", [decision(job, unclaimed_slots=unclaimed_slots)], NOW)
     await ended(store, await add_job(store, "other"), (today - 8) * DAY_US)
     assert await store.purge((today - 3) * DAY_US, 10) == 1
     assert [day for day in await days(con) if day < today] == [today - 9]
@@ -135,8 +135,8 @@ async def test_later_output_of_a_day_that_a_range_keeps_expires_too(store, con):
     job = await add_job(store)
     today = await con.fetchval(TODAY)
     first = mark((today - 9) * DAY_US, "missed")
-    marks = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
-    await store.decide("n1", [decision(job, marks=marks)], NOW)
+    unclaimed_slots = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
+    await store.decide("n1", [decision(job, unclaimed_slots=unclaimed_slots)], NOW)
     await store.purge((today - 3) * DAY_US, 10)
     run = await ended(store, await add_job(store, "other"), first.slot_us)
     await store.purge((today - 2) * DAY_US, 10)

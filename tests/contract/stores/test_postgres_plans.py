@@ -11,7 +11,7 @@ from everbell.core.lookup import all_jobs
 from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
-from everbell.ports.store import JobFilter, Page, RunFilter, Share, SlotDecision, Verdict
+from everbell.ports.store import JobFilter, Page, RunFilter, Share, UnclaimedSlot, Verdict
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.days import DAY_US
 from support.contracts.history import chunk
@@ -87,9 +87,9 @@ async def _hot_path(store: PostgresStore) -> None:
             decision(
                 job,
                 claims=(claim(job.next_slot_us or 0, None),),
-                marks=(
-                    SlotDecision(slot_us=7, state="missed", reason="late"),
-                    SlotDecision(
+                unclaimed_slots=(
+                    UnclaimedSlot(slot_us=7, state="missed", reason="late"),
+                    UnclaimedSlot(
                         slot_us=LONG_AGO,
                         until_us=LONG_AGO + 9,
                         state="missed",

@@ -24,11 +24,11 @@ async def add_daily_job(world, name, *, ranged_days=0):
     world.clock.us = now_us
     job = await world.store.get_job(created["id"])
     slots_us = range(job.next_slot_us, now_us, DAY_US)
-    marks = [mark(slot_us, "skipped", "held") for slot_us in slots_us]
+    unclaimed_slots = [mark(slot_us, "skipped", "held") for slot_us in slots_us]
     if ranged_days:
-        whole = replace(marks[0], until_us=slots_us[ranged_days - 1], count=ranged_days)
-        marks[:ranged_days] = [whole]
-    skipped = decision(job, marks=tuple(marks), next_us=slots_us[-1] + DAY_US)
+        whole = replace(unclaimed_slots[0], until_us=slots_us[ranged_days - 1], count=ranged_days)
+        unclaimed_slots[:ranged_days] = [whole]
+    skipped = decision(job, unclaimed_slots=tuple(unclaimed_slots), next_us=slots_us[-1] + DAY_US)
     await world.store.decide("n1", [skipped], now_us)
 
 

@@ -1,7 +1,7 @@
 """Verify over the API: what adds up, what does not, and what explains it."""
 
 from everbell.core.ledger import note_deletion
-from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, UnclaimedSlot
 from everbell.domain.run import RunKey
 from everbell.ports.store import Finish
 from everbell.shapes.times import iso
@@ -13,7 +13,7 @@ SEC = 1_000_000
 MINUTE = 60 * SEC
 
 
-async def decide(world, job_id, *, claims=(), marks=(), next_us):
+async def decide(world, job_id, *, claims=(), unclaimed_slots=(), next_us):
     job = await world.store.get_job(job_id)
     decision = Decision(
         job_id=job.id,
@@ -24,7 +24,7 @@ async def decide(world, job_id, *, claims=(), marks=(), next_us):
         claims=tuple(
             Claim(slot_us=slot, due_us=slot, trigger="schedule", max_active=None) for slot in claims
         ),
-        marks=tuple(marks),
+        unclaimed_slots=tuple(unclaimed_slots),
     )
     (answer,) = await world.store.decide("n1", [decision], world.clock.us)
     assert answer.outcome == "done"
@@ -50,11 +50,15 @@ async def test_a_ledger_that_adds_up(world):
     job_id, first = await every_minute(world)
     world.clock.us = first + 30 * MINUTE
     slots = [first + n * MINUTE for n in range(31)]
-    whole = SlotDecision(
+    whole = UnclaimedSlot(
         slot_us=slots[3], state="missed", reason="misfire", until_us=slots[22], count=20
     )
     await decide(
-        world, job_id, claims=slots[:3] + slots[23:], marks=[whole], next_us=slots[-1] + MINUTE
+        world,
+        job_id,
+        claims=slots[:3] + slots[23:],
+        unclaimed_slots=[whole],
+        next_us=slots[-1] + MINUTE,
     )
     got = await verified(world)
     assert (got["jobs"], got["slots"]) == (1, 30)
@@ -138,10 +142,12 @@ async def test_what_is_no_longer_kept_is_not_missed(world):
     days = 86_400 * SEC
     slots = [first + n * MINUTE for n in range(24 * 60)]
     world.clock.us = slots[-1] + 10 * SEC
-    whole = SlotDecision(
+    whole = UnclaimedSlot(
         slot_us=slots[0], state="missed", reason="x", until_us=slots[700], count=701
     )
-    await decide(world, job_id, marks=[whole], claims=slots[701:], next_us=slots[-1] + MINUTE)
+    await decide(
+        world, job_id, unclaimed_slots=[whole], claims=slots[701:], next_us=slots[-1] + MINUTE
+    )
     world.clock.us = slots[650] + 30 * days
     assert await world.store.purge(world.clock.us - 30 * days, 1000) == 0, "it has recent slots"
     got = await verified(world)
@@ -170,14 +176,16 @@ async def test_a_long_verification_continues_in_the_next_request(world, monkeypa
     first = (await world.store.get_job(jobs[0])).next_slot_us
     slots = [first + n * MINUTE for n in range(50)]
     world.clock.us = slots[-1] + 10 * SEC
-    whole = SlotDecision(
+    whole = UnclaimedSlot(
         slot_us=slots[15], state="missed", reason="x", until_us=slots[34], count=20
     )
     for job_id in jobs:
         kept = slots[:15] + slots[35:]
         if job_id == jobs[1]:
             kept.remove(slots[40])
-        await decide(world, job_id, claims=kept, marks=[whole], next_us=slots[-1] + MINUTE)
+        await decide(
+            world, job_id, claims=kept, unclaimed_slots=[whole], next_us=slots[-1] + MINUTE
+        )
     parts, cursor = [], ""
     while cursor is not None:
         parts.append(await verified(world, f"?cursor={cursor}" if cursor else ""))

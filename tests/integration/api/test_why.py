@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import PythonAction
-from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, UnclaimedSlot
 from everbell.domain.reasons import RETIRED
 from everbell.ports.store import Finish
 from support.contracts.making import node
@@ -14,7 +14,7 @@ SEC = 1_000_000
 MINUTE = 60 * SEC
 
 
-async def decide(world, job_id, claims=(), marks=(), next_us=None, **ends):
+async def decide(world, job_id, claims=(), unclaimed_slots=(), next_us=None, **ends):
     job = await world.store.get_job(job_id)
     decision = Decision(
         job_id=job.id,
@@ -25,7 +25,7 @@ async def decide(world, job_id, claims=(), marks=(), next_us=None, **ends):
         claims=tuple(
             Claim(slot_us=slot, due_us=slot, trigger="schedule", max_active=None) for slot in claims
         ),
-        marks=tuple(marks),
+        unclaimed_slots=tuple(unclaimed_slots),
     )
     (answer,) = await world.store.decide("n1", [decision], world.clock.us)
     for run in answer.runs:
@@ -46,12 +46,12 @@ async def test_what_happened_to_slots(world):
     first = (await world.store.get_job(job_id)).next_slot_us
     slots = [first + n * MINUTE for n in range(40)]
     world.clock.us = slots[30]
-    marks = [
-        SlotDecision(slot_us=slots[1], state="skipped", reason="overlap"),
-        SlotDecision(slot_us=slots[2], state="missed", reason="x", until_us=slots[20], count=19),
+    unclaimed_slots = [
+        UnclaimedSlot(slot_us=slots[1], state="skipped", reason="overlap"),
+        UnclaimedSlot(slot_us=slots[2], state="missed", reason="x", until_us=slots[20], count=19),
     ]
     await decide(
-        world, job_id, [slots[0]], marks, slots[21], finished_us=slots[1] + SEC, state="failed",
+        world, job_id, [slots[0]], unclaimed_slots, slots[21], finished_us=slots[1] + SEC, state="failed",
         error="exit status 3", code=3,
     )  # fmt: skip
     got = await asked(world, job_id, "2026-02-02T02:41:00Z")

@@ -73,7 +73,11 @@ def own_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.fixture(
     scope="module",
-    params=["sync", "async", pytest.param("javascript", marks=pytest.mark.requires("node"))],
+    params=[
+        "sync",
+        "async",
+        pytest.param("javascript", marks=pytest.mark.requires("node")),
+    ],
 )
 def caller(request: pytest.FixtureRequest, own_node: NodeProcess) -> Iterator[Caller]:
     key = own_node.headers["x-api-key"]

@@ -39,8 +39,12 @@ async def jobs_with_runs(store):
     await claimed(store, mixed)
     await store.enqueue(replace(new_run(mixed), input="{}"), NOW)
     many = await add_job(store, "many")
-    marks = tuple(mark(NOW + slot * SEC, "skipped") for slot in range(RUNS_OF_JOB_MAX + 2))
-    await store.decide("n1", [decision(many, marks=marks, next_us=NOW + 99 * SEC)], NOW)
+    unclaimed_slots = tuple(
+        mark(NOW + slot * SEC, "skipped") for slot in range(RUNS_OF_JOB_MAX + 2)
+    )
+    await store.decide(
+        "n1", [decision(many, unclaimed_slots=unclaimed_slots, next_us=NOW + 99 * SEC)], NOW
+    )
     return [mixed, many, await add_job(store, "none")]
 
 

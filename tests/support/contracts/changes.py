@@ -58,9 +58,12 @@ class ChangesContract:
 
     async def test_undecided_slots_are_marked_under_the_old_version(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW - 3 * SEC)
-        marks = (mark(NOW - 3 * SEC, "skipped", "disabled"), mark(NOW - SEC, "skipped", "disabled"))
+        unclaimed_slots = (
+            mark(NOW - 3 * SEC, "skipped", "disabled"),
+            mark(NOW - SEC, "skipped", "disabled"),
+        )
         off = replace(job, enabled=False, next_slot_us=None)
-        undecided = UndecidedSlots(cursor_us=NOW - 3 * SEC, marks=marks)
+        undecided = UndecidedSlots(cursor_us=NOW - 3 * SEC, unclaimed_slots=unclaimed_slots)
         await store.change_job(off, 1, NOW, undecided)
         found = await store.list_runs(RunFilter(), 10)
         assert [(run.key.slot_us, run.state, run.reason, run.version) for run in found] == [
@@ -72,9 +75,11 @@ class ChangesContract:
     async def test_the_cursor_guards_a_change_without_marks(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
         with pytest.raises(StoreConflict):
-            await store.change_job(job, 1, NOW, UndecidedSlots(cursor_us=AHEAD - SEC, marks=()))
+            await store.change_job(
+                job, 1, NOW, UndecidedSlots(cursor_us=AHEAD - SEC, unclaimed_slots=())
+            )
         pinned = replace(job, definition=replace(job.definition, pins=(Pin(calendar_us=AHEAD),)))
-        await store.change_job(pinned, 1, NOW, UndecidedSlots(cursor_us=AHEAD, marks=()))
+        await store.change_job(pinned, 1, NOW, UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=()))
         assert (await store.get_job(job.id)).definition == pinned.definition
         assert (await store.job_versions(job.id))[-1].definition.pins == pinned.definition.pins
 
@@ -82,7 +87,7 @@ class ChangesContract:
         job = await add_job(store, cursor=AHEAD)
         instead = ReplacementRun(at_us=NOW + SEC, trigger_id="i1", reason="instead")
         undecided = UndecidedSlots(
-            cursor_us=AHEAD, marks=(mark(AHEAD, "skipped"),), instead=instead
+            cursor_us=AHEAD, unclaimed_slots=(mark(AHEAD, "skipped"),), instead=instead
         )
         with pytest.raises(StoreConflict):
             await store.change_job(job, 7, NOW, undecided)
@@ -99,7 +104,7 @@ class ChangesContract:
         job = await add_job(store, cursor=AHEAD)
         instead = ReplacementRun(at_us=NOW, trigger_id="i1", reason="needs: moved", wait_us=SEC)
         await store.change_job(
-            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, marks=(), instead=instead)
+            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=(), instead=instead)
         )
         assert await store.take_queued("n1", NOW, 10) == []
         [waiting] = await store.waiting_runs(NOW, 10)
@@ -110,7 +115,7 @@ class ChangesContract:
         job = await add_job(store, cursor=AHEAD)
         instead = ReplacementRun(at_us=NOW, trigger_id="i1", reason="")
         await store.change_job(
-            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, marks=(), instead=instead)
+            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=(), instead=instead)
         )
         await store.change_job(replace(job, enabled=False), 2, NOW)
         assert await store.take_queued("n1", NOW, 10) == []
@@ -133,7 +138,9 @@ class ChangesContract:
 
     async def test_slots_that_were_decided_meanwhile_are_a_conflict(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW)
-        undecided = UndecidedSlots(cursor_us=NOW - SEC, marks=(mark(NOW - SEC, "skipped"),))
+        undecided = UndecidedSlots(
+            cursor_us=NOW - SEC, unclaimed_slots=(mark(NOW - SEC, "skipped"),)
+        )
         with pytest.raises(StoreConflict):
             await store.change_job(replace(job, enabled=False), 1, NOW, undecided)
         assert await store.get_job(job.id) == job
@@ -144,7 +151,7 @@ class ChangesContract:
         await claimed(store, job)
         await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
         whole = replace(mark(NOW - SEC, "skipped"), until_us=NOW + SEC, count=3)
-        undecided = UndecidedSlots(cursor_us=NOW - SEC, marks=(whole,))
+        undecided = UndecidedSlots(cursor_us=NOW - SEC, unclaimed_slots=(whole,))
         with pytest.raises(StoreConflict):
             await store.change_job(replace(job, enabled=False), 2, NOW, undecided)
         assert len(await store.list_runs(RunFilter(), 10)) == 1

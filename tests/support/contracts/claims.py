@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.ledger.decision import SlotDecision, UndecidedSlots
+from everbell.domain.ledger.decision import UnclaimedSlot, UndecidedSlots
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Claim, Decision, RunFilter, Share, Store
 from support.contracts.making import (
@@ -102,11 +102,13 @@ class ClaimsContract:
 
     async def test_marks_are_stored_before_claims(self, store: Store) -> None:
         job = await add_job(store)
-        missed = SlotDecision(
+        missed = UnclaimedSlot(
             slot_us=NOW - 9 * SEC, state="missed", reason="down", until_us=NOW - SEC, count=9
         )
-        marks = (missed, mark(NOW, "skipped", "busy"), mark(NOW + SEC, "queued", "waits"))
-        given = decision(job, marks=marks, claims=(claim(NOW), claim(NOW + 2 * SEC)))
+        unclaimed_slots = (missed, mark(NOW, "skipped", "busy"), mark(NOW + SEC, "queued", "waits"))
+        given = decision(
+            job, unclaimed_slots=unclaimed_slots, claims=(claim(NOW), claim(NOW + 2 * SEC))
+        )
         [answer] = await store.decide("n1", [given], NOW)
         assert [run.key.slot_us for run in answer.runs] == [NOW + 2 * SEC]
         runs = await store.list_runs(RunFilter(), 10)
@@ -122,11 +124,12 @@ class ClaimsContract:
     async def test_a_job_knows_how_far_its_ranges_reach(self, store: Store) -> None:
         job = await add_job(store)
         whole = replace(mark(NOW - 9 * SEC, "missed"), until_us=NOW - SEC, count=9)
-        await store.decide("n1", [decision(job, marks=(whole,), next_us=NOW)], NOW)
+        await store.decide("n1", [decision(job, unclaimed_slots=(whole,), next_us=NOW)], NOW)
         job = await store.get_job(job.id)
         assert job.ranged_until_us == NOW - SEC
         behind = UndecidedSlots(
-            cursor_us=NOW, marks=(replace(mark(NOW, "skipped"), until_us=NOW + SEC, count=2),)
+            cursor_us=NOW,
+            unclaimed_slots=(replace(mark(NOW, "skipped"), until_us=NOW + SEC, count=2),),
         )
         changed = await store.change_job(replace(job, enabled=False), 1, NOW, behind)
         assert changed.ranged_until_us == NOW + SEC
@@ -156,11 +159,11 @@ class ClaimsContract:
         await store.enqueue(new_run(job, due=NOW + 90 * SEC), NOW)
         back = await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
         whole = replace(mark(NOW - SEC, "missed"), until_us=NOW, count=2)
-        [answer] = await store.decide("n1", [decision(back, marks=(whole,))], NOW)
+        [answer] = await store.decide("n1", [decision(back, unclaimed_slots=(whole,))], NOW)
         assert answer.outcome == "overlaps"
         assert await store.get_job(job.id) == back
         singles = (mark(NOW - SEC, "missed"), mark(NOW, "missed"))
-        [answer] = await store.decide("n1", [decision(back, marks=singles)], NOW)
+        [answer] = await store.decide("n1", [decision(back, unclaimed_slots=singles)], NOW)
         assert answer.outcome == "done"
         runs = await store.list_runs(RunFilter(), 10)
         assert [(run.key.slot_us, run.state) for run in runs if not run.key.trigger_id] == [
@@ -173,7 +176,7 @@ class ClaimsContract:
         self, store: Store, off: str
     ) -> None:
         job = await add_job(store)
-        given = decision(job, marks=(mark(NOW - 1, "skipped"),), claims=(claim(NOW),))
+        given = decision(job, unclaimed_slots=(mark(NOW - 1, "skipped"),), claims=(claim(NOW),))
         wrong = {
             "version": replace(given, version=2),
             "cursor": replace(given, cursor_us=NOW + 1),
@@ -194,7 +197,9 @@ class ClaimsContract:
     async def test_a_claim_over_the_limit_blocks_the_whole_decision(self, store: Store) -> None:
         job = await add_job(store)
         given = decision(
-            job, marks=(mark(NOW - 1, "missed"),), claims=(claim(NOW, 1), claim(NOW + 1, 1))
+            job,
+            unclaimed_slots=(mark(NOW - 1, "missed"),),
+            claims=(claim(NOW, 1), claim(NOW + 1, 1)),
         )
         [answer] = await store.decide("n1", [given], NOW)
         assert (answer.outcome, answer.runs) == ("blocked", ())
@@ -214,7 +219,7 @@ class ClaimsContract:
         await store.finish([end(run)], NOW)
         back = replace(await store.get_job(job.id), definition=definition("x"), next_slot_us=NOW)
         job = await store.change_job(back, 1, NOW)
-        given = decision(job, marks=(mark(NOW, "skipped"),), claims=(claim(NOW, 1),))
+        given = decision(job, unclaimed_slots=(mark(NOW, "skipped"),), claims=(claim(NOW, 1),))
         [answer] = await store.decide("n2", [given], NOW)
         assert (answer.outcome, answer.runs) == ("done", ())
         assert [it.state for it in await store.list_runs(RunFilter(), 10)] == ["succeeded"]

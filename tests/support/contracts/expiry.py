@@ -129,15 +129,15 @@ class Filler:
         job = await self._job()
         until_us = BEFORE + offset_us
         first = mark(until_us - self._days(2), self.chance.choice(("missed", "skipped")))
-        marks = (replace(first, until_us=until_us, count=9),)
-        await self.store.decide("n1", [decision(job, marks=marks)], TODAY)
+        unclaimed_slots = (replace(first, until_us=until_us, count=9),)
+        await self.store.decide("n1", [decision(job, unclaimed_slots=unclaimed_slots)], TODAY)
         await self._expect_run(RunKey(first.slot_us, job.id), offset_us < 0)
 
     async def slot_skipped_in_advance(self, offset_us: int) -> None:
         """By its slot, however long ago it was skipped."""
         job = await self._job()
         skipped = mark(BEFORE + offset_us, "skipped", "by_hand")
-        await self.store.decide("n1", [decision(job, marks=(skipped,))], NOW)
+        await self.store.decide("n1", [decision(job, unclaimed_slots=(skipped,))], NOW)
         await self._expect_run(RunKey(skipped.slot_us, job.id), offset_us < 0)
 
     async def cancelled_future_run(self, offset_us: int) -> None:

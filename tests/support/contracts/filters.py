@@ -70,7 +70,7 @@ class FiltersContract:
         await add_job(store, "h", cursor=None, run_on="each", **once)
         await add_job(store, "i", **once)
         runs = [await claimed(store, job) for job in (a, b, c)]
-        await store.decide("n1", [decision(d, marks=(mark(NOW, "missed"),))], NOW)
+        await store.decide("n1", [decision(d, unclaimed_slots=(mark(NOW, "missed"),))], NOW)
         for job in await store.get_jobs([a.id, b.id, c.id, d.id]):
             await store.change_job(replace(job, next_slot_us=None), 1, NOW)
         await store.finish(
@@ -208,7 +208,9 @@ class FiltersContract:
             await store.finish([end(run, started_us=run.key.slot_us + late_us)], NOW)
         gap = replace(mark(NOW + 180 * SEC, "missed"), until_us=NOW + 900 * SEC, count=13)
         job = await store.get_job(job.id)
-        await store.decide("n1", [decision(job, marks=(gap,), next_us=NOW + 960 * SEC)], NOW)
+        await store.decide(
+            "n1", [decision(job, unclaimed_slots=(gap,), next_us=NOW + 960 * SEC)], NOW
+        )
         await store.enqueue(new_run(job), NOW)
         found = await store.count_runs(RunFilter(from_us=NOW), 120 * SEC)
         first = NOW // (120 * SEC)

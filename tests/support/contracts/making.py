@@ -7,7 +7,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from everbell.domain.job import CommandAction, Definition, Job
-from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, UnclaimedSlot
 from everbell.domain.records import Credential, Hold, Node, Project
 from everbell.domain.run import Run, RunKey, Trigger
 from everbell.ports.store import Finish, NewJob, NewRun, Page, Store
@@ -78,9 +78,9 @@ def claim(slot_us: int, max_active: int | None = None) -> Claim:
 
 def mark(
     slot_us: int, state: Literal["skipped", "missed", "queued"], reason: str = "because"
-) -> SlotDecision:
+) -> UnclaimedSlot:
     """Return a mark of one slot."""
-    return SlotDecision(slot_us=slot_us, state=state, reason=reason)
+    return UnclaimedSlot(slot_us=slot_us, state=state, reason=reason)
 
 
 def decision(job: Job, *, next_us: int | None = None, **values: Any) -> Decision:

@@ -28,8 +28,8 @@ from everbell.ports.store import (
     Page,
     RunFilter,
     Share,
-    SlotDecision,
     Store,
+    UnclaimedSlot,
     Verdict,
 )
 from support.memory_store import MemoryStore
@@ -262,8 +262,8 @@ class Model(RuleBasedStateMachine):
                         st.sampled_from([(0,), (0,), (0, 1), (1,), (0, 1, 2), (0, 0), ()])
                     )
                 ),
-                marks=tuple(
-                    SlotDecision(
+                unclaimed_slots=tuple(
+                    UnclaimedSlot(
                         slot_us=job.next_slot_us + at,
                         state=data.draw(st.sampled_from(["skipped", "missed", "queued"])),
                         reason="because",

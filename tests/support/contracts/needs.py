@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from everbell.domain.health.health import OVERDUE_US
 from everbell.domain.job import Needs
-from everbell.domain.ledger.decision import SlotDecision
+from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.run import RunKey
 from everbell.ports.needs import MovedWait
 from everbell.ports.store import RunFilter
@@ -27,11 +27,13 @@ HOUR = 3600 * SEC
 
 
 def waits(slot_us, due_us=NOW + HOUR):
-    return SlotDecision(slot_us=slot_us, state="queued", reason="needs", due_us=due_us)
+    return UnclaimedSlot(slot_us=slot_us, state="queued", reason="needs", due_us=due_us)
 
 
-async def decide(store, job, *marks):
-    [answer] = await store.decide("n1", [decision(await store.get_job(job.id), marks=marks)], NOW)
+async def decide(store, job, *unclaimed_slots):
+    [answer] = await store.decide(
+        "n1", [decision(await store.get_job(job.id), unclaimed_slots=unclaimed_slots)], NOW
+    )
     assert answer.outcome == "done"
 
 
@@ -154,7 +156,9 @@ class NeedsContract:
 
     async def test_lateness_and_stalls_count_from_the_end_of_the_wait(self, store):
         job = await add_job(store)
-        await store.decide("n1", [decision(job, next_us=NOW + 9 * HOUR, marks=(waits(NOW),))], NOW)
+        await store.decide(
+            "n1", [decision(job, next_us=NOW + 9 * HOUR, unclaimed_slots=(waits(NOW),))], NOW
+        )
 
         async def stalled(now_us):
             return await store.suspects(now_us, now_us - OVERDUE_US, 10)

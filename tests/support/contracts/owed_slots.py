@@ -16,8 +16,10 @@ class OwedSlotsContract:
     async def test_runs_that_are_not_done_are_read_oldest_first(self, store):
         job = await add_job(store)
         reasons = ("held", "nothing_to_do", "overlap", "backlog")
-        marks = [mark(NOW + n * SEC, "skipped", reason) for n, reason in enumerate(reasons)]
-        await store.decide("n1", [decision(job, marks=tuple(marks))], NOW)
+        unclaimed_slots = [
+            mark(NOW + n * SEC, "skipped", reason) for n, reason in enumerate(reasons)
+        ]
+        await store.decide("n1", [decision(job, unclaimed_slots=tuple(unclaimed_slots))], NOW)
         await failed(store, job, "good", state="succeeded")
 
         where = RunFilter(without_done=True, oldest_first=True)

@@ -217,8 +217,8 @@ class PlacementContract:
         short, foreign = await add_jobs(
             store, new_job("short", run_on="host=a"), new_job("far", other.id, run_on="host=a")
         )
-        marks = tuple(mark(NOW - SEC + it, "queued") for it in range(BOUND_MAX + 5))
-        await store.decide("n1", [decision(long, marks=marks)], NOW)
+        unclaimed_slots = tuple(mark(NOW - SEC + it, "queued") for it in range(BOUND_MAX + 5))
+        await store.decide("n1", [decision(long, unclaimed_slots=unclaimed_slots)], NOW)
         for job in (short, foreign):
             await store.enqueue(new_run(job), NOW)
         found = [it.key.job_id for it in await store.bound_queue(["host=a"], NOW)]

@@ -57,9 +57,11 @@ class RetriesContract:
         job = await store.get_job(job.id)
         [due] = await store.due(DUE, 10)
         assert (due.active, due.queued) == (1, 0)
-        marks = (mark(NOW - SEC, "skipped"),) if with_mark else ()
+        unclaimed_slots = (mark(NOW - SEC, "skipped"),) if with_mark else ()
         for max_active, outcome in ((1, "blocked"), (2, "done")):
-            next_slot = decision(job, claims=(claim(job.next_slot_us, max_active),), marks=marks)
+            next_slot = decision(
+                job, claims=(claim(job.next_slot_us, max_active),), unclaimed_slots=unclaimed_slots
+            )
             [answer] = await store.decide("n1", [next_slot], NOW)
             assert answer.outcome == outcome
 

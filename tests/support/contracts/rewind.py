@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import Rights
-from everbell.domain.ledger.decision import SlotDecision
+from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.ledger.rewind import AHEAD_US, AheadJob, decided_too_early, rewind
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import later_key
@@ -48,7 +48,7 @@ class RewindContract:
     async def test_nothing_is_ahead_while_the_clock_is_right(self, store: Store) -> None:
         job = await add_job(store, schedule="* * * * *")
         past = (mark(NOW - SEC, "missed"), mark(NOW, "skipped"))
-        await store.decide("n", [decision(job, marks=past, next_us=NOW + 60 * SEC)], NOW)
+        await store.decide("n", [decision(job, unclaimed_slots=past, next_us=NOW + 60 * SEC)], NOW)
         assert await store.ahead_jobs(NOW, 10) == []
         assert await undo(store) == 0
         assert len(await store.list_runs(RunFilter(), 10)) == 2
@@ -60,12 +60,14 @@ class RewindContract:
             store, new_job("a", schedule="* * * * *"), new_job("b", schedule="* * * * *")
         )
         slot = NOW + 60 * SEC
-        marks = (
+        unclaimed_slots = (
             mark(slot, "missed"),
             mark(slot + 60 * SEC, "skipped", "overlap"),
             mark(slot + 120 * SEC, "queued", "worker"),
         )
-        await store.decide("n", [decision(job, marks=marks, next_us=LATER)], LATER)
+        await store.decide(
+            "n", [decision(job, unclaimed_slots=unclaimed_slots, next_us=LATER)], LATER
+        )
         assert await store.ahead_jobs(NOW, 10) == [AheadJob(job_id=job.id, first_us=slot)]
         assert await undo(store) == 1
         assert await store.list_runs(RunFilter(), 10) == []
@@ -78,10 +80,10 @@ class RewindContract:
     ) -> None:
         job = await add_job(store, schedule="@every 1s")
         begin = NOW - 5 * SEC
-        many = SlotDecision(
+        many = UnclaimedSlot(
             slot_us=begin, state="missed", reason="misfire", until_us=LATER - SEC, count=3605
         )
-        await store.decide("n", [decision(job, marks=(many,), next_us=LATER)], LATER)
+        await store.decide("n", [decision(job, unclaimed_slots=(many,), next_us=LATER)], LATER)
         assert await store.ahead_jobs(NOW, 10) == [AheadJob(job_id=job.id, first_us=begin)]
         assert await undo(store) == 1
         assert await store.list_runs(RunFilter(), 10) == []
@@ -94,10 +96,12 @@ class RewindContract:
         self, store: Store
     ) -> None:
         job = await add_job(store, schedule="* * * * * *")
-        many = SlotDecision(
+        many = UnclaimedSlot(
             slot_us=NOW + SEC, state="missed", reason="misfire", until_us=LATER, count=3600
         )
-        await store.decide("n", [decision(job, marks=(many,), next_us=LATER + SEC)], LATER)
+        await store.decide(
+            "n", [decision(job, unclaimed_slots=(many,), next_us=LATER + SEC)], LATER
+        )
         disabled = replace(await store.get_job(job.id), enabled=False, next_slot_us=None)
         await store.change_job(disabled, 1, NOW + 3 * SEC + 1)
         assert await undo(store, NOW + 10 * SEC) == 1
@@ -109,10 +113,12 @@ class RewindContract:
         self, store: Store
     ) -> None:
         job = await add_job(store, schedule="* * * * * *")
-        many = SlotDecision(
+        many = UnclaimedSlot(
             slot_us=NOW + SEC, state="missed", reason="misfire", until_us=LATER, count=3600
         )
-        await store.decide("n", [decision(job, marks=(many,), next_us=LATER + SEC)], LATER)
+        await store.decide(
+            "n", [decision(job, unclaimed_slots=(many,), next_us=LATER + SEC)], LATER
+        )
         # The last change is made while the correction runs.
         for second, enabled in ((3, True), (5, False), (10, True)):
             job = replace(await store.get_job(job.id), enabled=enabled)
@@ -132,7 +138,10 @@ class RewindContract:
         job = await add_job(store, schedule="* * * * *")
         slot = NOW + 60 * SEC
         both = decision(
-            job, marks=(mark(slot, "missed"),), claims=(claim(slot + 60 * SEC),), next_us=LATER
+            job,
+            unclaimed_slots=(mark(slot, "missed"),),
+            claims=(claim(slot + 60 * SEC),),
+            next_us=LATER,
         )
         [answer] = await store.decide("n", [both], LATER)
         done = end(answer.runs[0], started_us=LATER + 1, finished_us=LATER + 2)
@@ -155,8 +164,10 @@ class RewindContract:
 
     async def test_what_a_person_skipped_stays_skipped(self, store: Store) -> None:
         job = await add_job(store, schedule="* * * * *")
-        marks = (mark(NOW + 60 * SEC, "skipped", "by_hand: holiday"),)
-        await store.decide("n", [decision(job, marks=marks, next_us=NOW + 120 * SEC)], NOW)
+        unclaimed_slots = (mark(NOW + 60 * SEC, "skipped", "by_hand: holiday"),)
+        await store.decide(
+            "n", [decision(job, unclaimed_slots=unclaimed_slots, next_us=NOW + 120 * SEC)], NOW
+        )
         assert await store.ahead_jobs(NOW, 10) == []
         await undo(store)
         assert len(await store.list_runs(RunFilter(), 10)) == 1
@@ -205,7 +216,7 @@ class RewindContract:
         self, store: Store
     ) -> None:
         job = await add_job(store, schedule="* * * * *")
-        early = decision(job, marks=(mark(NOW + 60 * SEC, "missed"),), next_us=LATER)
+        early = decision(job, unclaimed_slots=(mark(NOW + 60 * SEC, "missed"),), next_us=LATER)
         await store.decide("n", [early], LATER)
         stale = rewind(job, NOW + 60 * SEC, NOW)
         assert await store.rewind([stale], NOW) == 0
@@ -295,8 +306,10 @@ class RewindContract:
     async def test_the_stores_and_the_rule_agree(self, store: Store) -> None:
         job = await add_job(store, schedule="@every 1s")
         slots = [NOW + AHEAD_US + step for step in (0, 1, SEC)]
-        marks = tuple(mark(slot, "missed") for slot in slots)
-        await store.decide("n", [decision(job, marks=marks, next_us=LATER)], LATER)
+        unclaimed_slots = tuple(mark(slot, "missed") for slot in slots)
+        await store.decide(
+            "n", [decision(job, unclaimed_slots=unclaimed_slots, next_us=LATER)], LATER
+        )
         rows = await store.list_runs(RunFilter(), 10)
         wanted = {run.key for run in rows if decided_too_early(run, NOW)}
         await undo(store)
@@ -332,14 +345,14 @@ class RewindContract:
     async def test_a_run_that_was_taken_over_does_not_wait_for_a_time_ahead(self, store) -> None:
         job = await add_job(store)
         slot_us = job.next_slot_us
-        waiting = SlotDecision(slot_us=slot_us, state="queued", reason="needs", due_us=LATER)
+        waiting = UnclaimedSlot(slot_us=slot_us, state="queued", reason="needs", due_us=LATER)
         planned = Decision(
             job_id=job.id,
             project_id=job.project_id,
             version=job.version,
             cursor_us=slot_us,
             next_slot_us=None,
-            marks=(waiting,),
+            unclaimed_slots=(waiting,),
         )
         await store.decide("n1", [planned], NOW)
         [run] = await store.take_queued("n1", LATER, 1)

@@ -34,8 +34,8 @@ from everbell.ports.store import (
     OutputChunk,
     Page,
     RunFilter,
-    SlotDecision,
     Store,
+    UnclaimedSlot,
     Verdict,
 )
 from everbell.stores.postgres import PostgresStore
@@ -68,18 +68,18 @@ _ENDS: tuple[Literal["succeeded", "failed", "timed_out"], ...] = (
 Acknowledged = tuple[Any, ...]
 
 
-def _missed(first: int, last: int) -> tuple[SlotDecision, ...]:
+def _missed(first: int, last: int) -> tuple[UnclaimedSlot, ...]:
     """Mark these slots as missed, in one range per day, because days are deleted separately."""
-    marks: list[SlotDecision] = []
+    unclaimed_slots: list[UnclaimedSlot] = []
     while first <= last:
         end = min(last, first - first % DAY_US + DAY_US - HOUR_US)
         count = (end - first) // HOUR_US + 1
         until = end if count > 1 else None
-        marks.append(
-            SlotDecision(slot_us=first, state="missed", reason="late", until_us=until, count=count)
+        unclaimed_slots.append(
+            UnclaimedSlot(slot_us=first, state="missed", reason="late", until_us=until, count=count)
         )
         first = end + HOUR_US
-    return tuple(marks)
+    return tuple(unclaimed_slots)
 
 
 class Chaos:
@@ -140,8 +140,8 @@ class Chaos:
             if answer.outcome == "blocked":
                 [first] = it.claims
                 state: Any = "queued" if "queue" in names[it.job_id] else "skipped"
-                mark = SlotDecision(slot_us=first.slot_us, state=state, reason="overlap")
-                await self._decided([replace(it, claims=(), marks=(mark,))])
+                mark = UnclaimedSlot(slot_us=first.slot_us, state=state, reason="overlap")
+                await self._decided([replace(it, claims=(), unclaimed_slots=(mark,))])
 
     async def _jobs(self) -> list[Any]:
         jobs, _ = await self.store.list_jobs(JobFilter(), Page(limit=50))
@@ -159,13 +159,13 @@ class Chaos:
         slot, now = job.next_slot_us, self.now()
         after = slot + HOUR_US
         claims: tuple[Claim, ...] = ()
-        marks: tuple[SlotDecision, ...] = ()
+        unclaimed_slots: tuple[UnclaimedSlot, ...] = ()
         if now - slot > 12 * HOUR_US:
             last = now - now % HOUR_US
-            marks = _missed(slot, last)
+            unclaimed_slots = _missed(slot, last)
             after = last + HOUR_US
         elif limits:
-            marks = (SlotDecision(slot_us=slot, state="queued", reason="limit"),)
+            unclaimed_slots = (UnclaimedSlot(slot_us=slot, state="queued", reason="limit"),)
         else:
             limit = None if overlap == "allow" else most
             claims = (Claim(slot_us=slot, due_us=slot, trigger="schedule", max_active=limit),)
@@ -176,7 +176,7 @@ class Chaos:
             cursor_us=slot,
             next_slot_us=after,
             claims=claims,
-            marks=marks,
+            unclaimed_slots=unclaimed_slots,
         )
 
     async def take(self) -> None:
@@ -309,7 +309,7 @@ class Chaos:
         job = self.dice.choice(jobs)
         now, cursor = self.now(), job.next_slot_us
         after = now - now % HOUR_US + HOUR_US
-        marks = _missed(cursor, after - HOUR_US)
+        unclaimed_slots = _missed(cursor, after - HOUR_US)
         changed = replace(
             job,
             definition=replace(job.definition, description=str(now)),
@@ -318,7 +318,7 @@ class Chaos:
             quarantined="",
             next_slot_us=after,
         )
-        left = UndecidedSlots(cursor_us=cursor, marks=marks)
+        left = UndecidedSlots(cursor_us=cursor, unclaimed_slots=unclaimed_slots)
         await self.store.change_job(changed, job.version, now, left)
 
     async def hold(self) -> None:

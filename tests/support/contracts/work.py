@@ -43,14 +43,14 @@ async def listed(store, where=ALL, limit=10, after=None):
 
 
 def only_slot(job, slot, **values):
-    return replace(decision(job, marks=(slot,), **values), next_slot_us=None)
+    return replace(decision(job, unclaimed_slots=(slot,), **values), next_slot_us=None)
 
 
 async def passed_over(store, reason, lists=True):
     """Return a one-time job whose slot was missed, or skipped for this reason."""
     job = await add_job(store, schedule=ONCE, overlap="allow")
     slot = mark(NOW, "missed" if reason == "misfire" else "skipped", reason)
-    await store.decide("n1", [only_slot(job, slot, lists_marks=lists)], NOW)
+    await store.decide("n1", [only_slot(job, slot, is_failed_work=lists)], NOW)
     return job
 
 
@@ -224,7 +224,9 @@ class WorkContract:
     async def test_a_replacement_is_linked_and_an_earlier_retry_can_be(self, store):
         job = await add_job(store)
         instead = ReplacementRun(at_us=NOW - SEC, trigger_id=f"i{NOW}", reason="")
-        moved = UndecidedSlots(cursor_us=NOW, marks=(mark(NOW, "skipped"),), instead=instead)
+        moved = UndecidedSlots(
+            cursor_us=NOW, unclaimed_slots=(mark(NOW, "skipped"),), instead=instead
+        )
         job = await store.change_job(job, job.version, NOW, moved)
         [(_, run)] = await store.stand_ins([RunKey(NOW, job.id)])
         assert run.key.slot_us == NOW - SEC

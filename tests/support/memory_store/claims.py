@@ -230,14 +230,14 @@ def _decide(data: Data, node: str, decision: Decision, now_us: int) -> Decided:
     places = len(data.with_place(job.id))
     if blocked(decision, places, lambda slot: RunKey(slot, decision.job_id) in known):
         return Decided(outcome="blocked")
-    if data.overlaps(job.id, decision.marks):
+    if data.overlaps(job.id, decision.unclaimed_slots):
         return Decided(outcome="overlaps")
-    for mark in decision.marks:
+    for mark in decision.unclaimed_slots:
         data.mark(job, decision.version, mark, now_us)
     runs = [_claim(data, node, decision, claim, now_us) for claim in decision.claims]
     job = replace(data.jobs[job.id], next_slot_us=decision.next_slot_us)
     data.jobs[job.id] = job
-    for mark in decision.marks if decision.lists_marks else ():
+    for mark in decision.unclaimed_slots if decision.is_failed_work else ():
         list_failure(data, RunKey(mark.slot_us, job.id), "yes", renews=False)
     return Decided(outcome="done", runs=tuple(run for run in runs if run is not None))
 

@@ -12,7 +12,7 @@ from everbell.domain.audit import AuditEntry
 from everbell.domain.job import US, Definition, Job, JobVersion
 from everbell.domain.jobs.deleted import DeletedJob
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
+from everbell.domain.ledger.decision import Release, ReplacementRun, UnclaimedSlot, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import awaits_retry, may_plan, may_start
@@ -214,7 +214,7 @@ class Data:
         kept = self.kept_attempts.get(key, {}).values()
         return max((attempt.finished_us or 0 for attempt in kept), default=0)
 
-    def mark(self, job: Job, version: int, mark: SlotDecision, now_us: int) -> None:
+    def mark(self, job: Job, version: int, mark: UnclaimedSlot, now_us: int) -> None:
         """Store a decided slot, or range of slots, unless it has a row."""
         key = RunKey(mark.slot_us, job.id)
         if self.run(key) is not None:
@@ -240,7 +240,7 @@ class Data:
 
     def mark_undecided(self, job: Job, left: UndecidedSlots, now_us: int) -> None:
         """Mark slots of a job with its version, and queue the run that replaces one of them."""
-        for mark in left.marks:
+        for mark in left.unclaimed_slots:
             self.mark(job, job.version, mark, now_us)
         if left.instead is not None:
             self._queue(job, left.instead)
@@ -262,7 +262,7 @@ class Data:
                 )
             )
 
-    def overlaps(self, job_id: int, marks: Iterable[SlotDecision]) -> bool:
+    def overlaps(self, job_id: int, unclaimed_slots: Iterable[UnclaimedSlot]) -> bool:
         """Return whether the job has rows within one of the ranges."""
         return any(
             mark.until_us is not None
@@ -270,7 +270,7 @@ class Data:
                 mark.slot_us <= key.slot_us <= mark.until_us and not key.trigger_id
                 for key in self.of_job(job_id)
             )
-            for mark in marks
+            for mark in unclaimed_slots
         )
 
     def enqueue(self, run: NewRun) -> Run:

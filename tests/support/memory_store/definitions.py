@@ -330,7 +330,8 @@ class MemoryDefinitions(
         if old.version != expected_version:
             raise job_changed(job.id, old.version, expected_version)
         if undecided is not None and (
-            undecided.cursor_us != old.next_slot_us or data.overlaps(job.id, undecided.marks)
+            undecided.cursor_us != old.next_slot_us
+            or data.overlaps(job.id, undecided.unclaimed_slots)
         ):
             raise slots_decided(job.id)
         for other in data.jobs.values():

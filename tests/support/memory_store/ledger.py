@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import NotFoundError, UnstorableValue
 from everbell.domain.run import ACTIVE, FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
-from everbell.ports.store import Finish, Finished, Marked, Verdict
+from everbell.ports.store import Finish, Finished, Verdict, WriteOutcome
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 from support.memory_store.work import MemoryWork, list_failure
@@ -24,9 +24,9 @@ class MemoryLedger(MemoryWork):
         now_us: int,
         *,
         begins: bool = False,
-    ) -> list[Marked]:
+    ) -> list[WriteOutcome]:
         """See RunStore."""
-        answers: list[Marked] = []
+        answers: list[WriteOutcome] = []
         for run, started_us in runs:
             found = self._data.fenced(run)
             if found is not None and begins and not self._data.may_start(found):

@@ -7,7 +7,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from everbell.domain.errors import NotFoundError, StoreUnavailable
 from everbell.domain.health.long_run import LongRun
 from everbell.domain.job import US, CommandAction, HttpAction
-from everbell.domain.ledger.decision import Decision, SlotDecision
+from everbell.domain.ledger.decision import Decision, UnclaimedSlot
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.ports.store import Decided, Finish, Finished
 from everbell.telemetry.clock import SystemClock
@@ -99,13 +99,18 @@ def test_runs_that_take_much_longer_than_usual():
 
 def test_slots_decided_without_a_run():
     metrics = Metrics(by_job=True)
-    marks = (
-        SlotDecision(slot_us=SLOT, state="missed", reason="misfire", count=40),
-        SlotDecision(slot_us=SLOT, state="skipped", reason="overlap"),
-        SlotDecision(slot_us=SLOT, state="queued", reason=""),
+    unclaimed_slots = (
+        UnclaimedSlot(slot_us=SLOT, state="missed", reason="misfire", count=40),
+        UnclaimedSlot(slot_us=SLOT, state="skipped", reason="overlap"),
+        UnclaimedSlot(slot_us=SLOT, state="queued", reason=""),
     )
     made = Decision(
-        job_id=7, project_id=1, version=1, cursor_us=SLOT, next_slot_us=None, marks=marks
+        job_id=7,
+        project_id=1,
+        version=1,
+        cursor_us=SLOT,
+        next_slot_us=None,
+        unclaimed_slots=unclaimed_slots,
     )
     metrics.decided([made, made], [Decided(outcome="done"), Decided(outcome="stale")])
     rows, _, _ = read(metrics, names={7: ("ops", "nightly")})

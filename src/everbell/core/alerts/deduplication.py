@@ -1,9 +1,9 @@
 """Decides whether an alert has news about a job, so that all nodes together report it once.
 
 An alert is a job that sends messages about other jobs. It reports the first problem of a job, and
-then its recovery. An alert's state is the last such event that one alert has reported about one job. The
-store keeps it, and it is open until the job recovers. A stall is overdue work, as opposed to failed
-work. To resolve a job is what a person does to end its failures without a success.
+then its recovery. An ``AlertState`` is the last such event that one alert has reported about one
+job. The store keeps it, and it is open until the job recovers. A stall is overdue work, as opposed
+to failed work. To resolve a job is what a person does to end its failures without a success.
 A job is parked when it is switched off after repeated failures.
 
 The engine calls ``on_end`` and ``on_missed`` just before it stores the end of a run, or missed

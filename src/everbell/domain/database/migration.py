@@ -57,8 +57,8 @@ def decode_move(text: str | None) -> Move | None:
         return None
 
 
-def refuse_marked(move: Move | None, where: str) -> None:
-    """Raise ConfigError if nodes must not use a database with this mark."""
+def refuse_if_moved(move: Move | None, where: str) -> None:
+    """Raise ConfigError if nodes must not use a database with this move record."""
     if move is not None and move.state == "copied":
         # Its source may still be in use: a node here would start the same slots again.
         message = f"{where} holds an unfinished move of {move.source}"

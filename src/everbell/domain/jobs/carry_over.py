@@ -22,7 +22,7 @@ from everbell.domain.job import US, Definition, Job, JobVersion, Pin, compile_sc
 from everbell.domain.jobs.edits import first_slot, reschedules
 from everbell.domain.jobs.one_time import keep_run
 from everbell.domain.ledger.decision import UndecidedSlots
-from everbell.domain.ledger.planner import due_slots, skip_marks
+from everbell.domain.ledger.planner import due_slots, skipped_slots
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import EPOCH, MAX_US, aware
@@ -167,13 +167,17 @@ def carry_over(
         notes += _limited(new, (f"the due run of {_the(new)} moves to {time}" for time in ahead))
     # A range can't contain a slot that stays.
     split = bisect_left(gone, staying[0]) if staying else len(gone)
-    marks = (
-        *skip_marks(gone[:split], reason, ranges=ranges),
-        *skip_marks(gone[split:], reason, ranges=False),
+    unclaimed_slots = (
+        *skipped_slots(gone[:split], reason, ranges=ranges),
+        *skipped_slots(gone[split:], reason, ranges=False),
     )
     # With the old cursor, the store refuses the change if a node has decided a slot meanwhile.
     is_guarded = cursor_us is not None and (due or is_named or old.definition.is_one_time)
-    undecided = UndecidedSlots(cursor_us=cursor_us or 0, marks=marks) if is_guarded else None
+    undecided = (
+        UndecidedSlots(cursor_us=cursor_us or 0, unclaimed_slots=unclaimed_slots)
+        if is_guarded
+        else None
+    )
     return Carried(new, undecided, tuple(notes))
 
 

@@ -95,7 +95,7 @@ class Claim(Record, frozen=True, gc=False):
     max_active: int | None
 
 
-class SlotDecision(Record, frozen=True):
+class UnclaimedSlot(Record, frozen=True):
     """A slot, or a range of slots, that is ``skipped``, ``missed`` or queued.
 
     ``due_us``: when a queued slot may start; None = at its time. ``waited_for``: as in ``Run``.
@@ -136,7 +136,7 @@ class UndecidedSlots(Record, frozen=True):
     """
 
     cursor_us: int
-    marks: tuple[SlotDecision, ...]
+    unclaimed_slots: tuple[UnclaimedSlot, ...]
     instead: ReplacementRun | None = None
 
     def links(self, job_id: int) -> dict[RunKey, RunKey]:
@@ -151,9 +151,9 @@ class Decision(Record, frozen=True, gc=False):
     """What to do with one due job.
 
     It is only stored if the job still has this ``version`` and ``cursor_us`` and is enabled, not
-    parked, not quarantined and not held. Marks are stored first, then claims, then the cursor moves
-    to ``next_slot_us``. ``quarantine`` (a reason) quarantines the job instead. ``lists_marks``:
-    marked slots that never ran are listed as failed work, in the same batch.
+    parked, not quarantined and not held. Unclaimed slots are stored first, then claims, and then
+    the cursor moves to ``next_slot_us``. ``quarantine`` (a reason) quarantines the job instead.
+    ``is_failed_work``: unclaimed slots that never ran are listed as failed work, in the same batch.
     """
 
     job_id: int
@@ -162,9 +162,9 @@ class Decision(Record, frozen=True, gc=False):
     cursor_us: int
     next_slot_us: int | None
     claims: tuple[Claim, ...] = ()
-    marks: tuple[SlotDecision, ...] = ()
+    unclaimed_slots: tuple[UnclaimedSlot, ...] = ()
     quarantine: str = ""
-    lists_marks: bool = False
+    is_failed_work: bool = False
 
 
 def claimed(decision: Decision, claim: Claim, node: str, now_us: int, token: int) -> Run:
@@ -194,7 +194,7 @@ def blocked(decision: Decision, active: int, has_row: Callable[[int], object]) -
             break
     else:
         return False
-    taken = {mark.slot_us for mark in decision.marks}
+    taken = {slot.slot_us for slot in decision.unclaimed_slots}
     for claim in claims:
         if claim.slot_us in taken or has_row(claim.slot_us):
             continue

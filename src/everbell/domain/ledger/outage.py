@@ -203,17 +203,17 @@ class OutageSimulation:
         return max(look_ahead_us, 0)
 
     def _apply_decision(self, decision: Decision, now_us: int) -> None:
-        for mark in decision.marks:
-            if mark.state == "queued":
-                self._queue.append(_Queued(mark.slot_us, mark.trigger))
+        for slot in decision.unclaimed_slots:
+            if slot.state == "queued":
+                self._queue.append(_Queued(slot.slot_us, slot.trigger))
                 continue
             self.outcomes.append(
                 SimulatedSlot(
-                    slot_us=mark.slot_us,
-                    what=mark.state,
-                    reason=mark.reason,
-                    until_us=mark.until_us,
-                    count=mark.count,
+                    slot_us=slot.slot_us,
+                    what=slot.state,
+                    reason=slot.reason,
+                    until_us=slot.until_us,
+                    count=slot.count,
                 )
             )
         for claim in decision.claims:

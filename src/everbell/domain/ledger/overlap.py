@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from everbell.domain.job import Definition
-from everbell.domain.ledger.decision import Claim, DueJob, SlotDecision
+from everbell.domain.ledger.decision import Claim, DueJob, UnclaimedSlot
 from everbell.domain.pipelines.needs import wait_us
 from everbell.domain.run import Trigger
 from everbell.domain.runs.waiting import WAIT_BY_REASON, Wait
@@ -36,7 +36,7 @@ class SlotToRun(Struct, frozen=True):
 class OverlapRule:
     """Decides the slots of one job in order, and counts what each adds. Use one for each plan.
 
-    The results are ``claims``, ``marks``, and whether a slot ``replaces`` older runs.
+    The results are ``claims``, ``unclaimed_slots``, and whether a slot ``replaces`` older runs.
     ``node_wait``: why this node can't start the job's runs itself; None = it can.
     """
 
@@ -56,7 +56,7 @@ class OverlapRule:
         self._active_count = due.active
         self._queued_count = due.queued
         self.claims: list[Claim] = []
-        self.marks: list[SlotDecision] = []
+        self.unclaimed_slots: list[UnclaimedSlot] = []
         self.replaces = False
 
     def decide(self, slot: SlotToRun) -> bool:
@@ -113,8 +113,10 @@ class OverlapRule:
         self._active_count += 1
 
     def _skip(self, slot: SlotToRun, reason: str) -> None:
-        self.marks.append(
-            SlotDecision(slot_us=slot.slot_us, state="skipped", reason=reason, trigger=slot.trigger)
+        self.unclaimed_slots.append(
+            UnclaimedSlot(
+                slot_us=slot.slot_us, state="skipped", reason=reason, trigger=slot.trigger
+            )
         )
 
     def _queue(self, slot: SlotToRun, own_obstacle: Wait | None) -> None:
@@ -134,8 +136,8 @@ class OverlapRule:
         waited_for = None if is_named_by_reason else obstacle.code
         if own_obstacle is Wait.REPAIR:  # even with needs, because the next slot depends on it
             waited_for = Wait.REPAIR.code
-        self.marks.append(
-            SlotDecision(
+        self.unclaimed_slots.append(
+            UnclaimedSlot(
                 slot_us=slot.slot_us,
                 state="queued",
                 reason=obstacle.reason,

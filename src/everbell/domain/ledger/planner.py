@@ -2,8 +2,8 @@
 
 ``passed_slots`` chooses the slots that should run, and ``overlap`` claims, queues or skips those.
 
-The *cursor* is the job's first undecided slot. A *claim* is a slot that this node will run. A
-*mark* is the row of any other slot: queued, skipped or missed. A *range* is one mark for many.
+The job's cursor is its first undecided slot. This node claims the slots that it will run. Each
+other slot is queued, skipped or missed, and one row can stand for a range of those.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, Definition, Misfire, Record
-from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, DueJob, UnclaimedSlot
 from everbell.domain.ledger.overlap import QUEUE_MAX, OverlapRule, SlotToRun
 from everbell.domain.ledger.passed_slots import Stretch, choose, releases_for, stretches
 from everbell.domain.run import UNDECIDED_MAX
@@ -74,8 +74,10 @@ class SlotPlan(Struct, frozen=True):
     @property
     def skips_or_replaces(self) -> bool:
         """Whether a slot is skipped, or a run is cancelled, because too many runs are active."""
-        marks = self.decision.marks if self.decision is not None else ()
-        skipped = {mark.reason for mark in marks if mark.state == "skipped"}
+        unclaimed_slots = self.decision.unclaimed_slots if self.decision is not None else ()
+        skipped = {
+            unclaimed.reason for unclaimed in unclaimed_slots if unclaimed.state == "skipped"
+        }
         return self.replace or bool(skipped & {"overlap", "backlog"})
 
 
@@ -88,7 +90,7 @@ def plan(
 ) -> SlotPlan:
     """Decide every slot of ``due`` from its cursor up to the look-ahead.
 
-    Marks are sorted by time. The cursor never moves past an undecided slot.
+    Unclaimed slots are sorted by time. The cursor never moves past an undecided slot.
     """
     if schedule is None:
         return SlotPlan(_decision(due, None, [], []))
@@ -120,23 +122,25 @@ def plan(
     if definition.misfire.policy == "skip" and slots[0] < now_us - options.grace_us:
         passed_count = bisect_right(slots, now_us)
         options = _with_grace_for_stall(slots[passed_count - 1], schedule, now_us, options)
-    to_run, marks = _choose_slots(due, definition, slots, now_us, options)
+    to_run, unclaimed_slots = _choose_slots(due, definition, slots, now_us, options)
 
     overlap = OverlapRule(due, definition, schedule, now_us, options.waits)
     wait_until_us = None
     for slot in to_run:
         if not overlap.decide(slot):
-            # The cursor stops here, so later slots must not get a mark yet.
+            # The cursor stops here, so later slots must not get a row yet.
             wait_until_us = slot.slot_us
-            marks = [mark for mark in marks if mark.slot_us < slot.slot_us]
+            unclaimed_slots = [
+                unclaimed for unclaimed in unclaimed_slots if unclaimed.slot_us < slot.slot_us
+            ]
             break
     if wait_until_us == due.next_slot_us:
         return SlotPlan(None, wait_until_us)
-    marks += overlap.marks
-    marks.sort(key=_BY_SLOT)
+    unclaimed_slots += overlap.unclaimed_slots
+    unclaimed_slots.sort(key=_BY_SLOT)
     following_us = schedule.next_us(slots[-1]) if has_several else second_slot_us
     cursor_us = following_us if wait_until_us is None else wait_until_us
-    decision = _decision(due, cursor_us, overlap.claims, marks)
+    decision = _decision(due, cursor_us, overlap.claims, unclaimed_slots)
     return SlotPlan(decision, wait_until_us, overlap.replaces)
 
 
@@ -175,21 +179,21 @@ def _drop_backlog(
     dropped = [slot for slot in backlog.slots[:-kept_count] if slot <= now_us]
     if not dropped:
         return SlotPlan(None, wait_until_us=backlog.slots[0])
-    marks = _marks(dropped, *backlog.fate, ranges=ranges)
-    return SlotPlan(_decision(due, schedule.next_us(dropped[-1]), [], marks))
+    unclaimed_slots = _unclaimed_slots(dropped, *backlog.fate, ranges=ranges)
+    return SlotPlan(_decision(due, schedule.next_us(dropped[-1]), [], unclaimed_slots))
 
 
 def _choose_slots(
     due: DueJob, job: Definition, slots: list[int], now_us: int, options: PlannerOptions
-) -> tuple[list[SlotToRun], list[SlotDecision]]:
+) -> tuple[list[SlotToRun], list[UnclaimedSlot]]:
     """Return the slots that should run, and the rows of the others."""
     if not due.releases and slots[0] >= now_us - options.grace_us:  # the usual case
         return [SlotToRun(slot, "schedule") for slot in slots], []
     choice = choose(stretches(slots, due.releases), job, now_us, options.grace_us, due.reported_us)
-    marks: list[SlotDecision] = []
+    unclaimed_slots: list[UnclaimedSlot] = []
     for stretch in choice.dropped:
-        marks += _marks(stretch.slots, *stretch.fate, ranges=options.ranges)
-    return choice.to_run, marks
+        unclaimed_slots += _unclaimed_slots(stretch.slots, *stretch.fate, ranges=options.ranges)
+    return choice.to_run, unclaimed_slots
 
 
 def quarantine(due: DueJob, reason: str) -> SlotPlan:
@@ -216,25 +220,25 @@ def due_slots(
     return slots
 
 
-def skip_marks(slots: list[int], reason: str, *, ranges: bool) -> list[SlotDecision]:
+def skipped_slots(slots: list[int], reason: str, *, ranges: bool) -> list[UnclaimedSlot]:
     """Return the rows that skip consecutive slots; ``ranges`` False = one row for each."""
-    return _marks(slots, "skipped", reason, ranges=ranges)
+    return _unclaimed_slots(slots, "skipped", reason, ranges=ranges)
 
 
-def _marks(
+def _unclaimed_slots(
     slots: list[int], state: Literal["skipped", "missed"], reason: str, *, ranges: bool
-) -> list[SlotDecision]:
-    """Return a mark for each slot, or one for all if there are many."""
+) -> list[UnclaimedSlot]:
+    """Return a row for each slot, or one for all if there are many."""
     if len(slots) <= SINGLE_ROWS_MAX or not ranges:
-        return [SlotDecision(slot_us=slot, state=state, reason=reason) for slot in slots]
-    whole = SlotDecision(
+        return [UnclaimedSlot(slot_us=slot, state=state, reason=reason) for slot in slots]
+    whole = UnclaimedSlot(
         slot_us=slots[0], state=state, reason=reason, until_us=slots[-1], count=len(slots)
     )
     return [whole]
 
 
 def _decision(
-    due: DueJob, next_slot_us: int | None, claims: list[Claim], marks: list[SlotDecision]
+    due: DueJob, next_slot_us: int | None, claims: list[Claim], unclaimed_slots: list[UnclaimedSlot]
 ) -> Decision:
     return Decision(
         job_id=due.id,
@@ -243,5 +247,5 @@ def _decision(
         cursor_us=due.next_slot_us,
         next_slot_us=next_slot_us,
         claims=tuple(claims),
-        marks=tuple(marks),
+        unclaimed_slots=tuple(unclaimed_slots),
     )

@@ -100,21 +100,21 @@ class Zone:
         end = MAX_S if year == 9999 else (date(year + 1, 1, 1).toordinal() - EPOCH_ORDINAL) * DAY_S
         at = start
         offset = self.offset(start)
-        marks = [(at, offset)]
+        transitions = [(at, offset)]
         # Offsets are checked once a day: no zone has ever changed twice within one day.
         for day in range(start + DAY_S, end + 1, DAY_S):
             probe = min(day, end)
             behind = self.offset(probe)
             while offset != behind:
                 at, offset = self._change(max(at, probe - DAY_S), probe, offset)
-                marks.append((at, offset))
+                transitions.append((at, offset))
         segments = []
         before = self.offset(start - 1)
-        for index, (at, offset) in enumerate(marks):
+        for index, (at, offset) in enumerate(transitions):
             if at == end:
                 break
-            is_last = index + 1 == len(marks)
-            stop, behind = (end, offset) if is_last else marks[index + 1]
+            is_last = index + 1 == len(transitions)
+            stop, behind = (end, offset) if is_last else transitions[index + 1]
             segments.append(Segment(at, stop, offset, before, behind))
             before = offset
         return tuple(segments)

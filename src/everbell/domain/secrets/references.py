@@ -217,7 +217,7 @@ def _in_json(value: str) -> bytes:
 
 def _fill_url(url: str, values: Mapping[str, str]) -> str:
     """Replace references in a URL. Values are percent-encoded, so they can't change its parts."""
-    path, mark, query = url.partition("?")
+    path, separator, query = url.partition("?")
 
     def replaced(text: str, safe: str) -> str:
         def value(name: bytes) -> bytes:
@@ -225,7 +225,7 @@ def _fill_url(url: str, values: Mapping[str, str]) -> str:
 
         return _filled(text.encode(), value).decode()
 
-    return replaced(path, IN_PATH) + mark + replaced(query, "")
+    return replaced(path, IN_PATH) + separator + replaced(query, "")
 
 
 def _host_of(url: str) -> tuple[str, str]:

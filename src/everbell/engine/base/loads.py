@@ -301,6 +301,6 @@ def _last_slot(decision: Decision) -> int:
     last_us = decision.cursor_us
     for claim in decision.claims:
         last_us = max(last_us, claim.slot_us)
-    for mark in decision.marks:
-        last_us = max(last_us, mark.until_us or mark.slot_us)
+    for slot in decision.unclaimed_slots:
+        last_us = max(last_us, slot.until_us or slot.slot_us)
     return last_us

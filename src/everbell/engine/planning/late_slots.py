@@ -1,9 +1,8 @@
 """Reads the extra facts that decisions about late slots need. Slots on time cost no query.
 
-A *mark* is the part of a decision that records slots which this node doesn't claim, such as queued,
-skipped or missed slots. *Failed work* is the list of what a user may still want to retry.
+*Failed work* is the list of what a user may still want to retry.
 
-The run loop calls ``with_listed_marks`` before it stores decisions, and the other functions before
+The run loop calls ``with_failed_work`` before it stores decisions, and the other functions before
 it plans. Those others raise StoreError.
 """
 
@@ -155,21 +154,23 @@ async def with_stranded_runs(store: Store, due: list[DueJob], now_us: int) -> li
     return [replace(job, stranded=stranded[job.id]) for job in due]
 
 
-def with_listed_marks(catalog: Catalog, decisions: list[Decision]) -> list[Decision]:
+def with_failed_work(catalog: Catalog, decisions: list[Decision]) -> list[Decision]:
     """Return decisions that list the slot of a one-time job as failed work, if it never ran."""
 
     def gives_up_work(decision: Decision) -> bool:
-        if all(mark.state == "queued" for mark in decision.marks):
+        if all(slot.state == "queued" for slot in decision.unclaimed_slots):
             return False
         entry = catalog.get(decision.job_id, decision.version)
         return entry is not None and lists_its_slot(entry.job.definition)
 
     job_ids = {
-        decision.job_id for decision in decisions if decision.marks and gives_up_work(decision)
+        decision.job_id
+        for decision in decisions
+        if decision.unclaimed_slots and gives_up_work(decision)
     }
     if not job_ids:
         return decisions
     return [
-        replace(decision, lists_marks=True) if decision.job_id in job_ids else decision
+        replace(decision, is_failed_work=True) if decision.job_id in job_ids else decision
         for decision in decisions
     ]

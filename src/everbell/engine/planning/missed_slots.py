@@ -1,11 +1,9 @@
 """Reports the slots that the run loop is about to store as missed.
 
-A *decision* says what happens to the due slots of one job. Its *marks* record the slots that this
-node doesn't claim; one mark can stand for many slots in a row.
+They are among the ``unclaimed_slots`` of a ``Decision``, where one row can stand for many slots.
 
-An *alert* is a job that sends messages to people. An alert state is what one alert has reported
-about a job since the job last worked. A job is *drained* if the machines that could run it were set
-to take no work. Its missed slots are expected then, so they cause no message.
+A job is *drained* if the machines that could run it were set to take no work. Its missed slots are
+expected then, so they cause no message.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ from everbell.core.health.records import keep_in_view
 from everbell.domain.alerts.alerts import AlertEvent, reports
 from everbell.domain.health.health import OVERDUE_US, HealthRecord
 from everbell.domain.job import US, Job, Record
-from everbell.domain.ledger.decision import Decision, SlotDecision
+from everbell.domain.ledger.decision import Decision, UnclaimedSlot
 from everbell.domain.run import Run, RunKey
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
@@ -37,10 +35,10 @@ SHORT_GAP_US = 180 * US
 
 
 class _Gap(Record, frozen=True, kw_only=True):
-    """The marks of a job's missed slots, the oldest first."""
+    """A job's missed slots, the oldest first."""
 
     job: Job
-    marks: Sequence[SlotDecision]
+    unclaimed_slots: Sequence[UnclaimedSlot]
     is_drained: bool
 
 
@@ -59,7 +57,8 @@ async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision
     missed = {
         decision.job_id: decision
         for decision in decisions
-        if decision.marks and any(mark.state == "missed" for mark in decision.marks)
+        if decision.unclaimed_slots
+        and any(slot.state == "missed" for slot in decision.unclaimed_slots)
     }
     if not missed:
         return
@@ -81,9 +80,11 @@ async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision
             continue  # another node or an edit was faster, so the database refuses this decision
         if _catches_up(job, decision, now_us):
             continue
-        marks = [mark for mark in decision.marks if mark.state == "missed"]
-        gap = _Gap(job=job, marks=marks, is_drained=await examiner.is_drained(job))
-        is_old = marks[-1].slot_us < now_us - OVERDUE_US
+        unclaimed_slots = [slot for slot in decision.unclaimed_slots if slot.state == "missed"]
+        gap = _Gap(
+            job=job, unclaimed_slots=unclaimed_slots, is_drained=await examiner.is_drained(job)
+        )
+        is_old = unclaimed_slots[-1].slot_us < now_us - OVERDUE_US
         if job.id in rare_ids and (gap.is_drained or is_old):
             to_remember.append(gap)
         if not gap.is_drained and any(reports(alert, job) for alert in alerts):
@@ -101,16 +102,18 @@ def _is_last_for_long(decision: Decision, now_us: int) -> bool:
 
 
 def _has_run(decision: Decision) -> bool:
-    return bool(decision.claims) or any(mark.state == "queued" for mark in decision.marks)
+    return bool(decision.claims) or any(slot.state == "queued" for slot in decision.unclaimed_slots)
 
 
 def _catches_up(job: Job, decision: Decision, now_us: int) -> bool:
     """Return whether a job's latest slot makes up for a short gap, as the job has asked."""
-    if any(mark.state == "missed" and mark.reason == "queue_full" for mark in decision.marks):
+    if any(
+        slot.state == "missed" and slot.reason == "queue_full" for slot in decision.unclaimed_slots
+    ):
         return False  # the release of a hold has asked for each slot
     is_short = decision.cursor_us >= now_us - SHORT_GAP_US
     # A later slot may be skipped because an earlier run is active, or be left to the next decision.
-    has_later_slot = decision.marks[-1].state != "missed"
+    has_later_slot = decision.unclaimed_slots[-1].state != "missed"
     is_unfinished = decision.next_slot_us is not None and decision.next_slot_us <= now_us
     continues = _has_run(decision) or has_later_slot or is_unfinished
     return is_short and continues and job.definition.misfire.policy == "latest"
@@ -123,16 +126,16 @@ async def _remember(store: Store, clock: Clock, gap: _Gap) -> None:
     """
     job = gap.job
     runs: dict[RunKey, Run] = {}
-    for mark in (gap.marks[0], gap.marks[-1]):
-        key = RunKey(mark.slot_us, job.id)
+    for slot in (gap.unclaimed_slots[0], gap.unclaimed_slots[-1]):
+        key = RunKey(slot.slot_us, job.id)
         runs[key] = Run(
             key=key,
             project_id=job.project_id,
             version=job.version,
             state="missed",
-            reason=mark.reason,
-            until_us=mark.until_us,
-            count=mark.count,
+            reason=slot.reason,
+            until_us=slot.until_us,
+            count=slot.count,
             finished_us=clock.now_us(),
         )
 
@@ -180,11 +183,11 @@ async def _news(
 ) -> list[_News]:
     """Return an item for each alert to which a gap is news."""
     job = gap.job
-    last_mark = gap.marks[-1]
-    from_us = gap.marks[0].slot_us
-    until_us = last_mark.until_us or last_mark.slot_us
-    run_id = RunKey(last_mark.slot_us, job.id).id
-    slot_count = sum(mark.count for mark in gap.marks)
+    last_slot = gap.unclaimed_slots[-1]
+    from_us = gap.unclaimed_slots[0].slot_us
+    until_us = last_slot.until_us or last_slot.slot_us
+    run_id = RunKey(last_slot.slot_us, job.id).id
+    slot_count = sum(slot.count for slot in gap.unclaimed_slots)
     event = AlertEvent(
         on="missed", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=slot_count
     )

@@ -2,10 +2,7 @@
 
 The rules are in ``domain/ledger/planner.py``. This module gives them what only the node knows:
 whether it can run a job, whether it has room, and whether the job's active runs are certain.
-
-A *plan* has the *decision* for one job, if one can be made now. A decision *claims* the slots that
-this node runs, and *marks* the others as queued, skipped or missed. One mark can stand for a
-*range* of slots.
+A ``SlotPlan`` has the ``Decision`` for one job, if one can be made now.
 """
 
 from __future__ import annotations
@@ -103,7 +100,9 @@ class SlotPlanner:
             decision = job_plan.decision
             if decision is not None:
                 free -= len(decision.claims)
-                slots_left -= len(decision.claims) + sum(mark.count for mark in decision.marks)
+                slots_left -= len(decision.claims) + sum(
+                    slot.count for slot in decision.unclaimed_slots
+                )
         return plans
 
     def _plan(

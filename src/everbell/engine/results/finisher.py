@@ -29,7 +29,7 @@ from everbell.engine.base.service import IDLE_S, Service
 from everbell.engine.results.result_writer import ResultWriter, storable_result
 from everbell.ports.clock import Clock
 from everbell.ports.observer import RunObserver
-from everbell.ports.store import Finish, Finished, Marked, OutputChunk, Store
+from everbell.ports.store import Finish, Finished, OutputChunk, Store, WriteOutcome
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class _Begin(Struct, frozen=True):
     run: Run
     at_us: int
     checks_holds: bool
-    answer: asyncio.Future[Marked]
+    answer: asyncio.Future[WriteOutcome]
 
 
 class _Flush(Struct, frozen=True, kw_only=True):
@@ -114,12 +114,12 @@ class Finisher(Service):
         start if its job is held or stopped.
         """
         while True:
-            answer: asyncio.Future[Marked] = asyncio.get_running_loop().create_future()
+            answer: asyncio.Future[WriteOutcome] = asyncio.get_running_loop().create_future()
             self._begins.append(_Begin(run, at_us, checks_holds, answer))
             self.wake()
-            marked = await answer
-            if marked != "busy":
-                return marked == "stored"
+            outcome = await answer
+            if outcome != "busy":
+                return outcome == "stored"
             await self.clock.sleep(LOCKED_S)
 
     def output(self, chunks: list[OutputChunk]) -> None:

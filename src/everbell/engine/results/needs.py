@@ -112,9 +112,9 @@ class WaitingRuns(Service):
     def on_decided(self, decisions: Iterable[Decision]) -> None:
         """Check the runs that stored decisions have queued."""
         for decision in decisions:
-            for mark in decision.marks:
-                if mark.reason == NEEDS:
-                    self._unchecked[RunKey(mark.slot_us, decision.job_id)] = decision.version
+            for slot in decision.unclaimed_slots:
+                if slot.reason == NEEDS:
+                    self._unchecked[RunKey(slot.slot_us, decision.job_id)] = decision.version
                     self.wake()
 
     def on_ended(self, key: RunKey) -> None:

@@ -3,15 +3,14 @@
 The caller stores them together with that end, so neither exists without the other. Callers are the
 run loop, recovery, and the code that stores the results of agents.
 
-A *follower* is a run of a job in ``then``. A retry decision says whether a run ends after an
-attempt, and in which state. An *alert* is a job that sends messages to people; each message is a
-run of it. An alert state is what one alert has reported about a job since the job last worked.
+A *follower* is a run of a job in ``then``. An *alert* is a job that sends messages to people; each
+message is a run of it.
 
 A job's *health record* names runs that the health checks must read, although they may not be among
 the job's latest runs. ``find`` also adds runs to that record.
 
 The rules here are written for one run. Runs that end together share each of their queries, through
-``core.batching``. An end is first *screened*, which shows that most successes need no alert.
+``core.batching``. A cheap first check shows that most successes need no alert.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""Runs one attempt: prepares it, runs the check, calls the executor, settles the outcome.
+"""Runs one attempt: prepares it, runs the check, calls the executor, and decides about a retry.
 
-The run loop calls ``perform`` in the task of each attempt. An attempt has up to two *steps*: an
-optional *check*, which skips the run if it finds nothing to do, and the *action*. A *permit* is the
-room under the node's limits that one step has taken. A *sink* captures the output. To *settle* an
-outcome means to decide whether the run ends or gets another attempt. The *finisher* writes starts,
-output and results to the database.
+The run loop calls ``perform`` in the task of each attempt. An attempt has up to two steps: an
+optional check, which skips the run if it finds nothing to do, and the action. Each step needs a
+``Permit`` under the node's limits. An ``OutputSink`` captures the output, and the ``Finisher``
+writes starts, output and results to the database.
 
 A run can be *dropped* from this node whenever its attempt waits, for example because its job was
 deleted. So the attempt checks that again after each wait.
@@ -145,8 +144,8 @@ class AttemptRunner:
         check = None if attempt.local.is_checked else prepared.check
         # 3. Some runs store their start before their action, in case this node dies. A check can
         #    be repeated, so it comes first.
-        attempt.is_marked = stores_its_start(run, job.definition)
-        if attempt.is_marked and check is None and not await self._store_start(attempt, job):
+        attempt.is_start_stored = stores_its_start(run, job.definition)
+        if attempt.is_start_stored and check is None and not await self._store_start(attempt, job):
             return None
         # Up to here, stopping the job stops the run. Don't wait between this and the executor.
         attempt.started_us = self._clock.now_us()
@@ -256,7 +255,7 @@ class AttemptRunner:
     async def _after_check(self, attempt: Attempt, job: Job) -> bool:
         """Return whether the action may follow its check now."""
         may_follow = self._admit_action(attempt, job)
-        if may_follow and attempt.is_marked:
+        if may_follow and attempt.is_start_stored:
             may_follow = await self._store_start(attempt, job)
         if not may_follow:
             self.store_output(attempt, last=True)  # the action gets a new sink

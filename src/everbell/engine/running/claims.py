@@ -298,7 +298,7 @@ class Claims:
     async def return_backlog(self) -> None:
         """Return the due runs that have waited too long here, whatever they have waited for."""
         ready = self._inflight.ready
-        late = ready.mark_late(self._clock.now_us())
+        late = ready.find_backlog(self._clock.now_us())
         if not late:
             return
         for local in late:

@@ -38,7 +38,7 @@ class Attempt:
 
     ``has_begun``: its task has started to run. ``started_us``: when its executor was called.
     ``deadline_s`` (monotonic): an executor that runs longer is abandoned, as ``is_overrun``.
-    ``stop_reason``: why it was stopped. ``is_marked``: the database knows that it runs.
+    ``stop_reason``: why it was stopped. ``is_start_stored``: the database knows that it runs.
     ``has_unstored_wait``: the database doesn't know yet which limit the run has waited for.
     ``permit``: what its current step has taken; None = it has given that back.
     """
@@ -49,8 +49,8 @@ class Attempt:
         "has_begun",
         "has_ended",
         "has_unstored_wait",
-        "is_marked",
         "is_overrun",
+        "is_start_stored",
         "kill",
         "local",
         "permit",
@@ -76,7 +76,7 @@ class Attempt:
         self.has_begun = False
         self.has_ended = False
         self.started_us: int | None = None
-        self.is_marked = False
+        self.is_start_stored = False
         self.has_unstored_wait = False
         # How it is stopped: ``cancel`` gives its action time to clean up, and ``kill`` doesn't.
         self.cancel = asyncio.Event()

@@ -104,7 +104,7 @@ class WorkerQueue:
 
     A lane is *crowded* if its runs have waited here so long that they went back to the database:
 
-    1. ``mark_late`` adds the lane to ``crowded``, with the steps of its first run. With these
+    1. ``find_backlog`` adds the lane to ``crowded``, with the steps of its first run. With these
        steps, the lane's limits can be checked even when none of its runs is left here.
     2. While it is crowded, the node queues its new slots instead of claiming them
        (``why_crowded``), reports its limit (``blocked``), and prefetches less (``room``).
@@ -270,7 +270,7 @@ class WorkerQueue:
 
     # Crowded lanes ----------------------------------------------------------------------------
 
-    def mark_late(self, now_us: int) -> list[LocalRun]:
+    def find_backlog(self, now_us: int) -> list[LocalRun]:
         """Return the runs that another node should start, and mark their lanes as ``crowded``.
 
         Call this regularly. A run whose check is done stays on this node. If it went back, the

@@ -79,7 +79,7 @@ class Reporter(Service):
         starts: list[tuple[Run, int]] = []
         for attempt in running:
             # The result of an attempt that has ended is about to be stored anyway.
-            if attempt.is_marked or attempt.has_ended or attempt.started_us is None:
+            if attempt.is_start_stored or attempt.has_ended or attempt.started_us is None:
                 continue
             if _is_long(attempt, now_us):
                 long_attempts.append(attempt)
@@ -92,7 +92,7 @@ class Reporter(Service):
         lingering = {(work.key, work.attempt) for work in listed if work.node == self._node_id()}
         for attempt, answer in zip(long_attempts, answers, strict=True):
             # "busy": another process has locked the run, so the next step tries again.
-            attempt.is_marked = answer != "busy"
+            attempt.is_start_stored = answer != "busy"
             key = attempt.run.key
             if (key, attempt.run.attempt) in lingering:
                 continue

@@ -97,13 +97,13 @@ class Rest(Service):
         if self._writes is None or not self._is_idle():
             return AWAKE_S
         self._is_over = False
-        # The mark stands for all writes so far. Take it first, so that a write during the following
-        # reads ends the rest.
-        mark = await self._writes.mark()
+        # The version stands for all writes so far. Take it first, so that a write during the
+        # following reads ends the rest.
+        version = await self._writes.version()
         until_us = await self._next_work_us() - EARLY_US
         if until_us <= self.clock.now_us():
             return AWAKE_S
-        await self._rest(until_us, asyncio.ensure_future(self._writes.wait(mark)))
+        await self._rest(until_us, asyncio.ensure_future(self._writes.wait(version)))
         return AWAKE_S
 
     async def _rest(self, until_us: int, written: asyncio.Future[None]) -> None:

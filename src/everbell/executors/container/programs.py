@@ -15,11 +15,11 @@ from everbell.domain.run import Outcome
 from everbell.executors.container.api import EngineApi
 from everbell.executors.container.finding import Listed, Target
 from everbell.executors.container.stopping import (
-    MARK,
-    MarkedProcesses,
+    RUN_HASH_VARIABLE,
+    RunProcesses,
     Signal,
     is_running,
-    mark_of,
+    run_hash_of,
     stop,
 )
 from everbell.executors.launcher.messages import SIGTERM_CODES
@@ -68,12 +68,12 @@ class Command:
 
     def __init__(self, setting: Setting) -> None:
         self._setting = setting
-        self._processes = self._marked(setting.container.id)
+        self._processes = self._run_processes(setting.container.id)
 
-    def _marked(self, container_id: str) -> MarkedProcesses:
+    def _run_processes(self, container_id: str) -> RunProcesses:
         setting = self._setting
-        mark = mark_of(setting.work)
-        return MarkedProcesses(setting.api, container_id, setting.action.user, mark)
+        run_hash = run_hash_of(setting.work)
+        return RunProcesses(setting.api, container_id, setting.action.user, run_hash)
 
     async def prepare(self) -> Outcome | None:
         """Stop what earlier attempts have left. Return an outcome if the command can't start."""
@@ -93,7 +93,7 @@ class Command:
         for container in setting.target.containers:
             if not container.is_running:
                 continue
-            processes = self._marked(container.id)
+            processes = self._run_processes(container.id)
             obstacle = await stop(api.clock, processes.send, setting.grace_s, work.kill)
             doubt = f"an earlier attempt may still be running in container {container.name}"
             has_twin = await self._has_twin(container.id)
@@ -141,7 +141,7 @@ class Command:
         action = self._setting.action
         container = self._setting.container
         stdin = standard_input(work)
-        env = action.env | run_variables(work) | {MARK: mark_of(work)}
+        env = action.env | run_variables(work) | {RUN_HASH_VARIABLE: run_hash_of(work)}
         body = {
             "Cmd": action.argv,
             "Env": [f"{name}={value}" for name, value in env.items()],

@@ -1,7 +1,7 @@
 """Stops the processes of a run inside a container.
 
 Docker's API can't signal a command. So a second command, with the same user, looks for the run's
-mark in the environment of each process.
+hash in the environment of each process. The variable and the script call it a mark.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from everbell.executors.output import BoundedSink
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest
 
-MARK = "EVERBELL_MARK"
+RUN_HASH_VARIABLE = "EVERBELL_MARK"
 KILLING_S = 3.0
 """How long processes may take to end after SIGKILL."""
 SLOW_ENGINE_S = 7.0
@@ -57,19 +57,19 @@ echo "found:$pids:$sessions:"
 _FOUND = re.compile(rb"found:([0-9 ]*):([0-9 ]*):")
 
 
-def mark_of(work: AttemptRequest) -> str:
+def run_hash_of(work: AttemptRequest) -> str:
     """Return the same text for all attempts of a run. Unlike its id, no other server has it."""
     return hashlib.sha256(f"{work.job_uuid} {work.run.id}".encode()).hexdigest()[:32]
 
 
-class MarkedProcesses:
+class RunProcesses:
     """The processes of a run in one container. ``were_found``: a signal has reached some."""
 
-    def __init__(self, api: EngineApi, container_id: str, user: str | None, mark: str) -> None:
+    def __init__(self, api: EngineApi, container_id: str, user: str | None, run_hash: str) -> None:
         self._api = api
         self._path = f"/containers/{container_id}"
         self._user = user or ""
-        self._mark = f"{MARK}={mark}"
+        self._variable = f"{RUN_HASH_VARIABLE}={run_hash}"
         self._sessions = ""
         self.were_found = False
 
@@ -83,7 +83,7 @@ class MarkedProcesses:
             return False  # all processes end with their container
 
     async def _send(self, signal: Signal) -> bool:
-        argv = ["sh", "-c", _SCRIPT, "everbell-stop", self._mark, signal, self._sessions]
+        argv = ["sh", "-c", _SCRIPT, "everbell-stop", self._variable, signal, self._sessions]
         body = {"Cmd": argv, "User": self._user, "AttachStdout": True, "AttachStderr": True}
         created = await self._api.call("POST", f"{self._path}/exec", body)
         sink = BoundedSink(1_000_000)

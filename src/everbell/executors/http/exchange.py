@@ -170,9 +170,8 @@ class Exchange:
         self._count_result(request, has_failed=response.status >= 500)
         outcome = self._outcome(request, response)
         if outcome.state != "succeeded":
-            request.early_outcome = (
-                outcome  # the status decides about a retry; the body only explains it
-            )
+            # The status decides about a retry; the body only explains it.
+            request.early_outcome = outcome
         try:
             await _read_response(request, sending, response, outcome, sink)
         except Exception as error:  # noqa: BLE001 - the executor boundary

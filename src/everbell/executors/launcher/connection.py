@@ -24,18 +24,18 @@ log = logging.getLogger(__name__)
 READ_SIZE = 256 * 1024
 EXIT_S = 5.0
 """How long the launcher may take to end after its socket was closed."""
-RUN_MARKS = 2**16
-"""How many marks belong to one run."""
+IDS_PER_RUN = 2**16
+"""How many launch ids belong to one run."""
 PROGRAM = f"import sys; sys.path += sys.argv[1:]; from {main.__name__} import main; main()"
 
 
-def marks_of(work: AttemptRequest) -> range:
-    """Return the marks for the programs of a run. They are the same on every node and release."""
+def launch_ids_of(work: AttemptRequest) -> range:
+    """Return the launch ids for the programs of a run. All nodes and releases agree on them."""
     run_name = f"{work.job_uuid} {work.run.id}"
     number = int.from_bytes(hashlib.sha256(run_name.encode()).digest())
-    range_count = len(messages.MARKS) // RUN_MARKS
-    first = (number % range_count) * RUN_MARKS
-    return messages.MARKS[first : first + RUN_MARKS]
+    range_count = len(messages.LAUNCH_IDS) // IDS_PER_RUN
+    first = (number % range_count) * IDS_PER_RUN
+    return messages.LAUNCH_IDS[first : first + IDS_PER_RUN]
 
 
 class Launch:
@@ -45,8 +45,8 @@ class Launch:
     not started.
     """
 
-    def __init__(self, sink: OutputSink, marks: range, ids: Ids | None) -> None:
-        self.mark = secrets.choice(marks)
+    def __init__(self, sink: OutputSink, launch_ids: range, ids: Ids | None) -> None:
+        self.launch_id = secrets.choice(launch_ids)
         self.ids = ids
         self.sink = sink
         self.ended = asyncio.Event()
@@ -146,15 +146,15 @@ class _Connection:
         if not data:
             self.close()
         self._received += data
-        for kind, mark, value in messages.take_messages(self._received):
+        for kind, launch_id, value in messages.take_messages(self._received):
             if kind in {messages.OUT, messages.ERR}:
-                self.launches[mark].sink.write(kind, value)
+                self.launches[launch_id].sink.write(kind, value)
             elif kind == messages.TERMINATED:
-                self.launches[mark].terminated_s = messages.now_s()
+                self.launches[launch_id].terminated_s = messages.now_s()
             elif kind == messages.DETACHED:
-                self.launches[mark].detached = value
+                self.launches[launch_id].detached = value
             else:
-                launch = self.launches.pop(mark)
+                launch = self.launches.pop(launch_id)
                 if kind == messages.ENDED:
                     size = len(Report._fields)
                     launch.report = Report(*value[:size])
@@ -169,23 +169,26 @@ class Launcher:
     def __init__(self) -> None:
         self._connection: _Connection | None = None
 
-    def start(self, order: Order, sink: OutputSink, marks: range) -> Launch:
+    def start(self, order: Order, sink: OutputSink, launch_ids: range) -> Launch:
         """Request the start of a program. Raises OSError if no launcher can be started."""
         if self._connection is None or self._connection.is_closed:
             self._connection = _Connection()
-        launch = Launch(sink, marks, order.ids)
-        while launch.mark in self._connection.launches:
-            launch = Launch(sink, marks, order.ids)
-        self._connection.launches[launch.mark] = launch
-        self._connection.send(messages.encode(messages.START, launch.mark, order))
+        launch = Launch(sink, launch_ids, order.ids)
+        while launch.launch_id in self._connection.launches:
+            launch = Launch(sink, launch_ids, order.ids)
+        self._connection.launches[launch.launch_id] = launch
+        self._connection.send(messages.encode(messages.START, launch.launch_id, order))
         return launch
 
     def stop(self, launch: Launch, *, kill: bool = False) -> None:
         """Stop all processes of a launch: after their grace period, or at once with ``kill``."""
-        # After a launch has ended, the next program of the same run may have its mark.
-        if self._connection is not None and self._connection.launches.get(launch.mark) is launch:
+        # After a launch has ended, the next program of the same run may have its launch id.
+        if (
+            self._connection is not None
+            and self._connection.launches.get(launch.launch_id) is launch
+        ):
             kind = messages.KILL if kill else messages.STOP
-            self._connection.send(messages.encode(kind, launch.mark))
+            self._connection.send(messages.encode(kind, launch.launch_id))
 
     async def close(self) -> None:
         """End the launcher. May be called twice."""

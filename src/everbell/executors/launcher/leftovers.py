@@ -2,10 +2,12 @@
 
 A marked process is a *leftover* only if it is not a living launcher, and no living launcher is its
 ancestor. A launcher adopts the orphans of its programs, so it stays their ancestor until it dies,
-and only that launcher may end them. The mark alone proves nothing:
+and only that launcher may end them. The launch id alone proves nothing:
 
-- A launcher has the mark while it starts a program. A launcher of release 1.4 keeps it afterwards.
-- Another node on this machine may have a run with the same marks, such as a node that is paused.
+- A launcher has the launch id while it starts a program. A launcher of release 1.4 keeps it
+  afterwards.
+- Another node on this machine may have a run with the same launch ids, such as a node that is
+  paused.
 - An earlier attempt may have left a program running on purpose, with ``keep_background``.
 """
 
@@ -38,8 +40,8 @@ _FORKED_WITHOUT_EXEC = 0x40
 """The kernel's flag ``PF_FORKNOEXEC``."""
 
 
-def kill_leftovers(marks: Collection[int], users: Collection[Ids | None]) -> bool:
-    """Kill the leftovers that have one of the marks; return whether there were any.
+def kill_leftovers(launch_ids: Collection[int], users: Collection[Ids | None]) -> bool:
+    """Kill the leftovers that have one of the launch ids; return whether there were any.
 
     ``users``: those of the programs, whose processes the system may hide; None = the node's user.
     """
@@ -48,7 +50,7 @@ def kill_leftovers(marks: Collection[int], users: Collection[Ids | None]) -> boo
     search = _Search([ids for ids in users if ids is not None])
     has_killed = False
     for _ in range(KILL_ROUNDS):
-        leftovers = search.leftovers(marks)
+        leftovers = search.leftovers(launch_ids)
         if not leftovers:
             break
         for leftover in leftovers:
@@ -64,12 +66,12 @@ class _Search(Descendants):
         super().__init__()
         self._users = dict(enumerate(ids[:2] for ids in users))
 
-    def leftovers(self, marks: Collection[int]) -> list[Member]:
-        """Return the leftovers that have one of the marks."""
+    def leftovers(self, launch_ids: Collection[int]) -> list[Member]:
+        """Return the leftovers that have one of the launch ids."""
         leftovers = []
         for pid in self._visible_pids():
             name, stat = self._stat(pid)
-            if not stat or stat[STATE] == b"Z" or self._mark_of(pid) not in marks:
+            if not stat or stat[STATE] == b"Z" or self._launch_id_of(pid) not in launch_ids:
                 continue
             if not any(map(self._is_launcher, self._stable_lineage(pid))):
                 born = int(stat[START_TIME])

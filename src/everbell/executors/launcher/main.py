@@ -44,8 +44,8 @@ class Run:
     ``killing`` after SIGKILL. The phase ends at ``until_s``.
     """
 
-    def __init__(self, mark: int, order: Order, child: spawning.Child) -> None:
-        self.mark = mark
+    def __init__(self, launch_id: int, order: Order, child: spawning.Child) -> None:
+        self.launch_id = launch_id
         self.child = child
         self.grace_s = order.grace_s
         self.keep_background = order.keep_background
@@ -120,21 +120,21 @@ class Launcher:
         if not data:
             raise EOFError
         self._received += data
-        for kind, mark, value in messages.take_messages(self._received):
+        for kind, launch_id, value in messages.take_messages(self._received):
             if kind == messages.START:
-                self._orders.append((mark, Order(*value)))
-            elif run := self._runs.get(mark):
+                self._orders.append((launch_id, Order(*value)))
+            elif run := self._runs.get(launch_id):
                 self._reap()  # its program may have exited in time
                 self._interrupt(run, kill=kind == messages.KILL)
             else:
-                self._withdraw(mark)
+                self._withdraw(launch_id)
 
-    def _withdraw(self, mark: int) -> None:
-        """Drop an order that hasn't started, if there is one with this mark."""
-        for index, (waiting_mark, _) in enumerate(self._orders):
-            if waiting_mark == mark:
+    def _withdraw(self, launch_id: int) -> None:
+        """Drop an order that hasn't started, if there is one with this launch id."""
+        for index, (waiting_id, _) in enumerate(self._orders):
+            if waiting_id == launch_id:
                 del self._orders[index]
-                self._replies.append(encode(messages.LATE, mark))
+                self._replies.append(encode(messages.LATE, launch_id))
                 return
 
     def _send(self) -> None:
@@ -145,22 +145,22 @@ class Launcher:
             written_bytes = os.write(NODE, data)
             data = data[written_bytes:]
 
-    def _start(self, mark: int, order: Order) -> None:
+    def _start(self, launch_id: int, order: Order) -> None:
         if now_s() > order.expires_s:
-            self._replies.append(encode(messages.LATE, mark))
+            self._replies.append(encode(messages.LATE, launch_id))
             return
         try:
-            with self._processes.marking(mark):
+            with self._processes.passing_on(launch_id):
                 child = spawning.start(order)
         except spawning.StartError as error:
-            self._replies.append(encode(messages.ENDED, mark, Report(0, *error.args)))
+            self._replies.append(encode(messages.ENDED, launch_id, Report(0, *error.args)))
             return
-        run = Run(mark, order, child)
-        self._runs[mark] = run
+        run = Run(launch_id, order, child)
+        self._runs[launch_id] = run
         self._by_pid[child.pid] = run
-        self._processes.on_started(mark, child.pid, order.ids)
+        self._processes.on_started(launch_id, child.pid, order.ids)
         if order.measures:
-            self._meter.begin(mark)
+            self._meter.begin(launch_id)
         for pipe in run.pipes:
             self._selector.register(pipe, selectors.EVENT_READ, run)
 
@@ -179,21 +179,21 @@ class Launcher:
             run.pipes.pop(pipe)
             self._kept_pipes.discard(pipe)
         elif pipe not in self._kept_pipes:
-            self._replies.append(encode(run.pipes[pipe], run.mark, data))
+            self._replies.append(encode(run.pipes[pipe], run.launch_id, data))
         return bool(data)
 
     def _reap(self) -> None:
         with contextlib.suppress(ChildProcessError):
             while ended := self._processes.reap():
-                pid, status, used, mark = ended
-                self._meter.on_reaped(mark, used)
+                pid, status, used, launch_id = ended
+                self._meter.on_reaped(launch_id, used)
                 if run := self._by_pid.pop(pid, None):
                     step, number = spawning.read_failure(run.child)
                     code = os.waitstatus_to_exitcode(status)
                     run.report = run.report._replace(code=code, failed_step=step, errno=number)
                     run.exited_s = now_s()
                     if run.reports_sigterm and code in messages.SIGTERM_CODES:
-                        self._replies.append(encode(messages.TERMINATED, run.mark))
+                        self._replies.append(encode(messages.TERMINATED, run.launch_id))
                     if run.phase == "running":
                         pauses = {"stop": 0.0, "stop_group": DETACH_S}
                         self._enter(run, "finishing", pauses.get(run.leftovers, run.grace_s))
@@ -201,7 +201,7 @@ class Launcher:
     def _enter(self, run: Run, phase: str, seconds: float) -> None:
         run.phase = phase
         run.until_s = now_s() + seconds
-        self._ending[run.mark] = run
+        self._ending[run.launch_id] = run
 
     def _advance(self) -> None:
         """End the runs that have no process left, and move the others to their next phase."""
@@ -211,7 +211,7 @@ class Launcher:
         at_s = now_s()
         for run in list(self._ending.values()):
             is_over = at_s >= run.until_s
-            is_empty = run.mark not in occupied or (
+            is_empty = run.launch_id not in occupied or (
                 run.leftovers == "stop_group" and not self._members(run)
             )
             if run.exited_s is not None and is_empty:
@@ -234,7 +234,7 @@ class Launcher:
 
     def _members(self, run: Run) -> list[Member]:
         """Return the processes that end with a run."""
-        members = self._processes.members(run.mark)
+        members = self._processes.members(run.launch_id)
         if run.leftovers == "stop_group":
             return [member for member in members if member.group == run.child.pid]
         return members
@@ -259,7 +259,7 @@ class Launcher:
         """Name the daemons among the processes that are about to be stopped."""
         detached = [member for member in members if _has_left_session(member, run.child.pid)]
         if detached and run.reports_detached:
-            self._replies.append(encode(messages.DETACHED, run.mark, _names(detached)))
+            self._replies.append(encode(messages.DETACHED, run.launch_id, _names(detached)))
 
     def _interrupt(self, run: Run, *, kill: bool) -> None:
         if run.phase == "running":
@@ -306,11 +306,11 @@ class Launcher:
                 if not self._read(pipe, run):
                     break
         self._kept_pipes.update(run.pipes)
-        self._processes.forget(run.mark)
-        del self._runs[run.mark]
-        del self._ending[run.mark]
-        used = self._meter.end(run.mark) or ()
-        self._replies.append(encode(messages.ENDED, run.mark, (*run.report, *used)))
+        self._processes.forget(run.launch_id)
+        del self._runs[run.launch_id]
+        del self._ending[run.launch_id]
+        used = self._meter.end(run.launch_id) or ()
+        self._replies.append(encode(messages.ENDED, run.launch_id, (*run.report, *used)))
 
     def _shut_down(self) -> None:
         """Kill at once: another node may start the same runs again."""

@@ -10,11 +10,11 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from everbell.executors.launcher import linux
-from everbell.executors.launcher.messages import MARKS, Ids
+from everbell.executors.launcher.messages import LAUNCH_IDS, Ids
 
 _RLIMIT_LOCKS = 10
-"""A limit that Linux no longer applies. It holds the mark of the run, because a process inherits it
-even with another session, user or environment."""
+"""A limit that Linux no longer applies. It holds the launch id of the run, because a process
+inherits it even with another session, user or environment."""
 _LIMIT_NAME = b"Max file locks"
 
 # Positions among the fields of proc_pid_stat(5) that follow the name of the process.
@@ -29,7 +29,7 @@ START_TIME = 19
 
 
 Reaped = tuple[int, int, resource.struct_rusage, int]
-"""The id of a process, its wait status, what it has used, and the mark of its run."""
+"""The id of a process, its wait status, what it has used, and the launch id of its run."""
 
 
 class Member(NamedTuple):
@@ -54,37 +54,37 @@ class Sessions:
         self._own_session = os.getsid(0)
 
     @contextlib.contextmanager
-    def marking(self, mark: int) -> Iterator[None]:  # noqa: ARG002
-        """Give a run's mark to the program that is started meanwhile, if the system has marks."""
+    def passing_on(self, launch_id: int) -> Iterator[None]:  # noqa: ARG002
+        """Give a run's launch id to the program that starts meanwhile, if the system can."""
         yield
 
-    def on_started(self, mark: int, pid: int, ids: Ids | None) -> None:  # noqa: ARG002
+    def on_started(self, launch_id: int, pid: int, ids: Ids | None) -> None:  # noqa: ARG002
         """Note the program of a run, which leads a new session."""
-        self._sessions[pid] = mark
+        self._sessions[pid] = launch_id
 
     def reap(self) -> Reaped | None:
         """Remove a child that has ended, if there is one. Raises ChildProcessError."""
         pid, status, used = os.wait4(-1, os.WNOHANG)
         return (pid, status, used, self._sessions.get(pid, 0)) if pid else None
 
-    def forget(self, mark: int) -> None:
+    def forget(self, launch_id: int) -> None:
         """Forget a run that has ended."""
         self._sessions = {
-            session: owner for session, owner in self._sessions.items() if owner != mark
+            session: owner for session, owner in self._sessions.items() if owner != launch_id
         }
 
-    def occupied(self, marks: Collection[int]) -> set[int]:
+    def occupied(self, launch_ids: Collection[int]) -> set[int]:
         """Return those of the runs that still have a process."""
-        return {mark for mark in marks if self.members(mark)}
+        return {launch_id for launch_id in launch_ids if self.members(launch_id)}
 
-    def members(self, mark: int) -> list[Member]:
+    def members(self, launch_id: int) -> list[Member]:
         """Return the living processes of a run."""
         import psutil  # imported here, because Linux doesn't need it
 
         members: dict[int, Member] = {}
-        pending = [pid for pid in psutil.pids() if self._owner_by_session(pid) == mark]
+        pending = [pid for pid in psutil.pids() if self._owner_by_session(pid) == launch_id]
         # The id of an empty session is free for any process of the machine.
-        self.forget(mark)
+        self.forget(launch_id)
         while pending:
             pid = pending.pop()
             with contextlib.suppress(psutil.Error, OSError):
@@ -94,7 +94,7 @@ class Sessions:
                 status = process.status()
                 if status == psutil.STATUS_ZOMBIE:
                     continue
-                self._add_session(os.getsid(pid), mark)
+                self._add_session(os.getsid(pid), launch_id)
                 cpu_s = sum(process.cpu_times()[:4])  # the same four times as CPU_TICKS
                 is_runnable = status == psutil.STATUS_RUNNING
                 born = process.create_time()
@@ -118,9 +118,9 @@ class Sessions:
         except OSError:
             return 0
 
-    def _add_session(self, session: int, mark: int) -> None:
+    def _add_session(self, session: int, launch_id: int) -> None:
         if session != self._own_session:
-            self._sessions[session] = mark
+            self._sessions[session] = launch_id
 
 
 class Descendants(Sessions):
@@ -137,27 +137,27 @@ class Descendants(Sessions):
         self._soft_limit, self._hard_limit = resource.getrlimit(_RLIMIT_LOCKS)
 
     @contextlib.contextmanager
-    def marking(self, mark: int) -> Iterator[None]:
-        """Give the launcher a run's mark only while the program starts, which inherits it."""
-        self._set_soft_limit(mark)
+    def passing_on(self, launch_id: int) -> Iterator[None]:
+        """Give the launcher a run's launch id only while the program starts, which inherits it."""
+        self._set_soft_limit(launch_id)
         try:
             yield
         finally:
             self._set_soft_limit(self._soft_limit)
 
     def _set_soft_limit(self, value: int) -> None:
-        """Set the limit that holds the mark. If that is impossible, only sessions count."""
+        """Set the limit that holds the launch id. If that is impossible, only sessions count."""
         if self._hard_limit == resource.RLIM_INFINITY:
             with contextlib.suppress(OSError, OverflowError, ValueError):
                 resource.setrlimit(_RLIMIT_LOCKS, (value, self._hard_limit))
 
-    def on_started(self, mark: int, pid: int, ids: Ids | None) -> None:
+    def on_started(self, launch_id: int, pid: int, ids: Ids | None) -> None:
         """Note the program of a run, and its user."""
-        super().on_started(mark, pid, ids)
-        self._owners[pid] = mark
+        super().on_started(launch_id, pid, ids)
+        self._owners[pid] = launch_id
         if ids is not None:
             uid, gid, _ = ids
-            self._users[mark] = (uid, gid)
+            self._users[launch_id] = (uid, gid)
 
     def reap(self) -> Reaped | None:
         """Remove a child that has ended. The run of an orphan can only be found before that."""
@@ -167,23 +167,23 @@ class Descendants(Sessions):
         if ended.si_pid not in self._owners:
             self._find_orphans()
         pid, status, used = os.wait4(ended.si_pid, 0)
-        mark = self._owners.pop(pid, 0)
-        return pid, status, used, mark
+        launch_id = self._owners.pop(pid, 0)
+        return pid, status, used, launch_id
 
-    def forget(self, mark: int) -> None:
+    def forget(self, launch_id: int) -> None:
         """Forget a run that has ended."""
-        super().forget(mark)
-        self._users.pop(mark, None)
+        super().forget(launch_id)
+        self._users.pop(launch_id, None)
 
-    def occupied(self, marks: Collection[int]) -> set[int]:
+    def occupied(self, launch_ids: Collection[int]) -> set[int]:
         """Return those of the runs that still have a process."""
         self._find_orphans()
-        return set(self._owners.values()).intersection(marks)
+        return set(self._owners.values()).intersection(launch_ids)
 
-    def members(self, mark: int) -> list[Member]:
+    def members(self, launch_id: int) -> list[Member]:
         """Return the living processes of a run."""
         self._find_orphans()
-        pending = [(pid, os.getpid()) for pid, owner in self._owners.items() if owner == mark]
+        pending = [(pid, os.getpid()) for pid, owner in self._owners.items() if owner == launch_id]
         members = []
         while pending:
             pid, parent = pending.pop()
@@ -192,7 +192,7 @@ class Descendants(Sessions):
                 members.append(Member(pid, 0, f"process {pid}", 0, 0, is_runnable=False))
             if not stat or int(stat[PARENT]) not in {parent, os.getpid()}:
                 continue
-            self._add_session(int(stat[SESSION]), mark)
+            self._add_session(int(stat[SESSION]), launch_id)
             if stat[STATE] != b"Z" or int(stat[THREADS]) > 1:  # its other threads may still run
                 cpu_s = sum(map(int, stat[CPU_TICKS])) / os.sysconf("SC_CLK_TCK")
                 is_runnable = stat[STATE] in b"RD"  # running, or waiting for a disk
@@ -225,15 +225,15 @@ class Descendants(Sessions):
         for pid in map(int, _read(f"/proc/{launcher_pid}/task/{launcher_pid}/children").split()):
             if pid not in self._owners:
                 # `su` and `sudo` may reset the limits.
-                self._owners[pid] = self._mark_of(pid) or self._owner_by_session(pid)
+                self._owners[pid] = self._launch_id_of(pid) or self._owner_by_session(pid)
 
-    def _mark_of(self, pid: int) -> int:
+    def _launch_id_of(self, pid: int) -> int:
         _, _, after_name = self.read(f"/proc/{pid}/limits").partition(_LIMIT_NAME)
         words = after_name.split(maxsplit=1)
         if not words or not words[0].isdigit():
             return 0
         soft_limit = int(words[0])
-        return soft_limit if soft_limit in MARKS else 0
+        return soft_limit if soft_limit in LAUNCH_IDS else 0
 
     def _stat(self, pid: int) -> tuple[str, list[bytes]]:
         """Return the name of a process, and the fields after it in proc_pid_stat(5)."""

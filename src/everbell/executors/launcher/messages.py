@@ -1,4 +1,4 @@
-"""What a node and its launcher send each other: tuples of a kind, a run's mark and a value.
+"""What a node and its launcher send each other: tuples of a kind, a run's launch id and a value.
 
 After an upgrade, a running node may start the launcher of the new version. So ``Order`` only gains
 fields at its end, with defaults, and ``Report`` gains none unless the order asks for them.
@@ -17,8 +17,8 @@ Ids = tuple[int, int, tuple[int, ...]]
 Used = tuple[int | None, int | None]
 """CPU time in milliseconds and peak memory in bytes; None = unknown."""
 
-MARKS = range(2**61, 2**62)
-"""Each program of a run has a random number of this range, its mark."""
+LAUNCH_IDS = range(2**61, 2**62)
+"""Each program of a run has a random number of this range, its launch id."""
 
 START = "start"
 STOP = "stop"
@@ -93,10 +93,10 @@ def now_s() -> float:
     return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
-def encode(kind: str, mark: int, value: object = None) -> bytes:
+def encode(kind: str, launch_id: int, value: object = None) -> bytes:
     """Return a message with its length in front."""
     plain = tuple(value) if isinstance(value, tuple) else value
-    data = marshal.dumps((kind, mark, plain))  # type: ignore[arg-type]
+    data = marshal.dumps((kind, launch_id, plain))  # type: ignore[arg-type]
     return len(data).to_bytes(4) + data
 
 

@@ -38,7 +38,7 @@ class _Tally:
 
 
 class Meter:
-    """The use of the runs that are being measured, by mark."""
+    """The use of the runs that are being measured, by launch id."""
 
     def __init__(self, processes: Sessions) -> None:
         self._proc = processes if isinstance(processes, Descendants) else None
@@ -50,22 +50,22 @@ class Meter:
         self.next_s = math.inf
         """When ``step`` has something to do."""
 
-    def begin(self, mark: int) -> None:
+    def begin(self, launch_id: int) -> None:
         """Begin to measure a run."""
         tally = _Tally(now_s())
-        self._tallies[mark] = tally
+        self._tallies[launch_id] = tally
         if tally.next_s < self.next_s and self._proc is not None:
             self.next_s = max(tally.next_s, self._rested_s)
 
-    def on_reaped(self, mark: int, used: resource.struct_rusage) -> None:
+    def on_reaped(self, launch_id: int, used: resource.struct_rusage) -> None:
         """Count a process that has ended, with the descendants for which it has waited."""
-        if tally := self._tallies.get(mark):
+        if tally := self._tallies.get(launch_id):
             tally.cpu_s += used.ru_utime + used.ru_stime
             tally.largest = max(tally.largest, used.ru_maxrss * self._unit)
 
-    def end(self, mark: int) -> Used | None:
+    def end(self, launch_id: int) -> Used | None:
         """Return what a run has used; None = it wasn't measured."""
-        tally = self._tallies.pop(mark, None)
+        tally = self._tallies.pop(launch_id, None)
         if tally is None:
             return None
         if not self._tallies:
@@ -92,12 +92,12 @@ class Meter:
         at_s = now_s()
         if at_s < self.next_s or self._proc is None:
             return self.next_s - at_s
-        mark = min(self._tallies, key=lambda mark: self._tallies[mark].next_s)
-        tally = self._tallies[mark]
+        launch_id = min(self._tallies, key=lambda launch_id: self._tallies[launch_id].next_s)
+        tally = self._tallies[launch_id]
         if self._sample is None and tally.next_s <= at_s:
             age_s = at_s - tally.started_s
             tally.next_s = at_s + min(max(age_s / 4, SHORTEST_S), LONGEST_S)
-            self._sample = _sample(self._proc, mark, tally)
+            self._sample = _sample(self._proc, launch_id, tally)
             self._rested_s = at_s
         if self._sample is None:
             self.next_s = tally.next_s
@@ -111,10 +111,10 @@ class Meter:
         return 0.0
 
 
-def _sample(proc: Descendants, mark: int, tally: _Tally) -> Iterator[bool]:
+def _sample(proc: Descendants, launch_id: int, tally: _Tally) -> Iterator[bool]:
     """Update the peak of a run. Yields before each slow read, so that output keeps flowing."""
     resident = {}
-    for member in proc.members(mark):
+    for member in proc.members(launch_id):
         status = proc.read(f"/proc/{member.pid}/status")
         resident[member.pid] = _size(status, b"\nVmRSS:")
         tally.sampled = max(tally.sampled, _size(status, b"\nVmHWM:"))

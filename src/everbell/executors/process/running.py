@@ -18,7 +18,7 @@ from everbell.domain.job import Record
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_STARTED, Deadline, SharedTimer
 from everbell.executors.launcher import lookup
-from everbell.executors.launcher.connection import Launch, Launcher, marks_of
+from everbell.executors.launcher.connection import Launch, Launcher, launch_ids_of
 from everbell.executors.launcher.leftovers import kill_leftovers
 from everbell.executors.launcher.messages import Order, Report, now_s
 from everbell.executors.process.programs import NOT_A_PROGRAM, Program, missing_directory, refusal
@@ -78,16 +78,16 @@ class ProcessRunner:
         that attempt on this machine are killed first (``launcher.leftovers``).
         """
         timeout_s = work.timeout_s
-        marks = marks_of(work)
+        launch_ids = launch_ids_of(work)
         if work.run.crashes:
-            await _kill_earlier_attempt(spawn, marks, sink)
+            await _kill_earlier_attempt(spawn, launch_ids, sink)
         while True:  # repeats only if the launcher didn't get to the order
             if cancel.is_set():
                 return Outcome(state="cancelled", error=NOT_STARTED)
             if not work.holds():
                 raise LeaseInDoubt
             try:
-                launch = self._launcher.start(self._order(spawn, work), sink, marks)
+                launch = self._launcher.start(self._order(spawn, work), sink, launch_ids)
             except OSError as error:
                 return _not_requested(spawn, error)
             except ValueError:  # text that the system's encoding lacks
@@ -166,9 +166,9 @@ class ProcessRunner:
             raise cancellation
 
 
-async def _kill_earlier_attempt(spawn: Spawn, marks: range, sink: OutputSink) -> None:
+async def _kill_earlier_attempt(spawn: Spawn, launch_ids: range, sink: OutputSink) -> None:
     ids = spawn.user.ids if spawn.user else None
-    if await asyncio.to_thread(kill_leftovers, marks, [ids]):
+    if await asyncio.to_thread(kill_leftovers, launch_ids, [ids]):
         sink.write("err", b"everbell: killed what an earlier attempt had left running\n")
 
 

@@ -2,7 +2,7 @@
 
 Only for a process that Everbell owns, on Linux. Linux lists the children of each thread, but not
 who started a thread. So the threads for functions block a signal that nothing uses. Each thread
-that a function starts, such as those of a pool, inherits this *mark*.
+that a function starts, such as those of a pool, inherits the blocked signal.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import psutil
 
 from everbell.core.libraries import loaded_module
 from everbell.core.proc_status import lists_signal
-from everbell.executors.python.threads import MARK, Threads
+from everbell.executors.python.threads import JOB_THREAD_SIGNAL, Threads
 
 TERM_S = 2.0
 """How long programs may clean up. The node waits ``engine.node.KILLED_S`` for this."""
@@ -39,30 +39,34 @@ _POOL_THREADS = {
 
 def is_possible(threads: Threads) -> bool:
     """Return whether the threads are real ones, and the system shows their children."""
-    return all(_is_marked(it) and _children_file(it).exists() for it in threads.is_working.copy())
+    return all(
+        _blocks_job_signal(it) and _children_file(it).exists() for it in threads.is_working.copy()
+    )
 
 
 async def end_work(threads: Threads) -> None:
     """End the functions that still run, and their programs."""
-    marked = [thread for thread in threading.enumerate() if _is_marked(thread)]
+    job_threads = [thread for thread in threading.enumerate() if _blocks_job_signal(thread)]
     is_working = threads.is_working.copy()
     running = {thread for thread in is_working if is_working[thread]}
     sys.addaudithook(_refuse_programs)
-    pids = _pool_workers(marked)
+    pids = _pool_workers(job_threads)
     # The threads of finished functions may have started services, which are meant to stay.
     idle = is_working.keys() - running
-    for thread in set(marked) - idle:
+    for thread in set(job_threads) - idle:
         children = _children(thread)
         pids |= children
-        # A library's thread that only happens to have the mark, such as Sentry's, is left alone.
+        # A library's thread that only happens to block the signal, such as Sentry's, is left alone.
         if thread in running or children or not thread.daemon:
             _exit_thread(thread)  # first, or it would take the end of its program for a result
-    _keep_exit_from_waiting(marked)
+    _keep_exit_from_waiting(job_threads)
     await _end_processes(_with_descendants(pids))
 
 
-def _is_marked(thread: threading.Thread) -> bool:
-    return MARK is not None and lists_signal(f"/proc/self/task/{thread.native_id}", "SigBlk", MARK)
+def _blocks_job_signal(thread: threading.Thread) -> bool:
+    return JOB_THREAD_SIGNAL is not None and lists_signal(
+        f"/proc/self/task/{thread.native_id}", "SigBlk", JOB_THREAD_SIGNAL
+    )
 
 
 def _children_file(thread: threading.Thread) -> Path:
@@ -76,18 +80,20 @@ def _children(thread: threading.Thread) -> set[int]:
         return set()
 
 
-def _pool_workers(marked: Iterable[threading.Thread]) -> set[int]:
+def _pool_workers(job_threads: Iterable[threading.Thread]) -> set[int]:
     """Return the children of `multiprocessing` that any function has started: pools are shared."""
     multiprocessing = loaded_module("multiprocessing")
     if multiprocessing is None:
         return set()
     workers = {child.pid for child in multiprocessing.active_children()}
-    return {pid for thread in marked for pid in _children(thread) & workers}
+    return {pid for thread in job_threads for pid in _children(thread) & workers}
 
 
 def _refuse_programs(event: str, _arguments: tuple[object, ...]) -> None:
     """Stop a function that catches its exit, or a pool that goes on to its next task."""
-    if event in _STARTS_OF_PROGRAMS and MARK in signal.pthread_sigmask(signal.SIG_BLOCK, ()):
+    if event in _STARTS_OF_PROGRAMS and JOB_THREAD_SIGNAL in signal.pthread_sigmask(
+        signal.SIG_BLOCK, ()
+    ):
         raise SystemExit(1)
 
 
@@ -97,18 +103,18 @@ def _exit_thread(thread: threading.Thread) -> None:
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ident, ctypes.py_object(SystemExit))
 
 
-def _keep_exit_from_waiting(marked: Collection[threading.Thread]) -> None:
+def _keep_exit_from_waiting(job_threads: Collection[threading.Thread]) -> None:
     """Make Python forget the pools of functions. It has no public way to do that."""
     for module, name in _POOL_THREADS.items():
         joined = getattr(loaded_module(module), name, {})
-        for thread in marked:
+        for thread in job_threads:
             joined.pop(thread, None)
     # These would wait for a lock or a pipe of a worker that was killed.
     finalizers = getattr(loaded_module("multiprocessing.util"), "_finalizer_registry", {})
     for finalizer in list(finalizers.values()):
         for argument in getattr(finalizer, "_args", None) or ():
             target = argument() if isinstance(argument, weakref.ref) else argument
-            if isinstance(target, threading.Thread) and target in marked:
+            if isinstance(target, threading.Thread) and target in job_threads:
                 finalizer.cancel()
 
 

@@ -19,7 +19,7 @@ IDLE_END = None
 """In the queue, this value stops one thread."""
 FRESH_S = 0.05
 """If a call waits longer than this for a thread, it checks again whether it may start."""
-MARK: int | None = getattr(signal, "SIGSTKFLT", None)
+JOB_THREAD_SIGNAL: int | None = getattr(signal, "SIGSTKFLT", None)
 """The unused signal that these threads block on Linux; see ``given_up``."""
 
 
@@ -118,8 +118,8 @@ class Threads:
         thread = threading.current_thread()
         self.is_working[thread] = False
         is_greenlet = threading.get_native_id() == loop_thread_id
-        if MARK is not None and OWNED.is_set() and not is_greenlet:
-            signal.pthread_sigmask(signal.SIG_BLOCK, [MARK])
+        if JOB_THREAD_SIGNAL is not None and OWNED.is_set() and not is_greenlet:
+            signal.pthread_sigmask(signal.SIG_BLOCK, [JOB_THREAD_SIGNAL])
         while (call := self._queue.get()) is not IDLE_END:
             if self._begins(call):
                 if not call.abandoned:

@@ -1,8 +1,8 @@
 """Stores the decisions of a node about slots, with one call of a function in ``schema.sql``.
 
-A *decision* says which slots of a job the node claims, which it *marks* as skipped, missed or
-queued, and where the job's *cursor* moves: its first slot that hasn't been decided. One mark can
-stand for a *range* of slots. ``Decided`` explains why a decision may be refused.
+A ``Decision`` says which slots of a job the node claims, which are skipped, missed or queued, and
+where the job's cursor moves. ``Decided`` explains why a decision may be refused. The SQL calls the
+unclaimed slots "marks".
 
 Most batches have one claim for each job, and nothing else. ``decide_slots_fast`` stores those. If
 it meets anything unusual, it stores nothing, and ``decide_slots`` gets the whole batch.
@@ -16,12 +16,12 @@ from everbell.domain.job import Job
 from everbell.domain.ledger.decision import (
     Claim,
     Decision,
-    SlotDecision,
+    UnclaimedSlot,
     claimed,
 )
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Decided
-from everbell.stores.failed_work import failures_json, listed_marks
+from everbell.stores.failed_work import failed_work_of, failures_json
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.postgres.transaction import PostgresSql
@@ -59,8 +59,8 @@ def slots(decisions: Sequence[Decision]) -> Iterator[int]:
     for decision in decisions:
         for claim in decision.claims:
             yield claim.slot_us
-        for mark in decision.marks:
-            yield mark.slot_us
+        for slot in decision.unclaimed_slots:
+            yield slot.slot_us
 
 
 async def decide(
@@ -68,7 +68,8 @@ async def decide(
 ) -> list[Decided]:
     """See RunStore.decide."""
     needs_full_path = any(
-        len(decision.claims) != 1 or decision.marks or decision.quarantine for decision in decisions
+        len(decision.claims) != 1 or decision.unclaimed_slots or decision.quarantine
+        for decision in decisions
     )
     if not needs_full_path:
         try:
@@ -115,7 +116,9 @@ async def _decide_full(
     """Store decisions of any kind."""
     claims = [(decision.job_id, claim) for decision in decisions for claim in _distinct(decision)]
     planned = [decision for decision in decisions if not decision.quarantine]
-    marks = [(decision.job_id, mark) for decision in planned for mark in decision.marks]
+    unclaimed_slots = [
+        (decision.job_id, slot) for decision in planned for slot in decision.unclaimed_slots
+    ]
     call = arrays.call(
         "decide_slots",
         p_node=node,
@@ -125,22 +128,22 @@ async def _decide_full(
         p_cursors=[decision.cursor_us for decision in decisions],
         p_next_cursors=[decision.next_slot_us for decision in decisions],
         p_quarantines=[decision.quarantine for decision in decisions],
-        p_range_ends=[reach(decision.marks) for decision in decisions],
+        p_range_ends=[reach(decision.unclaimed_slots) for decision in decisions],
         p_claim_job_ids=[job_id for job_id, _ in claims],
         p_claim_slots=[claim.slot_us for _, claim in claims],
         p_claim_dues=[claim.due_us for _, claim in claims],
         p_claim_causes=[claim.trigger for _, claim in claims],
         p_claim_max_active=[claim.max_active for _, claim in claims],
-        p_mark_job_ids=[job_id for job_id, _ in marks],
-        p_mark_slots=[mark.slot_us for _, mark in marks],
-        p_mark_range_ends=[mark.until_us for _, mark in marks],
-        p_mark_counts=[mark.count for _, mark in marks],
-        p_mark_states=[mark.state for _, mark in marks],
-        p_mark_causes=[mark.trigger for _, mark in marks],
-        p_mark_reasons=[mark.reason for _, mark in marks],
-        p_mark_dues=[mark.due_us for _, mark in marks],
-        p_mark_waited_for=[mark.waited_for for _, mark in marks],
-        p_failed_work=failures_json(listed_marks(decisions)),
+        p_mark_job_ids=[job_id for job_id, _ in unclaimed_slots],
+        p_mark_slots=[slot.slot_us for _, slot in unclaimed_slots],
+        p_mark_range_ends=[slot.until_us for _, slot in unclaimed_slots],
+        p_mark_counts=[slot.count for _, slot in unclaimed_slots],
+        p_mark_states=[slot.state for _, slot in unclaimed_slots],
+        p_mark_causes=[slot.trigger for _, slot in unclaimed_slots],
+        p_mark_reasons=[slot.reason for _, slot in unclaimed_slots],
+        p_mark_dues=[slot.due_us for _, slot in unclaimed_slots],
+        p_mark_waited_for=[slot.waited_for for _, slot in unclaimed_slots],
+        p_failed_work=failures_json(failed_work_of(decisions)),
     )
     result = await session.fetch_one(*call)
     refused = dict.fromkeys(result["stale_jobs"], STALE)
@@ -160,10 +163,10 @@ async def _decide_full(
 
 
 def _distinct(decision: Decision) -> list[Claim]:
-    """Return the claims for slots that no mark or earlier claim has decided."""
+    """Return the claims for slots that no earlier part of the decision has decided."""
     if decision.quarantine:
         return []
-    decided_slots = {mark.slot_us for mark in decision.marks}
+    decided_slots = {slot.slot_us for slot in decision.unclaimed_slots}
     distinct_claims: list[Claim] = []
     for claim in decision.claims:
         if claim.slot_us not in decided_slots:
@@ -172,36 +175,36 @@ def _distinct(decision: Decision) -> list[Claim]:
     return distinct_claims
 
 
-def marked(job: Job, mark: SlotDecision, now_us: int) -> Run:
-    """Return the row of a mark."""
+def unclaimed_row(job: Job, slot: UnclaimedSlot, now_us: int) -> Run:
+    """Return the row of an unclaimed slot."""
     return Run(
-        key=RunKey(mark.slot_us, job.id),
+        key=RunKey(slot.slot_us, job.id),
         project_id=job.project_id,
         version=job.version,
-        state=mark.state,
-        trigger=mark.trigger,
-        reason=mark.reason,
-        due_us=mark.due_us or mark.slot_us,
-        finished_us=None if mark.state == "queued" else now_us,
-        until_us=mark.until_us,
-        count=mark.count,
+        state=slot.state,
+        trigger=slot.trigger,
+        reason=slot.reason,
+        due_us=slot.due_us or slot.slot_us,
+        finished_us=None if slot.state == "queued" else now_us,
+        until_us=slot.until_us,
+        count=slot.count,
     )
 
 
-def reach(marks: Sequence[SlotDecision]) -> int:
-    """Return the end of the last range among the marks; 0 if there is none."""
-    return max((mark.until_us or 0 for mark in marks), default=0)
+def reach(unclaimed_slots: Sequence[UnclaimedSlot]) -> int:
+    """Return the end of the last range among the slots; 0 if there is none."""
+    return max((slot.until_us or 0 for slot in unclaimed_slots), default=0)
 
 
 async def jobs_with_overlaps(
-    sql: PostgresSql, marks_of_jobs: Sequence[tuple[int, Sequence[SlotDecision]]]
+    sql: PostgresSql, slots_of_jobs: Sequence[tuple[int, Sequence[UnclaimedSlot]]]
 ) -> set[int]:
     """Return the jobs that have rows within one of the given ranges."""
     ranges = [
-        (job_id, mark.slot_us, mark.until_us)
-        for job_id, marks in marks_of_jobs
-        for mark in marks
-        if mark.until_us is not None
+        (job_id, slot.slot_us, slot.until_us)
+        for job_id, unclaimed_slots in slots_of_jobs
+        for slot in unclaimed_slots
+        if slot.until_us is not None
     ]
     if not ranges:
         return set()

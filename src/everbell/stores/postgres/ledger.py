@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
-from everbell.ports.store import Marked, Verdict
+from everbell.ports.store import Verdict, WriteOutcome
 from everbell.stores import conditions, rows
 from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.history import get_run
@@ -56,7 +56,7 @@ async def mark_running(
     now_us: int,  # noqa: ARG001
     *,
     begins: bool = False,
-) -> list[Marked]:
+) -> list[WriteOutcome]:
     """See RunStore.mark_running."""
     fences = arrays.fences([run for run, _ in runs])
     starts = [started_us for _, started_us in runs]

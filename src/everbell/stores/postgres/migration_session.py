@@ -1,8 +1,8 @@
 """What the source and the target of a migration share.
 
-Here, a *migration* is `everbell migrate`, which moves all data to another database. Its *mark* is a
-row of ``meta`` that records how far the move has come. A *digest* is the number of a table's rows
-and a sum of their hashes, which shows whether both databases have the same rows.
+Here, a *migration* is `everbell migrate`, which moves all data to another database. Its move record
+is a row of ``meta`` that records how far the move has come. A *digest* is the number of a table's
+rows and a sum of their hashes, which shows whether both databases have the same rows.
 """
 
 from __future__ import annotations
@@ -113,9 +113,9 @@ class MigrationSession:
         return tables
 
     async def _commit(self, move: Move) -> None:
-        """Store the mark, and end the transaction."""
+        """Store the move record, and end the transaction."""
         async with self._translated():
-            await self._mark(move)
+            await self._store_move(move)
         async with self._translated(unknown=True):
             await self._transaction.commit()
         self._transaction = None
@@ -145,7 +145,7 @@ class MigrationSession:
             count, total = await self._con.fetchrow(query, timeout=STEP_S)
         return Digest(count, int(total))
 
-    async def _mark(self, move: Move) -> None:
+    async def _store_move(self, move: Move) -> None:
         await self._con.execute(
             f"INSERT INTO {SCHEMA}.meta (key, value) VALUES ($1, $2)"
             " ON CONFLICT (key) DO UPDATE SET value = excluded.value",
@@ -164,8 +164,8 @@ class MigrationSession:
             self._con.terminate()
 
 
-async def read_mark(con: Any) -> Move | None:
-    """Return the mark of a migration, in any state."""
+async def read_move(con: Any) -> Move | None:
+    """Return the record of a migration, in any state."""
     return decode_move(
         await con.fetchval(f"SELECT value FROM {SCHEMA}.meta WHERE key = $1", meta_keys.MIGRATION)
     )

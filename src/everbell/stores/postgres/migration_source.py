@@ -16,7 +16,7 @@ from everbell.domain.database.migration import (
     digester,
     fitting,
     nodes_running,
-    refuse_marked,
+    refuse_if_moved,
     require_shapes,
 )
 from everbell.domain.errors import NotFoundError
@@ -25,13 +25,13 @@ from everbell.ports.migration import Sequences, Snapshot, Source
 from everbell.stores.expiry import RUN_TABLES
 from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.errors import MOVED
-from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark
+from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_move
 from everbell.stores.postgres.ownership import hand_over
 from everbell.stores.postgres.schema import migrations, own_names, prepare
 
 ROWS = 500
 """How many rows are read at once; one may have a megabyte."""
-# Nodes that were suspended or cut off don't read the mark, so they must be unable to write.
+# Nodes that were suspended or cut off don't read the move record, so they must be unable to write.
 _REFUSE = (
     "CREATE FUNCTION refuse_moved() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN"
     f" RAISE 'no more changes' USING ERRCODE = '{MOVED}'; END $$"
@@ -87,7 +87,7 @@ class PostgresMigrationSource(MigrationSession):
                 nodes=tuple(name for (name,) in alive),
                 users=None,
                 secret_check=await value("SELECT value FROM meta WHERE key = 'secret_check'") or "",
-                move=await read_mark(self._con),
+                move=await read_move(self._con),
             )
 
     async def begin(self, move: Move) -> Snapshot:
@@ -98,7 +98,7 @@ class PostgresMigrationSource(MigrationSession):
             await prepare(con, self.where, create=False)
             await self._lock_unused(move.at_us)
             await self._commit(move)
-            # The commit of the mark has released the locks.
+            # The commit of the move record has released the locks.
             await self._lock_unused(move.at_us)
             columns = snapshot.columns()
             kinds = await self.columns()
@@ -118,7 +118,7 @@ class PostgresMigrationSource(MigrationSession):
 
     async def _lock_unused(self, now_us: int) -> None:
         await self._lock()
-        refuse_marked(await read_mark(self._con), self.where)
+        refuse_if_moved(await read_move(self._con), self.where)
         alive = await self._con.fetch(_ALIVE.format(lease_until=LEASE), now_us)
         if alive:
             raise nodes_running(self.where, [name for (name,) in alive])

@@ -1,8 +1,8 @@
 """The target of ``everbell migrate``: an empty PostgreSQL database, filled in one transaction.
 
 ``fill`` copies a snapshot of the source, and compares the digests (checksums) of each table on both
-sides. ``commit`` ends the transaction. A ``Shape`` is a table with its columns, and the *mark* is
-the stored record of how far a move has come.
+sides. ``commit`` ends the transaction. A ``Shape`` is a table with its columns, and the move record
+is the stored record of how far a move has come.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from everbell.domain.errors import ConflictError, StoreCorrupt
 from everbell.domain.times import DAY_US
 from everbell.ports.migration import Copied, Progress, Sequences, Snapshot, TargetState
 from everbell.stores.postgres.connection import SCHEMA
-from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark
+from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_move
 from everbell.stores.postgres.schema import migrations, prepare
 
 # A partition for everything older than the days with their own partitions. Such rows must not be in
@@ -102,7 +102,7 @@ class PostgresMigrationTarget(MigrationSession):
                 schema=schema,
                 newest=migrations()[-1][0],
                 rows=await self._row_counts(await self.columns()),
-                move=await read_mark(self._con) if schema else None,
+                move=await read_move(self._con) if schema else None,
             )
 
     async def _row_counts(self, tables: Iterable[str]) -> dict[str, int]:
@@ -148,8 +148,8 @@ class PostgresMigrationTarget(MigrationSession):
 
     async def _require_empty(self, tables: Iterable[str], move: Move) -> None:
         """Raise ConflictError if there is data, unless an earlier try of this move copied it."""
-        mark = await read_mark(self._con)
-        if mark is not None and mark.state == "copied" and mark.id == move.id:
+        stored_move = await read_move(self._con)
+        if stored_move is not None and stored_move.state == "copied" and stored_move.id == move.id:
             return
         if filled_tables := await self._row_counts(tables):
             message = f"{self.where} was filled meanwhile: {min(filled_tables)} is not empty"
@@ -210,4 +210,4 @@ class PostgresMigrationTarget(MigrationSession):
     async def done(self, move: Move) -> None:
         """See MigrationTarget."""
         async with self._translated(unknown=True):
-            await self._mark(move)
+            await self._store_move(move)

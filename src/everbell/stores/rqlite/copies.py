@@ -17,7 +17,7 @@ from everbell.stores import rows
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES
 from everbell.stores.rqlite.statements import Result
-from everbell.stores.sqlite.backup import DATABASE_ID, LAST_IDS, Marks, continue_after
+from everbell.stores.sqlite.backup import DATABASE_ID, LAST_IDS, UsedIds, continue_after
 from everbell.stores.sqlite.connection import connect, open_read_only_file
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.file_locks import Connection
@@ -97,7 +97,7 @@ async def is_empty(client: Client) -> bool:
     return result.rows() == [(0,)]
 
 
-async def last_marks(client: Client) -> Marks | None:
+async def last_used_ids(client: Client) -> UsedIds | None:
     """Return the fencing token and the ids up to which a restored database must not reuse any.
 
     Return None if the cluster has no database.
@@ -108,7 +108,7 @@ async def last_marks(client: Client) -> Marks | None:
     sequences, identity = await client.query([[LAST_IDS], [DATABASE_ID]], level="strong")
     last_ids = {str(table): int(last_id) for table, last_id in sequences.rows()}
     [(database_id,)] = identity.rows()
-    return Marks(token=counters.token + TOKENS, last_ids=last_ids, database_id=database_id)
+    return UsedIds(token=counters.token + TOKENS, last_ids=last_ids, database_id=database_id)
 
 
 async def _counters(client: Client) -> _Counters:
@@ -130,7 +130,7 @@ async def upload(client: Client, source: Path) -> None:
     """
     nodes = Result()
     # The nodes may have used more ids and tokens while the command waited for its confirmation.
-    used = await last_marks(client)
+    used = await last_used_ids(client)
     if used is not None:
         [nodes] = await client.query([["SELECT * FROM nodes"]], level="strong")
         with editing(source) as db:
@@ -139,8 +139,8 @@ async def upload(client: Client, source: Path) -> None:
 
 
 def _prepare_upload(source: Path, counters: _Counters, nodes: Result) -> bytes:
-    marks = rows.question_marks(len(nodes.columns))
-    keep_node = f"REPLACE INTO nodes ({', '.join(nodes.columns)}) VALUES ({marks})"
+    placeholders = rows.question_marks(len(nodes.columns))
+    keep_node = f"REPLACE INTO nodes ({', '.join(nodes.columns)}) VALUES ({placeholders})"
     with editing(source) as db:
         db.execute(_NEW_VERSIONS, {"step": counters.job_version})
         db.execute("UPDATE jobs SET version = version + ?", (counters.job_version,))

@@ -1,7 +1,7 @@
 """Stores a batch of decisions (``batches``) with one request.
 
-``stores.sqlite.claims`` defines decisions, claims and cursors, and ``stores.sqlite.marks`` defines
-marks and ranges.
+``stores.sqlite.claims`` defines decisions, claims and cursors, and ``stores.sqlite.unclaimed``
+defines ranges.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from everbell.domain.ledger.decision import Decision, claimed
 from everbell.ports.store import Decided
 from everbell.stores import places, rows
 from everbell.stores.dialect import SQLITE
-from everbell.stores.failed_work import failures_json, listed_marks
+from everbell.stores.failed_work import failed_work_of, failures_json
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
@@ -22,7 +22,7 @@ from everbell.stores.sqlite.failures import listing_statement
 
 
 class _Decision(Item, frozen=True, kw_only=True):
-    """A ``Decision``, without its claims and marks."""
+    """A ``Decision``, without its slots."""
 
     position: int
     job: int
@@ -31,7 +31,7 @@ class _Decision(Item, frozen=True, kw_only=True):
     new_cursor: int | None
     quarantine: str
     ranged_until: int
-    """The end of the last range among the marks; 0 = there is no range."""
+    """The end of the last range of unclaimed slots; 0 = there is no range."""
 
 
 class _Claim(Item, frozen=True, kw_only=True):
@@ -45,13 +45,13 @@ class _Claim(Item, frozen=True, kw_only=True):
     due: int
     max_active: int | None
     is_new: bool
-    """False if a mark or an earlier claim of the same decision has the slot."""
+    """False if the same decision leaves the slot unclaimed, or has claimed it already."""
     project: int
     version: int
 
 
-class _Mark(Item, frozen=True, kw_only=True):
-    """A mark of the decision that has the position ``decision``."""
+class _Unclaimed(Item, frozen=True, kw_only=True):
+    """An unclaimed slot of the decision that has the position ``decision``."""
 
     decision: int
     job: int
@@ -70,7 +70,8 @@ class _Mark(Item, frozen=True, kw_only=True):
 
 _DECISIONS = _Decision.table("decisions")
 _CLAIMS = _Claim.table("claims")
-_MARKS = _Mark.table("marks")
+# The SQL calls unclaimed slots "marks".
+_UNCLAIMED = _Unclaimed.table("marks")
 
 _JUDGE = f"""
     UPDATE batches SET refused = (
@@ -90,7 +91,7 @@ _JUDGE = f"""
         ),
         -- The decisions with a range that contains a row.
         overlapping AS (
-            SELECT decision FROM {_MARKS} m
+            SELECT decision FROM {_UNCLAIMED} m
             WHERE until IS NOT NULL
             AND EXISTS (
                 SELECT 1 FROM runs r
@@ -133,14 +134,14 @@ _QUARANTINE = update(
     """,
     changes={"quarantined": "d.quarantine", "updated_us": ":now"},
 )
-_INSERT_MARKS = f"""
+_INSERT_UNCLAIMED = f"""
     INSERT INTO runs (
         slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
         due_us, finished_us, until_us, slots, waited_for
     )
     SELECT slot, job, '', project, version, state, cause, reason,
         due, finished, until, slots, waited_for
-    FROM {_MARKS}
+    FROM {_UNCLAIMED}
     WHERE decision NOT IN {REFUSED_POSITIONS}
     ON CONFLICT DO NOTHING
 """
@@ -182,11 +183,11 @@ async def decide(
 ) -> list[Decided]:
     """See RunStore.decide."""
     claims = _claim_items(decisions)
-    marks = _mark_items(decisions, now_us)
+    unclaimed_slots = _unclaimed_items(decisions, now_us)
     values = {
         "decisions": rows.json_list(_decision_items(decisions)),
         "claims": rows.json_list(claims),
-        "marks": rows.json_list(marks),
+        "marks": rows.json_list(unclaimed_slots),
         "node": node,
         "now": now_us,
         "count": len(claims),
@@ -194,12 +195,12 @@ async def decide(
     statements = [_JUDGE]
     if any(decision.quarantine for decision in decisions):
         statements.append(_QUARANTINE)
-    if marks:
-        statements.append(_INSERT_MARKS)
+    if unclaimed_slots:
+        statements.append(_INSERT_UNCLAIMED)
     if claims:
         statements += [_INSERT_CLAIMS, USE_TOKENS, _RECORD_LOST_CLAIMS]
     statements.append(_MOVE_CURSORS)
-    listed = listed_marks(decisions)
+    listed = failed_work_of(decisions)
     if listed:
         statements.append(_LIST_FAILED_WORK)
         values["listed"] = failures_json(listed)
@@ -216,7 +217,7 @@ def _decision_items(decisions: Sequence[Decision]) -> list[_Decision]:
             cursor=decision.cursor_us,
             new_cursor=decision.next_slot_us,
             quarantine=decision.quarantine,
-            ranged_until=max((mark.until_us or 0 for mark in decision.marks), default=0),
+            ranged_until=max((slot.until_us or 0 for slot in decision.unclaimed_slots), default=0),
         )
         for position, decision in enumerate(decisions)
     ]
@@ -225,7 +226,7 @@ def _decision_items(decisions: Sequence[Decision]) -> list[_Decision]:
 def _claim_items(decisions: Sequence[Decision]) -> list[_Claim]:
     items: list[_Claim] = []
     for decision_position, decision in enumerate(decisions):
-        taken_slots = {mark.slot_us for mark in decision.marks}
+        taken_slots = {slot.slot_us for slot in decision.unclaimed_slots}
         for claim in decision.claims:
             item = _Claim(
                 position=len(items),
@@ -244,25 +245,25 @@ def _claim_items(decisions: Sequence[Decision]) -> list[_Claim]:
     return items
 
 
-def _mark_items(decisions: Sequence[Decision], now_us: int) -> list[_Mark]:
+def _unclaimed_items(decisions: Sequence[Decision], now_us: int) -> list[_Unclaimed]:
     return [
-        _Mark(
+        _Unclaimed(
             decision=decision_position,
             job=decision.job_id,
-            slot=mark.slot_us,
-            state=mark.state,
-            cause=mark.trigger,
-            reason=mark.reason,
-            finished=None if mark.state == "queued" else now_us,
-            until=mark.until_us,
-            slots=mark.count,
+            slot=slot.slot_us,
+            state=slot.state,
+            cause=slot.trigger,
+            reason=slot.reason,
+            finished=None if slot.state == "queued" else now_us,
+            until=slot.until_us,
+            slots=slot.count,
             project=decision.project_id,
             version=decision.version,
-            due=mark.due_us or mark.slot_us,
-            waited_for=mark.waited_for,
+            due=slot.due_us or slot.slot_us,
+            waited_for=slot.waited_for,
         )
         for decision_position, decision in enumerate(decisions)
-        for mark in decision.marks
+        for slot in decision.unclaimed_slots
     ]
 
 

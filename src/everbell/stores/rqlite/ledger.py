@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from everbell.domain.run import Run, RunKey
-from everbell.ports.store import Finish, Finished, Marked
+from everbell.ports.store import Finish, Finished, WriteOutcome
 from everbell.stores import conditions, rows
 from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.updates import JOBS, RUNS, update
-from everbell.stores.sqlite import marks
+from everbell.stores.sqlite import unclaimed
 from everbell.stores.sqlite.failures import listing_statement
 
 
@@ -68,7 +68,7 @@ _START = update(
 
 async def mark_running(
     client: Client, runs: Sequence[tuple[Run, int]], *, begins: bool
-) -> list[Marked]:
+) -> list[WriteOutcome]:
     """See RunStore.mark_running. With ``begins``, the job must still let the run start."""
     starts = [
         _Attempt(
@@ -170,7 +170,7 @@ _SKIP_DISABLED_FOLLOWERS = f"""
     UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = :now
     WHERE (slot_us, job_id, trigger_id) IN (SELECT slot, job, trigger FROM {_FOLLOWERS})
     AND +state = 'queued'  -- `+`: by key, not by a partial index
-    AND {marks.NEVER_STARTS}
+    AND {unclaimed.NEVER_STARTS}
 """
 _KEEP_ATTEMPTS = f"""
     REPLACE INTO attempts (

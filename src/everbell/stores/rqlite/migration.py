@@ -1,11 +1,11 @@
 """A cluster as the source or target of a migration.
 
-A migration moves all data to another database. Its *mark* is a stored ``Move`` record that says how
-far the migration has come.
+A migration moves all data to another database. A stored ``Move`` record
+says how far the migration has come.
 
 rqlite has no locks. Instead, the source is marked as moved only if it is unchanged since it was
-copied. While nodes must not use a database, it is *frozen*: triggers refuse all writes. The mark
-alone isn't enough, because a node that was suspended doesn't read it.
+copied. While nodes must not use a database, it is *frozen*: triggers refuse all writes. The move
+record alone isn't enough, because a node that was suspended doesn't read it.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _THAW = "".join(f"DROP TRIGGER IF EXISTS {name};" for name in _TRIGGERS)
 _HISTORY = ("runs", "attempts", "output", "audit")
 """Tables that are sent in parts: a cluster loses its leader while it replicates a large file."""
 PART_BYTES = 196_608
-_MARK_IS_NOT = f"{GUARD}coalesce(({moved.READ_MARK}), '') NOT IN (?, ?)"
+_MOVE_IS_NOT = f"{GUARD}coalesce(({moved.READ_MOVE}), '') NOT IN (?, ?)"
 
 
 class _Side:
@@ -74,12 +74,12 @@ class _Side:
         reader = Replay(self._client, level="strong")
         return await reader.call(lambda sql: describe(sql, self.where, now_us))
 
-    async def _mark(self, old: Move | None, new: Move, *more: Statement) -> None:
-        """Replace the mark, together with other statements. Raises ConflictError, StoreError."""
+    async def _store_move(self, old: Move | None, new: Move, *more: Statement) -> None:
+        """Replace the record, together with other statements. Raises ConflictError, StoreError."""
         text = encode_move(new)
-        # The new mark is there if the request was sent again because its reply was lost.
-        guard = [_MARK_IS_NOT, encode_move(old) if old else "", text]
-        await self._execute([guard, [moved.WRITE_MARK, text], *more])
+        # The new move record is there if the request was sent again because its reply was lost.
+        guard = [_MOVE_IS_NOT, encode_move(old) if old else "", text]
+        await self._execute([guard, [moved.WRITE_MOVE, text], *more])
 
     async def _execute(self, statements: list[Statement]) -> None:
         error = (await self._client.execute(statements))[-1].error
@@ -107,7 +107,7 @@ class RqliteMigrationSource(_Side):
         """See MigrationSource."""
         old = (await self.inspect(move.at_us)).move
         await prepare(self._client, create=False)
-        await self._mark(old, move)
+        await self._store_move(old, move)
         path = self._directory / "source.db"
         self._last_batch = await copies.download(self._client, path)
         examine(path)
@@ -119,7 +119,7 @@ class RqliteMigrationSource(_Side):
     async def leave(self, move: Move) -> None:
         """See MigrationSource."""
         unchanged = [f"{GUARD}({copies.LAST_BATCH}) <> ?", self._last_batch]
-        await self._mark(replace(move, state="begun"), move, unchanged, [_FREEZE])
+        await self._store_move(replace(move, state="begun"), move, unchanged, [_FREEZE])
 
     async def close(self) -> None:
         """See MigrationSource."""
@@ -156,19 +156,19 @@ class RqliteMigrationTarget(_Side):
     async def fill(self, move: Move, snapshot: Snapshot, progress: Progress) -> Copied:
         """See MigrationTarget."""
         path = self._directory / "target.db"
-        mark = replace(move, state="copied")
+        stored_move = replace(move, state="copied")
         snapshot.save(path)
         with copies.editing(path) as db:
             db.execute(OWN + _FREEZE + "".join(f"DELETE FROM {name};" for name in _HISTORY))
-            moved.store(db, mark)
+            moved.store(db, stored_move)
         small = self._directory / "without-history.db"
         with contextlib.closing(SqliteSnapshot.open(path)) as emptied:
             emptied.save(small)
         path.unlink()
         state = await self.state(self._client.clock.now_us())
-        old_mark = state.move
-        is_ours = old_mark is not None and (old_mark.id, old_mark.state) == (move.id, "copied")
-        if not is_ours and (state.rows or state.nodes or old_mark):
+        old_move = state.move
+        is_ours = old_move is not None and (old_move.id, old_move.state) == (move.id, "copied")
+        if not is_ours and (state.rows or state.nodes or old_move):
             raise self._changed()
         await self._client.upload(small.read_bytes())
         for shape in snapshot.shapes():
@@ -185,12 +185,12 @@ class RqliteMigrationTarget(_Side):
         return Copied(tables=read)
 
     async def commit(self, move: Move) -> None:
-        """See MigrationTarget. The copy has had this mark all along, unless it was replaced."""
-        await self._mark(move, move)
+        """See MigrationTarget. The copy has had this record all along, unless it was replaced."""
+        await self._store_move(move, move)
 
     async def done(self, move: Move) -> None:
         """See MigrationTarget."""
-        await self._mark(replace(move, state="copied"), move, [_THAW])
+        await self._store_move(replace(move, state="copied"), move, [_THAW])
 
 
 def _parts(snapshot: Snapshot, shape: Shape) -> Iterator[list[Row]]:

@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.database.migration import STATISTICS_TABLES, decode_move, refuse_marked
+from everbell.domain.database.migration import STATISTICS_TABLES, decode_move, refuse_if_moved
 from everbell.domain.database.upgrade import (
     READ_OLDEST_FORMAT,
     STORE_OLDEST_FORMAT,
@@ -52,8 +52,8 @@ _STATE = f"""
 async def prepare(client: Client, *, create: bool, upgrade: Announce | None = unannounced) -> None:
     """Check the database and apply missing migrations; with ``create``, also to an empty one.
 
-    Raises DatabaseMissing, ConfigError (rqlited runs without ``-fk``, or the mark of a migration),
-    StoreCorrupt (another program's, or too new), StoreUnavailable, DatabaseOutdated,
+    Raises DatabaseMissing, ConfigError (rqlited runs without ``-fk``, or the move record of a
+    migration), StoreCorrupt (another program's, or too new), StoreUnavailable, DatabaseOutdated,
     ConflictError (an older node must stop first).
     """
     [state] = await client.query([[_STATE]], level="strong")
@@ -74,9 +74,9 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
         oldest_format = await read_oldest_format(client)
         check_newer_tables(f"the database in rqlite ({where})", version, newest, oldest_format)
     if tables:
-        [mark] = await client.query([[moved.READ_MARK]], level="strong")
-        for (text,) in mark.rows():
-            refuse_marked(decode_move(text), f"the database in rqlite ({where})")
+        [move] = await client.query([[moved.READ_MOVE]], level="strong")
+        for (text,) in move.rows():
+            refuse_if_moved(decode_move(text), f"the database in rqlite ({where})")
     if needs_upgrade(version, newest):
         [nodes] = await client.query([[LIVE_NODES]], level="strong")
         live_nodes = [LiveNode(*row) for row in nodes.rows()]

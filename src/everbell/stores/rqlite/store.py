@@ -23,9 +23,9 @@ from everbell.ports.store import (
     Finish,
     Finished,
     HeartbeatReply,
-    Marked,
     OutputChunk,
     RunFilter,
+    WriteOutcome,
 )
 from everbell.stores.cluster import dead_node_name, prune_nodes
 from everbell.stores.meta import read_meta
@@ -169,7 +169,7 @@ class RqliteStore(SqlStore):
         now_us: int,  # noqa: ARG002
         *,
         begins: bool = False,
-    ) -> list[Marked]:
+    ) -> list[WriteOutcome]:
         """See RunStore."""
         with translated(self._client.where):
             return await batched_ledger.mark_running(self._client, runs, begins=begins)

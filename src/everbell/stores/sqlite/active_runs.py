@@ -17,7 +17,7 @@ from everbell.ports.store import Verdict
 from everbell.stores import conditions, rows
 from everbell.stores.history import get_run
 from everbell.stores.rows import key_of
-from everbell.stores.sqlite import marks
+from everbell.stores.sqlite import unclaimed
 from everbell.stores.sqlite.claims import follow
 from everbell.stores.sqlite.failures import list_failures
 from everbell.stores.sqlite.ledger import HAS_KEY, IS_ACTIVE, keep_attempt
@@ -44,7 +44,7 @@ _HAND_BACK = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = claim ->> 5 {_FROM_CLAI
 _SKIP_CLAIMS_OF_DISABLED = f"""
     UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = ?,
         node = '', claimed_us = NULL, started_us = NULL
-    {_FROM_CLAIMS} AND {marks.NEVER_STARTS}
+    {_FROM_CLAIMS} AND {unclaimed.NEVER_STARTS}
 """
 _QUEUE_SAME_ATTEMPT = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = ? WHERE {HAS_KEY}"
 # It clears `waited_for`, because the run now waits for another node.
@@ -149,7 +149,7 @@ def _store_verdict(sql: apsw.Cursor, verdict: Verdict, run: Run, now_us: int) ->
         follow(sql, verdict.then, now_us)
     elif verdict.has_only_waited:
         sql.execute(_QUEUE_SAME_ATTEMPT, (reason, verdict.waited_for, *key_of(run)))
-        marks.skip_if_disabled(sql, run.key, now_us)
+        unclaimed.skip_if_disabled(sql, run.key, now_us)
     else:
         keep_attempt(sql, replace(run, state="lost", finished_us=now_us, code=None, error=reason))
         sql.execute(_QUEUE_NEXT_ATTEMPT, (reason, *key_of(run)))

@@ -51,7 +51,7 @@ _SHARED = range(0x4000_0002, 0x4000_0200)
 _DEAD_MAN_SWITCH = range(128, 129)
 """In the WAL-index."""
 _CONNECT = range(0x4000_0400, 0x4000_0401)
-_WAL_MARKS = range(0x5000_0000, 0x7000_0000)
+_WAL_BYTES = range(0x5000_0000, 0x7000_0000)
 """Each process locks one of these bytes of the database, to show others which WAL it has open."""
 
 # Portable builds of Python lack these names. The numbers are the same on every Linux.
@@ -98,7 +98,7 @@ class _ProcessLocks:
         self.descriptor: int | None = None
         """That of the database; None = this process takes no locks."""
         self._index_descriptors: list[int] = []
-        self._own_mark: int | None = None
+        self._own_wal_byte: int | None = None
 
     def enable(self, path: str) -> None:
         """Open the database, if it can have our locks."""
@@ -108,26 +108,26 @@ class _ProcessLocks:
                 self.descriptor = os.open(path, os.O_RDWR)
 
     def acquire(self, path: str) -> None:
-        """Take SHARED and the dead-man switch, and mark the WAL. Raises OSError."""
+        """Take SHARED and the dead-man switch, and lock the WAL's byte. Raises OSError."""
         index = os.open(f"{path}-shm", os.O_RDONLY)
         self._index_descriptors.append(index)
-        self._own_mark = _wal_mark(path)
+        self._own_wal_byte = _wal_byte(path)
         _set_lock(index, fcntl.F_RDLCK, _DEAD_MAN_SWITCH)
         _set_lock(self.descriptor, fcntl.F_RDLCK, _SHARED)
-        _set_lock(self.descriptor, fcntl.F_RDLCK, range(self._own_mark, self._own_mark + 1))
+        _set_lock(self.descriptor, fcntl.F_RDLCK, range(self._own_wal_byte, self._own_wal_byte + 1))
 
     def release(self) -> None:
         """Undo ``acquire``, so that SQLite can merge and delete the WAL when it closes."""
         for index in self._index_descriptors:
             _set_lock(index, fcntl.F_UNLCK, _DEAD_MAN_SWITCH)
         _set_lock(self.descriptor, fcntl.F_UNLCK, _SHARED)
-        _set_lock(self.descriptor, fcntl.F_UNLCK, _WAL_MARKS)
-        self._own_mark = None
+        _set_lock(self.descriptor, fcntl.F_UNLCK, _WAL_BYTES)
+        self._own_wal_byte = None
 
     def refuse_second_wal(self, path: str) -> None:
         """Raise StoreUnavailable if some process uses a WAL that no longer has its name."""
-        mark = self._own_mark or _first_locked_byte(self.descriptor, _WAL_MARKS)
-        if mark is not None and mark != _wal_mark(path):
+        locked_byte = self._own_wal_byte or _first_locked_byte(self.descriptor, _WAL_BYTES)
+        if locked_byte is not None and locked_byte != _wal_byte(path):
             message = f"{path}-wal or -shm was removed or replaced while a process uses it"
             hint = "stop every node without killing it, so that it saves its data; then try again"
             raise StoreUnavailable(message, hint=hint)
@@ -435,11 +435,11 @@ def _wal_files(path: str) -> list[str]:
     return [f"{path}-wal", f"{path}-shm"]
 
 
-def _wal_mark(path: str) -> int:
+def _wal_byte(path: str) -> int:
     """Return the byte that stands for the WAL and the WAL-index that now have their names."""
     # Not their device, whose number can differ between containers.
     inodes = [found and found.inode for found in map(file_id, _wal_files(path))]
-    return _WAL_MARKS[zlib.crc32(str(inodes).encode()) % len(_WAL_MARKS)]
+    return _WAL_BYTES[zlib.crc32(str(inodes).encode()) % len(_WAL_BYTES)]
 
 
 def _set_lock(descriptor: int | None, kind: int, span: range) -> bool:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from everbell.domain.run import FINAL, Run
 from everbell.domain.runs.run_rules import after_end
-from everbell.ports.store import Finish, Finished, Marked
+from everbell.ports.store import Finish, Finished, WriteOutcome
 from everbell.stores import conditions, rows
 from everbell.stores.history import find_run
 from everbell.stores.rows import ended, key_of
@@ -96,10 +96,10 @@ def mark_running(
     now_us: int,  # noqa: ARG001
     *,
     begins: bool = False,
-) -> list[Marked]:
+) -> list[WriteOutcome]:
     """See RunStore.mark_running. With ``begins``, the job must still let the run start."""
     start = _START_IF_JOB_ALLOWS if begins else _START
-    answers: list[Marked] = []
+    answers: list[WriteOutcome] = []
     changes = sql.connection.changes
     for run, started_us in runs:
         sql.execute(start, (started_us, *key_of(run), run.attempt, run.token))

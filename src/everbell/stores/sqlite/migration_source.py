@@ -51,7 +51,7 @@ def describe(sql: apsw.Cursor, where: str, now_us: int, presence: Presence | Non
         nodes=tuple(name for node_id, name in leased if node_id not in killed),
         users=None,
         secret_check=str(sql.execute(check).get or ""),
-        move=decode_move(sql.execute(moved.READ_MARK).get),
+        move=decode_move(sql.execute(moved.READ_MOVE).get),
     )
 
 

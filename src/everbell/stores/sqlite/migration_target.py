@@ -67,7 +67,7 @@ class SqliteMigrationTarget:
 
     async def commit(self, move: Move) -> None:
         """See MigrationTarget."""
-        _mark(self._staged, move)
+        _store_move(self._staged, move)
         keep_owner(self._staged, self._path)
         link_file(self._staged, self._path)
         remove_database(self._staged)
@@ -75,7 +75,7 @@ class SqliteMigrationTarget:
 
     async def done(self, move: Move) -> None:
         """See MigrationTarget."""
-        _mark(self._path, move)
+        _store_move(self._path, move)
 
     async def close(self) -> None:
         """See MigrationTarget."""
@@ -83,8 +83,8 @@ class SqliteMigrationTarget:
             remove_database(self._staged)
 
 
-def _mark(path: Path, move: Move) -> None:
-    """Store the mark, and write the whole file to the disk."""
+def _store_move(path: Path, move: Move) -> None:
+    """Store the move record, and write the whole file to the disk."""
     with translated(str(path)), closing(connect(str(path), apsw.SQLITE_OPEN_READWRITE)) as db:
         db.execute("PRAGMA busy_timeout = 5000; PRAGMA synchronous = EXTRA").fetchall()
         moved.store(db, move)

@@ -140,9 +140,9 @@ class SqliteSnapshot:
 
     def put(self, table: str, rows: Sequence[Row]) -> None:
         """See Snapshot."""
-        places = ", ".join("?" * len(rows[0]))
+        placeholders = ", ".join("?" * len(rows[0]))
         with translated(self._path), self._db:
-            self._db.executemany(f"INSERT INTO {table} VALUES ({places})", map(tuple, rows))
+            self._db.executemany(f"INSERT INTO {table} VALUES ({placeholders})", map(tuple, rows))
 
     def carry(self, numbers: Sequences) -> None:
         """See Snapshot."""

@@ -10,22 +10,22 @@ from pathlib import Path
 from inotify_simple import INotify, flags
 
 UNREPORTED_S = 5.0
-"""The mark is also compared this often, in case the file system reports nothing."""
+"""The version is also compared this often, in case the file system reports nothing."""
 
 
 class WriteWatch:
     """Implements ``everbell.ports.wakeups.Writes``. Raises OSError without inotify.
 
-    A report only says when to compare: ``mark`` decides. It must take the write lock, because a
+    A report only says when to compare: ``version`` decides. It must take the write lock, because a
     write is reported before its commit is visible.
     """
 
-    def __init__(self, database: str, mark: Callable[[], Awaitable[Hashable]]) -> None:
-        self.mark = mark
+    def __init__(self, database: str, version: Callable[[], Awaitable[Hashable]]) -> None:
+        self.version = version
         self._log = f"{Path(database).resolve()}-wal"
         self._reports = INotify(nonblocking=True)
 
-    async def wait(self, mark: Hashable) -> None:
+    async def wait(self, version: Hashable) -> None:
         """See Writes."""
         loop = asyncio.get_running_loop()
         reported = asyncio.Event()
@@ -43,7 +43,7 @@ class WriteWatch:
             watching.callback(self._reports.rm_watch, watch)
             loop.add_reader(self._reports.fileno(), on_report)
             watching.callback(loop.remove_reader, self._reports.fileno())
-            while await self.mark() == mark:
+            while await self.version() == version:
                 timer = loop.call_later(UNREPORTED_S, reported.set)
                 try:
                     await reported.wait()

@@ -166,9 +166,8 @@ def _good_news(alert: Job, alert_state: AlertState, facts: Facts, now_us: int) -
     since_us = alert_state.at_us
     if alert_state.is_lasting:  # an agent that returns may bring a success from before the alert
         since_us = RunKey.parse(alert_state.run).slot_us - WRITE_DELAY_US
-    if (
-        alert_state.is_recorded
-    ):  # a run may have succeeded just while its missed slots were recorded
+    if alert_state.is_recorded:
+        # A run may have succeeded just while its missed slots were recorded.
         recording_us = max(
             alert_state.at_us - WRITE_DELAY_US, RunKey.parse(alert_state.run).slot_us
         )

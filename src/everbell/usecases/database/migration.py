@@ -43,9 +43,9 @@ async def plan(source: MigrationSource, target: MigrationTarget, now_us: int) ->
     """Check both databases without changing them. Raises NotFoundError, StoreError."""
     source_state = await source.inspect(now_us)
     target_state = await target.state(now_us)
-    source_mark = source_state.move
-    if source_mark is not None and source_mark.state == "moved":
-        obstacle = _moved_elsewhere(source_mark, target, target_state)
+    source_move = source_state.move
+    if source_move is not None and source_move.state == "moved":
+        obstacle = _moved_elsewhere(source_move, target, target_state)
     else:
         obstacle = _in_use(source_state) or _not_empty(
             target, target_state, _begun_id(source_state)
@@ -70,32 +70,32 @@ async def move(
     if before.obstacle is not None:
         raise before.obstacle
     source_state = before.source
-    target_mark = before.target.move
+    target_move = before.target.move
     if (
-        target_mark is not None
+        target_move is not None
         and source_state.move is not None
         and source_state.move.state == "moved"
     ):
-        mark = replace(target_mark, state="done")
-        if target_mark != mark:
-            await target.done(mark)
-        return Moved(move=mark, source=source_state, already=True, copied=Copied(tables={}))
+        move = replace(target_move, state="done")
+        if target_move != move:
+            await target.done(move)
+        return Moved(move=move, source=source_state, already=True, copied=Copied(tables={}))
     announce_upgrade(upgrade, source.where, source_state.schema, source_state.newest)
     announce_upgrade(upgrade, target.where, before.target.schema, before.target.newest)
-    mark = Move(
+    move = Move(
         id=_begun_id(source_state) or new_id,
         source=source.where,
         target=target.where,
         at_us=clock.now_us(),
         state="begun",
     )
-    snapshot = await source.begin(mark)
-    copied = await target.fill(mark, snapshot, progress)
-    await target.commit(replace(mark, state="copied"))
-    await source.leave(replace(mark, state="moved"))
-    mark = replace(mark, state="done")
-    await target.done(mark)
-    return Moved(move=mark, source=source_state, already=False, copied=copied)
+    snapshot = await source.begin(move)
+    copied = await target.fill(move, snapshot, progress)
+    await target.commit(replace(move, state="copied"))
+    await source.leave(replace(move, state="moved"))
+    move = replace(move, state="done")
+    await target.done(move)
+    return Moved(move=move, source=source_state, already=False, copied=copied)
 
 
 def _begun_id(source: Source) -> str:
@@ -104,12 +104,12 @@ def _begun_id(source: Source) -> str:
 
 
 def _moved_elsewhere(
-    source_mark: Move, target: MigrationTarget, state: TargetState
+    source_move: Move, target: MigrationTarget, state: TargetState
 ) -> ConflictError | None:
     # The id is not enough: an earlier attempt may have left an older copy in another database.
-    if state.move in (replace(source_mark, state="copied"), replace(source_mark, state="done")):
+    if state.move in (replace(source_move, state="copied"), replace(source_move, state="done")):
         return None
-    message = f"{source_mark.source} was already moved to {source_mark.target}"
+    message = f"{source_move.source} was already moved to {source_move.target}"
     return ConflictError(message, hint=f"move that database to {target.where} instead")
 
 
@@ -131,15 +131,15 @@ def _in_use(source: Source) -> ConflictError | None:
 
 def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> ConflictError | None:
     """Return an error if nothing can be moved into this database."""
-    mark = state.move
+    move = state.move
     where = target.where
-    if mark is not None and mark.state == "copied":
-        if mark.id == move_id:
+    if move is not None and move.state == "copied":
+        if move.id == move_id:
             return None
-        message = f"{where} contains an unfinished move from {mark.source}"
+        message = f"{where} contains an unfinished move from {move.source}"
         return ConflictError(message, hint=f"{_FINISH}, or use another database")
-    if mark is not None and mark.state == "moved":
-        message = f"{where} still contains the data that was moved to {mark.target}"
+    if move is not None and move.state == "moved":
+        message = f"{where} still contains the data that was moved to {move.target}"
     elif state.nodes:
         return nodes_running(where, state.nodes)
     elif work := _work_text(state):
@@ -148,12 +148,12 @@ def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> Con
         name = max(state.rows, key=lambda table: state.rows[table])
         rows = state.rows[name]
         message = f"{where} is not empty: {name} has {rows} {'row' if rows == 1 else 'rows'}"
-    elif mark is not None:
-        message = f"{where} already contains the data of {mark.source}"
+    elif move is not None:
+        message = f"{where} already contains the data of {move.source}"
     else:
         return None
     # Even a database that was moved is the only way back, so no hint says how to empty it.
-    hint = target.how_to_replace if _work_text(state) or mark is not None else target.how_to_empty
+    hint = target.how_to_replace if _work_text(state) or move is not None else target.how_to_empty
     return ConflictError(message, hint=hint)
 
 

@@ -11,7 +11,7 @@ from everbell.domain.agents.agents import is_session_id
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import UndecidedSlots
-from everbell.domain.ledger.planner import skip_marks
+from everbell.domain.ledger.planner import skipped_slots
 from everbell.domain.reasons import BY_HAND, RESTORE_REASON, Reason
 from everbell.domain.records import Hold
 from everbell.domain.run import ACTIVE
@@ -140,7 +140,7 @@ async def skip_until(store: Store, job: Job, now_us: int) -> None:
         rows = await store.list_runs(
             RunFilter(job_id=job.id, from_us=cursor_us, to_us=slots[-1], future=None), 1
         )
-        marks = skip_marks(slots, _REASON, ranges=not rows)
-        undecided = UndecidedSlots(cursor_us, tuple(marks))
+        unclaimed_slots = skipped_slots(slots, _REASON, ranges=not rows)
+        undecided = UndecidedSlots(cursor_us, tuple(unclaimed_slots))
         moved = replace(job, next_slot_us=next_us, updated_us=now_us)
         job = await store.change_job(moved, job.version, now_us, undecided)

@@ -14,7 +14,7 @@ from itertools import pairwise
 
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.jobs.edits import reschedules
-from everbell.domain.ledger.decision import Decision, Release, SlotDecision
+from everbell.domain.ledger.decision import Decision, Release, UnclaimedSlot
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.ledger.passed_slots import (
     caught_up_slots,
@@ -115,8 +115,8 @@ async def _give_up_slot(services: Services, copy: Job) -> bool:
         version=copy.version,
         cursor_us=slot_us,
         next_slot_us=None,
-        marks=(SlotDecision(slot_us=slot_us, state="missed", reason="misfire"),),
-        lists_marks=True,
+        unclaimed_slots=(UnclaimedSlot(slot_us=slot_us, state="missed", reason="misfire"),),
+        is_failed_work=True,
     )
     [decided] = await store.decide(NO_NODE, [decision], now_us)
     return decided.outcome == "done"

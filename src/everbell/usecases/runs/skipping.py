@@ -16,7 +16,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import US, Job, compile_schedule
-from everbell.domain.ledger.decision import ReplacementRun, SlotDecision, UndecidedSlots
+from everbell.domain.ledger.decision import ReplacementRun, UnclaimedSlot, UndecidedSlots
 from everbell.domain.pipelines.needs import NEEDS, must_wait
 from everbell.domain.reasons import BY_HAND, RUNS_INSTEAD, Reason
 from everbell.domain.run import FINAL, Run, RunKey
@@ -108,7 +108,7 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     why = Reason(BY_HAND, note).stored
     undecided = UndecidedSlots(
         cursor_us=cursor_us,
-        marks=(SlotDecision(slot_us=slot_us, state="skipped", reason=why),),
+        unclaimed_slots=(UnclaimedSlot(slot_us=slot_us, state="skipped", reason=why),),
         instead=instead,
     )
     next_us: int | None = cursor_us

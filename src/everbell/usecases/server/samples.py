@@ -14,7 +14,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from everbell.domain.job import US, Job
-from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, UnclaimedSlot
 from everbell.domain.records import name_scope
 from everbell.domain.run import Run
 from everbell.domain.times import HOUR_US
@@ -124,7 +124,7 @@ async def _add_runs(services: Services, job: Job, sample: Sample, now_us: int) -
         if period.outage_end_h:
             at_us = now_us - int(period.outage_end_h * HOUR_US)
             claims = [Claim(last_us, at_us, "catch_up", None)]
-            marks = [SlotDecision(slot, "missed", "misfire") for slot in period_slots[:-1]]
+            marks = [UnclaimedSlot(slot, "missed", "misfire") for slot in period_slots[:-1]]
         else:
             at_us = first_us
             claims = [Claim(slot, slot, "schedule", None) for slot in period_slots]

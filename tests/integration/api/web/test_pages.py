@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from everbell.domain.ledger.decision import SlotDecision
+from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.ports.store import OutputChunk
 from support.contracts.making import decision, end
 
@@ -41,8 +41,10 @@ async def test_the_sum_accounts_for_every_kind_of_slot(world, admin):
     await ran(world, state="failed", error="HTTP 502", failures="count")
     job = await world.store.get_job(1)
     at = job.next_slot_us
-    gap = SlotDecision(at, "missed", "", until_us=at + 10 * MINUTE, count=3)
-    await world.store.decide("n", [decision(job, marks=(gap,), next_us=at + 15 * MINUTE)], at)
+    gap = UnclaimedSlot(at, "missed", "", until_us=at + 10 * MINUTE, count=3)
+    await world.store.decide(
+        "n", [decision(job, unclaimed_slots=(gap,), next_us=at + 15 * MINUTE)], at
+    )
     await world.local.post("/holds", {"scope": "all", "reason": "upgrade"})
     world.clock.us = at + 21 * MINUTE
     page = await admin.open()

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from everbell.domain.jobs.tags import LOSSES
-from everbell.domain.ledger.decision import SlotDecision
+from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.shapes.job import JobIn, as_body, to_draft
 from everbell.usecases.machines import machines
 from everbell.web.jobs.job_fields import FIELDS, texts_of
@@ -49,8 +49,12 @@ async def decide_next_slot(world, job_id, then_us=None):
     """Let the job's next slot pass. The job then has its cursor at ``then_us``."""
     job = await world.store.get_job(job_id)
     world.clock.us = max(world.clock.us, job.next_slot_us + HOUR_US)
-    marks = (SlotDecision(slot_us=job.next_slot_us, state="skipped", reason="nothing_to_do"),)
-    decision = msgspec.structs.replace(making.decision(job, marks=marks), next_slot_us=then_us)
+    unclaimed_slots = (
+        UnclaimedSlot(slot_us=job.next_slot_us, state="skipped", reason="nothing_to_do"),
+    )
+    decision = msgspec.structs.replace(
+        making.decision(job, unclaimed_slots=unclaimed_slots), next_slot_us=then_us
+    )
     await world.store.decide("n1", [decision], world.clock.us)
 
 

@@ -74,7 +74,7 @@ class Model:
         if not follows_days(old.definition, new.definition):
             past = Past()
         self.job, left, notes = carry_over(old, new, past, self.now, ranges=False)
-        for mark in left.marks if left else ():
+        for mark in left.unclaimed_slots if left else ():
             assert mark.slot_us not in self.rows or self.rows[mark.slot_us] == "by hand"
             assert (mark.reason == "disabled") is not enabled
             self.rows.setdefault(mark.slot_us, mark.reason)
@@ -242,13 +242,16 @@ def test_each_due_slot_either_stays_due_or_gets_its_row(before, after):
     assert kept == sorted({*due} & {*also})
     pinned = [pin.calendar_us for pin in it.job.definition.pins]
     assert pinned == [at for at in also if kept and at > kept[0] and at not in kept]
-    marks = left.marks if left else ()
+    unclaimed_slots = left.unclaimed_slots if left else ()
     covered = [
-        at for one in marks for at in due if one.slot_us <= at <= (one.until_us or one.slot_us)
+        at
+        for one in unclaimed_slots
+        for at in due
+        if one.slot_us <= at <= (one.until_us or one.slot_us)
     ]
     assert sorted(covered + kept) == due
-    assert sum(one.count for one in marks) == len(covered)
-    assert len(marks) == (1 if not kept and len(due) > SINGLE_ROWS_MAX else len(covered))
+    assert sum(one.count for one in unclaimed_slots) == len(covered)
+    assert len(unclaimed_slots) == (1 if not kept and len(due) > SINGLE_ROWS_MAX else len(covered))
     assert (left and left.cursor_us) == (due[0] if due else None)
     verb = "is" if len(covered) == 1 else "are"
     runs = "run of" if len(covered) == 1 else f"{len(covered)} runs up to"
@@ -266,7 +269,11 @@ def test_a_quarantined_job_continues_from_now_and_can_always_be_disabled(zone):
     assert not replans(old, old) and not replans(new, new)
     job, left, notes = carry_over(old, new, Past(), now_us)
     assert (job.next_slot_us, notes) == (us("2027-01-10T03:00"), ())
-    assert [one.reason for one in left.marks] == ["quarantined"] * 2 if zone == "UTC" else not left
+    assert (
+        [one.reason for one in left.unclaimed_slots] == ["quarantined"] * 2
+        if zone == "UTC"
+        else not left
+    )
     off = replace(old, enabled=False)
     assert carry_over(old, off, Past(), now_us).job == replace(off, next_slot_us=None)
 
@@ -321,4 +328,7 @@ def test_a_calendar_edit_names_its_cursor_so_that_a_claim_meanwhile_refuses_it(
     now_us = old.next_slot_us - US // 4  # not due yet, but a node can claim it
     new = replace(old, definition=replace(old.definition, timezone="America/New_York"))
     carried = carry_over(old, new, Past(now_us - REACH_US, set(), model.versions), now_us)
-    assert (carried.undecided.cursor_us, carried.undecided.marks) == (old.next_slot_us, ())
+    assert (carried.undecided.cursor_us, carried.undecided.unclaimed_slots) == (
+        old.next_slot_us,
+        (),
+    )

@@ -31,7 +31,7 @@ def fates(policy, *releases):
     due = DueJob(id=1, version=1, project_id=1, next_slot_us=NOW, active=0, releases=releases)
     decision = plan(due, job, SCHEDULE, NOW + 330 * US, OPTIONS).decision
     rows = [(claim.slot_us, "runs") for claim in decision.claims]
-    rows += [(mark.slot_us, mark.state) for mark in decision.marks]
+    rows += [(mark.slot_us, mark.state) for mark in decision.unclaimed_slots]
     return [fate for _, fate in sorted(rows)]
 
 

@@ -13,7 +13,7 @@ from everbell.domain.errors import LimitError
 from everbell.domain.job import US, CommandAction, Definition, Misfire
 from everbell.domain.ledger.decision import DueJob, Release
 from everbell.domain.ledger.overlap import QUEUE_MAX
-from everbell.domain.ledger.planner import PlannerOptions, SlotPlan, due_slots, plan, skip_marks
+from everbell.domain.ledger.planner import PlannerOptions, SlotPlan, due_slots, plan, skipped_slots
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import parse_schedule
 from support.cpu import cpu_cost
@@ -55,9 +55,11 @@ def claims(made: SlotPlan) -> list[float]:
     return seconds(one.slot_us for one in made.decision.claims)
 
 
-def marks(made: SlotPlan) -> list[tuple[float, str, str]]:
+def unclaimed_slots(made: SlotPlan) -> list[tuple[float, str, str]]:
     assert made.decision is not None
-    return [((one.slot_us - T0) / US, one.state, one.reason) for one in made.decision.marks]
+    return [
+        ((one.slot_us - T0) / US, one.state, one.reason) for one in made.decision.unclaimed_slots
+    ]
 
 
 def test_a_slot_inside_the_look_ahead_is_claimed_for_its_time():
@@ -99,7 +101,7 @@ def test_misfire_policy_decides_on_late_slots(misfire, run, missed):
     six = parse_schedule("@every 1s", "UTC", anchor_us=T0, end_us=T0 + 5 * US)
     made = decide(66, definition(misfire=misfire, overlap="allow"), six)
     assert claims(made) == run
-    assert marks(made) == [(slot, "missed", "misfire") for slot in missed]
+    assert unclaimed_slots(made) == [(slot, "missed", "misfire") for slot in missed]
     assert all(one.trigger == "catch_up" for one in made.decision.claims)
 
 
@@ -113,13 +115,13 @@ def test_a_daily_job_whose_machine_was_off_for_the_night_runs_when_it_is_back():
     frequent = parse_schedule("@every 10m", "UTC", anchor_us=T0)
     made = decide(9 * hour + 300, schedule=frequent)
     assert claims(made) == [9 * hour]
-    assert sum(mark.count for mark in made.decision.marks) == 9 * 6
+    assert sum(mark.count for mark in made.decision.unclaimed_slots) == 9 * 6
 
 
 def test_a_slot_inside_the_grace_is_not_late_and_supersedes_latest():
     made = decide(10.5, definition(misfire=Misfire(policy="latest"), overlap="allow"))
     assert claims(made) == [10, 11]
-    assert marks(made) == [(slot, "missed", "misfire") for slot in range(10)]
+    assert unclaimed_slots(made) == [(slot, "missed", "misfire") for slot in range(10)]
     assert {one.trigger for one in made.decision.claims} == {"schedule"}
 
 
@@ -130,7 +132,7 @@ def test_a_release_decides_what_was_held(choice, run):
     made = decide(5.2, definition(overlap="allow"), releases=released((0, 5, choice)))
     assert claims(made) == [*run, 5]
     held_back = [slot for slot in range(5) if slot not in run]
-    assert marks(made) == [(slot, "skipped", "held") for slot in held_back]
+    assert unclaimed_slots(made) == [(slot, "skipped", "held") for slot in held_back]
 
 
 @pytest.mark.parametrize(
@@ -152,14 +154,14 @@ def test_each_release_decides_what_passed_until_the_job_could_run_again(releases
     made = decide(6.2, definition(overlap="allow"), releases=released(*releases))
     assert claims(made) == [*run, 6]
     held_back = [slot for slot in range(6) if slot not in run]
-    assert marks(made) == [(slot, "skipped", "held") for slot in held_back]
+    assert unclaimed_slots(made) == [(slot, "skipped", "held") for slot in held_back]
 
 
 def test_slots_after_a_release_are_for_the_misfire_policy():
     job = definition(overlap="allow", misfire=Misfire(policy="skip"))
     made = decide(6.2, job, releases=released((0, 3, "each")))
     assert claims(made) == [0, 1, 2, 6]
-    assert marks(made) == [(slot, "missed", "misfire") for slot in (3, 4, 5)]
+    assert unclaimed_slots(made) == [(slot, "missed", "misfire") for slot in (3, 4, 5)]
 
 
 @pytest.mark.parametrize(
@@ -184,7 +186,7 @@ def test_of_a_long_backlog_each_release_decides_its_part():
     while cursor <= now:
         made = plan(due(cursor, releases=releases), job, EVERY_S, now, LIMITS)
         ran += claims(made)
-        reasons.update({one.reason: one.count for one in made.decision.marks})
+        reasons.update({one.reason: one.count for one in made.decision.unclaimed_slots})
         cursor = made.decision.next_slot_us
     assert ran == [9_999, 49_999, 50_000]
     assert reasons == {"held": 39_999, "misfire": 9_999}
@@ -199,7 +201,7 @@ def test_a_release_of_each_keeps_the_newest_that_fit_the_queue_over_a_long_backl
     ran, skipped = 0, 0
     while made.decision is not None:
         ran += sum(one.trigger == "catch_up" for one in made.decision.claims)
-        skipped += sum(one.count for one in made.decision.marks)
+        skipped += sum(one.count for one in made.decision.unclaimed_slots)
         if made.decision.next_slot_us > now:
             break
         made = plan(due(made.decision.next_slot_us, **held), job, EVERY_S, now, LIMITS)
@@ -219,7 +221,7 @@ def test_a_release_of_each_keeps_the_newest_that_fit_the_queue_over_a_long_backl
 def test_overlap_decides_when_the_job_is_busy(overlap, active, queued, mark, replace):
     made = decide(0, definition(overlap=overlap), active=active, queued=queued)
     assert claims(made) == []
-    assert marks(made)[0][:2] == (0, mark)
+    assert unclaimed_slots(made)[0][:2] == (0, mark)
     assert made.replace is replace
 
 
@@ -239,7 +241,7 @@ def test_overlap_decides_when_the_job_is_busy(overlap, active, queued, mark, rep
 def test_a_slot_that_waits_says_for_what(job, active, queued, reason):
     made = decide(0, definition(**job), active=active, queued=queued)
     assert claims(made) == []
-    assert marks(made) == [(0, "queued", reason)]
+    assert unclaimed_slots(made) == [(0, "queued", reason)]
 
 
 def test_a_run_that_only_waits_for_a_shared_limit_replaces_nothing():
@@ -251,15 +253,17 @@ def test_a_run_that_only_waits_for_a_shared_limit_replaces_nothing():
 
 def test_overlap_skips_a_job_with_a_shared_limit_only_when_the_same_job_is_running():
     job = definition(limits=("db",))
-    assert marks(decide(0, job, active=1)) == [(0, "skipped", "overlap")]
-    assert marks(decide(0, job, queued=1)) == [(0, "skipped", "backlog")]
+    assert unclaimed_slots(decide(0, job, active=1)) == [(0, "skipped", "overlap")]
+    assert unclaimed_slots(decide(0, job, queued=1)) == [(0, "skipped", "backlog")]
 
 
 def test_a_slot_is_skipped_as_backlog_while_the_run_before_it_has_not_started():
-    assert marks(decide(0, definition(), active=1)) == [(0, "skipped", "overlap")]
-    assert marks(decide(0, definition(), active=1, waiting=1)) == [(0, "skipped", "backlog")]
+    assert unclaimed_slots(decide(0, definition(), active=1)) == [(0, "skipped", "overlap")]
+    assert unclaimed_slots(decide(0, definition(), active=1, waiting=1)) == [
+        (0, "skipped", "backlog")
+    ]
     two = definition(max_running=2)
-    assert marks(decide(0, two, active=2, waiting=1)) == [(0, "skipped", "overlap")]
+    assert unclaimed_slots(decide(0, two, active=2, waiting=1)) == [(0, "skipped", "overlap")]
 
 
 def hand_on(now_s: float, job: Definition | None = None, **of_due) -> SlotPlan:
@@ -271,7 +275,7 @@ def test_a_node_that_runs_nothing_queues_slots_at_their_instant():
     early, made = hand_on(-0.1), hand_on(0)
     assert (early.decision, early.wait_until_us) == (None, T0)
     assert claims(made) == []
-    assert marks(made) == [(0, "queued", "worker")]
+    assert unclaimed_slots(made) == [(0, "queued", "worker")]
     assert made.decision.next_slot_us == T0 + US
 
 
@@ -288,7 +292,7 @@ def test_a_node_that_runs_nothing_queues_slots_at_their_instant():
     ],
 )
 def test_overlap_holds_also_for_what_is_handed_on(job, counts, expected):
-    assert marks(hand_on(0, definition(**job), **counts)) == [(0, *expected)]
+    assert unclaimed_slots(hand_on(0, definition(**job), **counts)) == [(0, *expected)]
 
 
 def test_overlap_allow_never_waits():
@@ -310,13 +314,13 @@ def test_a_busy_job_is_not_decided_before_the_slots_time():
 
 def test_catch_up_runs_wait_in_the_queue_also_when_overlap_skips():
     made = decide(5.9, definition(misfire=Misfire(policy="all")), active=1)
-    states = {slot: state for slot, state, _ in marks(made)}
+    states = {slot: state for slot, state, _ in unclaimed_slots(made)}
     assert states == {0: "queued", 1: "queued", 2: "queued", 3: "queued", 4: "queued", 5: "skipped"}
 
 
 def test_a_full_queue_skips():
     made = decide(0, definition(overlap="queue"), active=1, queued=QUEUE_MAX)
-    assert marks(made) == [(0, "skipped", "queue_full")]
+    assert unclaimed_slots(made) == [(0, "skipped", "queue_full")]
 
 
 def test_ten_thousand_missed_minutes_cost_little_and_make_one_range():
@@ -325,19 +329,23 @@ def test_ten_thousand_missed_minutes_cost_little_and_make_one_range():
     job = definition(misfire=Misfire(policy="latest"))
     assert cpu_cost(lambda: plan(due(first), job, MINUTES, now, LIMITS)) < 60
     made = plan(due(first), job, MINUTES, now, LIMITS)
-    [mark] = made.decision.marks
+    [mark] = made.decision.unclaimed_slots
     assert (mark.slot_us, mark.count, mark.state) == (first, 10_000, "missed")
     assert mark.until_us == now - 60 * US
     assert [one.slot_us for one in made.decision.claims] == [now]
-    singles = plan(due(first), job, MINUTES, now, replace(LIMITS, ranges=False)).decision.marks
+    singles = plan(
+        due(first), job, MINUTES, now, replace(LIMITS, ranges=False)
+    ).decision.unclaimed_slots
     assert [one.slot_us for one in singles] == list(range(first, now, 60 * US))
 
 
 def test_undecided_slots_are_marked_up_to_now():
     first = MINUTES.next_us(T0)
     now = first + 120 * US
-    marks = skip_marks(due_slots(first, MINUTES, now, ranges=True), "disabled", ranges=True)
-    assert [(one.slot_us, one.state, one.reason) for one in marks] == [
+    unclaimed_slots = skipped_slots(
+        due_slots(first, MINUTES, now, ranges=True), "disabled", ranges=True
+    )
+    assert [(one.slot_us, one.state, one.reason) for one in unclaimed_slots] == [
         (first + minute * 60 * US, "skipped", "disabled") for minute in range(3)
     ]
     for nothing in ((first, MINUTES, first - 1), (None, MINUTES, now), (first, None, now)):
@@ -348,7 +356,7 @@ def test_more_slots_than_can_be_marked_are_refused():
     with pytest.raises(LimitError, match="undecided"):
         due_slots(T0, EVERY_S, T0 + 2_000_000 * US, ranges=True)
     due = due_slots(T0, EVERY_S, T0 + 50_000 * US, ranges=True)
-    [whole] = skip_marks(due, "disabled", ranges=True)
+    [whole] = skipped_slots(due, "disabled", ranges=True)
     assert whole.count == 50_001
     with pytest.raises(LimitError, match="undecided"):
         due_slots(T0, EVERY_S, T0 + 50_000 * US, ranges=False)
@@ -359,7 +367,9 @@ def test_a_longer_backlog_takes_several_passes_and_ends():
     job = definition(misfire=Misfire(policy="skip"), overlap="allow")
     while cursor <= now:
         made = plan(due(cursor), job, EVERY_S, now, LIMITS)
-        counted += sum(one.count for one in made.decision.marks) + len(made.decision.claims)
+        counted += sum(one.count for one in made.decision.unclaimed_slots) + len(
+            made.decision.claims
+        )
         cursor, passes = made.decision.next_slot_us, passes + 1
     assert counted == 200_001
     assert passes < 20
@@ -412,7 +422,7 @@ def test_every_slot_is_decided_exactly_once_or_left(situation):
         assert made.wait_until_us == slots[0] > now
         return
     decided = [one.slot_us for one in made.decision.claims]
-    for mark in made.decision.marks:
+    for mark in made.decision.unclaimed_slots:
         until = mark.slot_us if mark.until_us is None else mark.until_us
         covered = [slot for slot in slots if mark.slot_us <= slot <= until]
         assert len(covered) == mark.count
@@ -425,7 +435,7 @@ def test_every_slot_is_decided_exactly_once_or_left(situation):
     assert cursor == (left[0] if left else schedule.next_us(slots[-1]))
     room = None if job.overlap == "allow" else max(job.max_running - job_due.active, 0)
     assert room is None or len(made.decision.claims) <= room
-    times = [one.slot_us for one in made.decision.marks]
+    times = [one.slot_us for one in made.decision.unclaimed_slots]
     assert times == sorted(times)
 
 

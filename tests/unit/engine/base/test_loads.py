@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.cluster.placement import SHARDS, UNKNOWN_S, weight
 from everbell.domain.job import US
-from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, DueJob, UnclaimedSlot
 from everbell.domain.run import Run, RunKey
 from everbell.engine.base import loads as module
 from everbell.engine.base.loads import INACTIVE_S, Loads
@@ -61,7 +61,7 @@ def test_averages_move_towards_what_is_new(loads: Loads) -> None:
 
 def test_the_period_of_several_slots_at_once_is_that_to_the_next(loads: Loads) -> None:
     late = [
-        SlotDecision(
+        UnclaimedSlot(
             slot_us=BASE, until_us=BASE + 90 * US, count=10, state="missed", reason="late"
         ),
     ]
@@ -71,7 +71,7 @@ def test_the_period_of_several_slots_at_once_is_that_to_the_next(loads: Loads) -
         version=1,
         cursor_us=BASE,
         next_slot_us=BASE + 100 * US,
-        marks=tuple(late),
+        unclaimed_slots=tuple(late),
     )
     loads.decided([one])
     assert loads.weights()[7] == pytest.approx(360 * UNKNOWN_S)

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US
-from everbell.domain.ledger.decision import SlotDecision
+from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.engine.cluster.clock_correction import ClockCorrection
 from support import small_cluster
 from support.contracts.making import NOW, SEC, add_job, claim, decision, new_run, node
@@ -45,7 +45,7 @@ def corrected_clock():
 
 
 def missed(until_us):
-    return SlotDecision(
+    return UnclaimedSlot(
         slot_us=NOW,
         state="missed",
         reason="misfire",
@@ -61,8 +61,10 @@ class Store(MemoryStore):
         if (await super().get_jobs(ids))[0].next_slot_us > RIGHT:
             await undo(Meanwhile(self), RIGHT)
             [job] = await super().get_jobs(ids)
-            marks = (missed(RIGHT - SEC),)
-            await self.decide("other", [decision(job, marks=marks, next_us=RIGHT)], RIGHT)
+            unclaimed_slots = (missed(RIGHT - SEC),)
+            await self.decide(
+                "other", [decision(job, unclaimed_slots=unclaimed_slots, next_us=RIGHT)], RIGHT
+            )
         return await super().get_jobs(ids)
 
 
@@ -79,7 +81,9 @@ class Meanwhile:
 async def test_a_job_is_not_taken_back_behind_what_another_node_decided_by_the_right_clock():
     store = Store()
     job = await add_job(store, schedule="@every 1s")
-    await store.decide("n", [decision(job, marks=(missed(LATER),), next_us=LATER + SEC)], LATER)
+    await store.decide(
+        "n", [decision(job, unclaimed_slots=(missed(LATER),), next_us=LATER + SEC)], LATER
+    )
     clock = corrected_clock()
     correction = ClockCorrection(clock, store, **run_parts(), heartbeat_s=2, lease_s=6)
     await correction.step()

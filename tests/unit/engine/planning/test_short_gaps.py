@@ -22,6 +22,6 @@ def test_only_the_length_of_the_gap_decides(runs, gap_us):
     due = DueJob(id=1, version=1, project_id=1, next_slot_us=NOW_US - gap_us, **runs)
     schedule = compile_schedule(DEFINITION, "uuid", 0)
     decision = plan(due, DEFINITION, schedule, NOW_US, OPTIONS).decision
-    assert decision.marks[0].state == "missed"
+    assert decision.unclaimed_slots[0].state == "missed"
     job = SimpleNamespace(definition=DEFINITION)
     assert _catches_up(job, decision, NOW_US) == (gap_us <= SHORT_GAP_US)

@@ -105,13 +105,13 @@ def test_runs_of_a_lane_in_which_none_starts_should_start_elsewhere():
     for number in range(3):
         add(one, number, A)
     add(one, 9, A_CALLS)
-    assert one.mark_late(0) == []
+    assert one.find_backlog(0) == []
     start_next(one)
     start_next(one)
-    assert one.mark_late(STUCK_US) == []
-    assert one.mark_late(2 * STUCK_US - 1) == []
+    assert one.find_backlog(STUCK_US) == []
+    assert one.find_backlog(2 * STUCK_US - 1) == []
     assert one.why_crowded(A) is None
-    assert numbers(one.mark_late(2 * STUCK_US)) == [1, 2]
+    assert numbers(one.find_backlog(2 * STUCK_US)) == [1, 2]
     assert one.why_crowded(A) is Wait.WORKERS
 
 
@@ -119,10 +119,10 @@ def test_so_should_runs_that_wait_long_although_others_of_their_lane_start():
     one = queue(99, 1)
     for number, times in enumerate([(0, 0), (10, 5), (5, 10), (20, 5)]):
         add(one, number, A, *times)
-    assert one.mark_late(9 + LONG_US - STUCK_US) == []
+    assert one.find_backlog(9 + LONG_US - STUCK_US) == []
     start_next(one)
-    assert one.mark_late(9 + LONG_US) == []
-    assert numbers(one.mark_late(10 + LONG_US)) == [1, 2]
+    assert one.find_backlog(9 + LONG_US) == []
+    assert numbers(one.find_backlog(10 + LONG_US)) == [1, 2]
 
 
 def test_the_room_for_queued_runs_counts_what_waits_and_a_few_runs_ahead():

@@ -28,7 +28,9 @@ async def with_few_statements(store, work):
 
 async def test_skipped_slots_retries_and_returned_runs_are_stored_in_batches(store):
     jobs = await add_jobs(store, *(new_job(f"job{number}") for number in range(2 * JOBS)))
-    skipping = [decision(job, claims=(), marks=(mark(NOW, "skipped"),)) for job in jobs[:JOBS]]
+    skipping = [
+        decision(job, claims=(), unclaimed_slots=(mark(NOW, "skipped"),)) for job in jobs[:JOBS]
+    ]
     decisions = skipping + [decision(job) for job in jobs[JOBS:]]
     answers = await with_few_statements(store, store.decide("n1", decisions, NOW))
     runs = [run for answer in answers for run in answer.runs]

@@ -56,11 +56,15 @@ async def test_the_run_its_usual_duration_and_the_slots_that_it_blocks(store):
     await store.mark_running([(stuck, now), (short, now)], now)
     job = await store.get_job(backup.id)
     slots = [job.next_slot_us + number * MINUTE for number in range(3)]
-    marks = tuple(
+    unclaimed_slots = tuple(
         making.mark(slot, "skipped", reason)
         for slot, reason in zip(slots, ("overlap", "overlap", "by_hand"), strict=True)
     )
-    await store.decide("n1", [making.decision(job, next_us=slots[-1] + MINUTE, marks=marks)], now)
+    await store.decide(
+        "n1",
+        [making.decision(job, next_us=slots[-1] + MINUTE, unclaimed_slots=unclaimed_slots)],
+        now,
+    )
     assert await long_runs(store, now + 50 * US) == ()
     (found,) = await long_runs(store, now + 5 * MINUTE)
     assert (found.run.id, found.running_s, found.usual_s, found.blocked) == (stuck.id, 300, 20, 2)

@@ -1,6 +1,6 @@
-"""Stores *marks*: the rows of slots that a node skips, misses or queues instead of claiming them.
+"""Stores the rows of slots that a node skips, misses or queues instead of claiming them.
 
-One mark can stand for a *range* of slots, up to its ``until_us``. No other row may be within it.
+One row can stand for a range of slots, up to its ``until_us``. No other row may be within it.
 """
 
 from __future__ import annotations
@@ -10,20 +10,20 @@ from typing import NamedTuple
 
 import apsw
 
-from everbell.domain.ledger.decision import ReplacementRun, SlotDecision
+from everbell.domain.ledger.decision import ReplacementRun, UnclaimedSlot
 from everbell.domain.run import RunKey
 from everbell.stores.sql import named
 from everbell.stores.sqlite.connection import insert_rows
 from everbell.stores.sqlite.shared import execute
 
-_MARK = """
+_INSERT = """
     INSERT INTO runs (
         slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
         due_us, finished_us, until_us, slots, waited_for
     )
     VALUES {} ON CONFLICT DO NOTHING
 """
-_MARK_ROW = "(?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_ROW = "(?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _HAS_ROW_IN_RANGE = """
     SELECT 1 FROM runs WHERE job_id = ? AND slot_us BETWEEN ? AND ? AND trigger_id = '' LIMIT 1
 """
@@ -66,28 +66,28 @@ class JobOfSlot(NamedTuple):
 
 
 def store(
-    sql: apsw.Cursor, marks_of_jobs: Sequence[tuple[JobOfSlot, SlotDecision]], now_us: int
+    sql: apsw.Cursor, slots_of_jobs: Sequence[tuple[JobOfSlot, UnclaimedSlot]], now_us: int
 ) -> None:
-    """Store marks, except those whose first slot has a row."""
+    """Store slots and ranges, except those whose first slot has a row."""
     values = [
         (
-            mark.slot_us,
+            slot.slot_us,
             job.id,
             job.project_id,
             job.version,
-            mark.state,
-            mark.trigger,
-            mark.reason,
-            mark.due_us or mark.slot_us,
-            None if mark.state == "queued" else now_us,
-            mark.until_us,
-            mark.count,
-            mark.waited_for,
+            slot.state,
+            slot.trigger,
+            slot.reason,
+            slot.due_us or slot.slot_us,
+            None if slot.state == "queued" else now_us,
+            slot.until_us,
+            slot.count,
+            slot.waited_for,
         )
-        for job, mark in marks_of_jobs
+        for job, slot in slots_of_jobs
     ]
-    insert_rows(sql, _MARK, _MARK_ROW, values)
-    ranges = [(mark.until_us, job.id) for job, mark in marks_of_jobs if mark.until_us is not None]
+    insert_rows(sql, _INSERT, _ROW, values)
+    ranges = [(slot.until_us, job.id) for job, slot in slots_of_jobs if slot.until_us is not None]
     if ranges:
         sql.executemany(_EXTEND_RANGED, ranges)
 
@@ -107,11 +107,11 @@ def queue(sql: apsw.Cursor, job: JobOfSlot, run: ReplacementRun) -> None:
     execute(sql, *insert)
 
 
-def overlap(sql: apsw.Cursor, job_id: int, marks: Iterable[SlotDecision]) -> bool:
+def overlap(sql: apsw.Cursor, job_id: int, unclaimed_slots: Iterable[UnclaimedSlot]) -> bool:
     """Return whether the job has rows within one of the ranges."""
-    ranges = (mark for mark in marks if mark.until_us is not None)
+    ranges = (slot for slot in unclaimed_slots if slot.until_us is not None)
     return any(
-        sql.execute(_HAS_ROW_IN_RANGE, (job_id, mark.slot_us, mark.until_us)).get for mark in ranges
+        sql.execute(_HAS_ROW_IN_RANGE, (job_id, slot.slot_us, slot.until_us)).get for slot in ranges
     )
 
 
