@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.job import US, NotifyAction, Retry, Rights
 from everbell.domain.runs.keys import later_key
-from everbell.domain.runs.turns import LINES_MAX, PATIENCE_S, Turns
+from everbell.domain.runs.retry_pacing import LINES_MAX, PATIENCE_S, RetryPacer
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import limits, projects
 from everbell.usecases.runs import runs
@@ -180,48 +180,48 @@ async def test_a_turn_does_not_block_a_due_run_of_the_same_job(world, max_runnin
     assert set(world.arrived["limited"]) == {run.id for run in requested}
 
 
-def take_turn(turns, run, now_s):
+def refuse(pacer, run, now_s):
     """Return the seconds that a refused run waits for its turn."""
-    return turns.take(run, "url", 0, math.inf, now_s)
+    return pacer.extra_delay_s(run, "url", 0, math.inf, now_s)
 
 
 def test_turns_end_after_a_long_refusal():
-    turns = Turns()
+    pacer = RetryPacer()
     run = make_run(attempt=3)
 
-    first_wait_s = take_turn(turns, run, now_s=0)
-    later_wait_s = take_turn(turns, run, now_s=PATIENCE_S)
+    first_wait_s = refuse(pacer, run, now_s=0)
+    later_wait_s = refuse(pacer, run, now_s=PATIENCE_S)
 
     assert first_wait_s > 0
     assert later_wait_s == 0
 
 
 def test_turns_resume_after_an_accepted_call():
-    turns = Turns()
+    pacer = RetryPacer()
     run = make_run(attempt=3)
-    take_turn(turns, run, now_s=0)
-    take_turn(turns, run, now_s=PATIENCE_S)
+    refuse(pacer, run, now_s=0)
+    refuse(pacer, run, now_s=PATIENCE_S)
 
-    turns.on_accepted(run, "url", PATIENCE_S)
+    pacer.on_accepted(run, "url", PATIENCE_S)
 
-    assert take_turn(turns, run, now_s=PATIENCE_S) > 0
+    assert refuse(pacer, run, now_s=PATIENCE_S) > 0
 
 
 def test_a_node_remembers_a_limited_number_of_urls():
-    turns = Turns()
+    pacer = RetryPacer()
     run = make_run()
 
     for number in range(LINES_MAX + 1):
-        turns.on_accepted(run, f"url{number}", 0)
+        pacer.on_accepted(run, f"url{number}", 0)
 
-    assert len(turns._lines) == LINES_MAX
+    assert len(retry_pacing._lines) == LINES_MAX
 
 
 def test_a_refusal_of_yesterday_does_not_end_the_turns_of_today():
-    turns = Turns()
-    take_turn(turns, make_run(), now_s=0)
+    pacer = RetryPacer()
+    refuse(pacer, make_run(), now_s=0)
 
-    first_wait_s = take_turn(turns, make_run(), now_s=86_400)
-    second_wait_s = take_turn(turns, make_run(), now_s=86_400)
+    first_wait_s = refuse(pacer, make_run(), now_s=86_400)
+    second_wait_s = refuse(pacer, make_run(), now_s=86_400)
 
     assert second_wait_s > first_wait_s

@@ -54,7 +54,7 @@ async def _identify(call: Call, check: Callable[[Services, str, str], Awaitable[
         raise NotReady("this process runs no node, so it can't serve agents")
     services = agents.own_services(call.services, desk)
     address = address_of(call.request)
-    async with state.refusals.turn(address, now_s):
+    async with state.refusals.throttle(address, now_s):
         try:
             agent = await check(services, key, secret)
         except AuthenticationError:

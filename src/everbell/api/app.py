@@ -222,8 +222,8 @@ async def _perform(
         return await endpoint.handler(call)
     held.enter_context(share.requesting())
     is_large = endpoint.large or has_large_body(request)
-    large_turn = share.large if is_large else nullcontext()
-    async with large_turn, share.working:
+    large_body_limit = share.large if is_large else nullcontext()
+    async with large_body_limit, share.working:
         return await endpoint.handler(call)
 
 

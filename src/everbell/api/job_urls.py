@@ -23,7 +23,7 @@ async def find_job(call: Call, purpose: job_urls.Purpose) -> Job:
     refusals = call.request.app.state.refusals
     address = address_of(call.request)
     now_s = call.services.clock.monotonic()
-    async with refusals.turn(address, now_s):
+    async with refusals.throttle(address, now_s):
         try:
             return await job_urls.find_job(call.services, call.key, purpose)
         except NotFoundError:

@@ -123,7 +123,7 @@ class OwnAlerts:
         self._recipients: dict[str, _Recipient] = {}
         self._problems: dict[_ProblemKey, ServerProblem] = {}
         self._cluster_problems: list[ServerProblem] = []
-        self._turns = asyncio.Semaphore(SENDING_MAX)
+        self._semaphore = asyncio.Semaphore(SENDING_MAX)
         self._last_message_us = 0
         self._has_older_dump = False
         # A node gets a new id when it rejoins, but a recovery must have the name of its problem.
@@ -334,7 +334,7 @@ class OwnAlerts:
             webhook_secret=secret,
             old_webhook_secret=old_secret,
         )
-        async with self._turns:
+        async with self._semaphore:
             outcome = await self._notify.send_now(request, message)
         if outcome.state != "succeeded":  # the error may contain a secret address
             log.warning("alert %s could not send a message about: %s", alert.name, message.title)

@@ -214,7 +214,7 @@ class Commands:
         if command not in keiji.COMMANDS or not self._is_local:
             raise AuthenticationError("this command needs a credential")
         now_s = self._services.clock.monotonic()
-        async with self._refusals.turn(client.address, now_s):
+        async with self._refusals.throttle(client.address, now_s):
             try:
                 job = await jobs.by_uuid(self._services, uuid if UUID.match(uuid) else "")
             except NotFoundError:

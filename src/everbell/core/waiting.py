@@ -59,7 +59,7 @@ async def has_full_shared_limit(store: Store, job: Job, run: Run) -> bool:
 
 
 async def must_queue_again(store: Store, retry: Run, job: Job) -> bool:
-    """Return whether a claimed retry has to get its turn from the queue, now that it is due.
+    """Return whether a claimed retry has to go through the queue, now that it is due.
 
     That is so if its job or a shared limit has more runs with a place than it allows, as after a
     hold has paused one of them. Another of these runs may have started since the claim.

@@ -8,8 +8,8 @@
 5. Execute: once ``Admission`` has room for it, and while the lease is valid.
 6. Finish: store the result. A retry goes back to step 4.
 
-Each *pass* of the loop does steps 1 to 3, in the way that the loop's ``Mode`` asks for. Timers and
-tasks do the other steps.
+Each iteration of the loop does steps 1 to 3, in the way that the loop's ``Mode`` asks for. Timers
+and tasks do the other steps.
 
 A *lane* has the runs of one project that call the same destination or function. A *share* is the
 set of jobs that this node decides first. An attempt is *fenced* when this node abandons it, as
@@ -40,7 +40,7 @@ from everbell.domain.ledger.planner import SlotPlan
 from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.records import Hold
 from everbell.domain.run import UNFINISHED, NewRun, Outcome, Run, RunKey
-from everbell.domain.runs.turns import TOO_MANY_REQUESTS
+from everbell.domain.runs.retry_pacing import TOO_MANY_REQUESTS
 from everbell.engine.base.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.base.service import Service, until_available
 from everbell.engine.cluster.peer_notifier import PeerNotifier
@@ -69,14 +69,14 @@ log = logging.getLogger(__name__)
 ONLY_BOUND = Share(shards=(), behind_us=1 << 60)
 """A share without shards. Only the jobs that are bound to machines are in every share."""
 REPLACED_MAX = 1000
-"""How many runs of a job one pass reads to replace them. The next pass continues."""
+"""How many runs of a job one iteration reads to replace them. The next iteration continues."""
 ATTEMPTS_MAX = 5000
 """With more attempts on the node, those that have ended keep their permits until their successors
 are found. So a node doesn't start runs faster than it can finish them."""
 
 
 class Mode(Enum):
-    """What the next pass of the loop has to do."""
+    """What the next iteration of the loop has to do."""
 
     STARTING = auto()
     """A worker has just started. It first decides the slots that passed while no node ran."""
@@ -87,7 +87,7 @@ class Mode(Enum):
 
 
 class Progress(Record, frozen=True, kw_only=True):
-    """What a pass has achieved with the due slots."""
+    """What an iteration has achieved with the due slots."""
 
     has_stored: bool = False
     blocked_until_us: int | None = None
@@ -187,11 +187,11 @@ class RunLoop(Service):
         self._nothing_runs.set()
         self._mode = Mode.STARTING if self._is_worker else Mode.WORKING
         self._has_overdue = False
-        """Whether due work was left after the last pass. A run that ends may make room for it."""
+        """Whether the last iteration left due work. A run that ends may free capacity for it."""
         self._begun_us = 0
-        """When the current pass began."""
+        """When the current iteration began."""
         self._first_begun_us = NEVER_US
-        """When the first pass began that reached the database. ``STARTING`` ends at that slot."""
+        """When the first iteration began that reached the database. ``STARTING`` ends there."""
         self._announced_keys: list[RunKey] = []
         """The followers for which this node has last woken the others."""
         self._replaced_until_us: dict[RunKey, int] = {}
@@ -215,13 +215,13 @@ class RunLoop(Service):
     async def step(self) -> float:
         """Claim what is due; return the seconds until there may be more."""
         try:
-            return await self._pass()
+            return await self._iterate()
         except StoreUnknownOutcome:
             self._claims.lost.expect()
             raise
 
-    async def _pass(self) -> float:
-        """Do the kind of pass that the node's state and roles ask for; return the next pause."""
+    async def _iterate(self) -> float:
+        """Do the iteration that the node's state and roles ask for; return the next pause."""
         self._begun_us = self.clock.now_us()
         may_claim = self._may_claim()
         node_id = self._events.node_id
@@ -232,19 +232,19 @@ class RunLoop(Service):
         if self._replaced_until_us:
             await self._cancel_replaced()
         if not may_claim:
-            return await self._overloaded_pass(node_id)
+            return await self._overloaded_iteration(node_id)
         if self._mode is Mode.IDLE and not self._queued.is_requested:
             seconds = await self._pause(NO_PROGRESS)  # which also chooses the mode again
             if self._mode is Mode.IDLE:
                 return seconds
         await self._planned_holds.start_due()
         if not self._is_worker:
-            return await self._scheduler_pass(node_id)
+            return await self._scheduler_iteration(node_id)
         if self._mode is Mode.STARTING:
-            return await self._starting_pass(node_id)
-        return await self._worker_pass(node_id)
+            return await self._starting_iteration(node_id)
+        return await self._worker_iteration(node_id)
 
-    async def _overloaded_pass(self, node_id: str) -> float:
+    async def _overloaded_iteration(self, node_id: str) -> float:
         """Claim only alerts, so that an overloaded node can still report its problem."""
         self._events.on_active()  # the reporter stores which load is too high
         await self._planned_holds.start_due()
@@ -253,13 +253,13 @@ class RunLoop(Service):
             self._accept(node_id, alerts)
         return 0.0 if self._queued.has_more else self._poll_s
 
-    async def _scheduler_pass(self, node_id: str) -> float:
+    async def _scheduler_iteration(self, node_id: str) -> float:
         """Queue the due slots for other nodes, because this node isn't a worker."""
         self._queued.drop_request()
         progress = await self._decide(node_id, self._batch_size)
         return await self._pause(progress)
 
-    async def _starting_pass(self, node_id: str) -> float:
+    async def _starting_iteration(self, node_id: str) -> float:
         """Decide overdue slots, and leave the mode ``STARTING`` when that is done.
 
         Queued runs are claimed only afterwards: slots that passed earlier didn't overlap with a
@@ -268,7 +268,7 @@ class RunLoop(Service):
         progress = await self._decide(node_id, self._queued.space())
         labels = self._decided.labels
         next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
-        # Not the current time: on a busy node, further slots come due during every pass.
+        # Not the current time: on a busy node, further slots come due during every iteration.
         self._first_begun_us = min(self._first_begun_us, self._begun_us)
         has_overdue_slots = next_us is not None and next_us <= self._first_begun_us
         if not (progress.has_stored and has_overdue_slots):
@@ -276,8 +276,8 @@ class RunLoop(Service):
         self._queued.request_full_search()
         return 0.0
 
-    async def _worker_pass(self, node_id: str) -> float:
-        """Claim queued runs, and then due slots. This is the usual pass."""
+    async def _worker_iteration(self, node_id: str) -> float:
+        """Claim queued runs, and then due slots. This is the usual iteration."""
         async with self._deciding:
             receives_offers = self._notifier.receives_offers
             taken = await self._queued.take(
@@ -406,7 +406,7 @@ class RunLoop(Service):
             self._replaced_until_us[RunKey(slot_us, decision.job_id)] = max(now_us, slot_us)
 
     async def _cancel_replaced(self) -> None:
-        """Cancel the replaced runs. After a lock or an outage, the next pass continues."""
+        """Cancel the replaced runs. After a lock or an outage, the next iteration continues."""
         for key, until_us in list(self._replaced_until_us.items()):
             if await self._cancel_replaced_by(key, until_us):
                 del self._replaced_until_us[key]
@@ -694,7 +694,7 @@ class RunLoop(Service):
         )
 
     async def _pause(self, progress: Progress) -> float:
-        """Return the seconds until more can be decided, and choose the mode of the next pass."""
+        """Return the seconds until more can be decided, and choose the next iteration's mode."""
         now_us = self.clock.now_us()
         ahead_us = self._look_ahead_us
         next_poll_us = now_us + ahead_us + int(self._poll_s * US)

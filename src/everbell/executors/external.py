@@ -131,8 +131,8 @@ class ExternalExecutor:
         release = await release_of(self._store, run, self._clock.now_us())
         if release is None:
             return 0
-        turn = wait_for_earlier_runs(self._store, self._clock, run.key, release, grace_s)
-        await Deadline(cancel, grace_s).run(turn)
+        earlier_runs = wait_for_earlier_runs(self._store, self._clock, run.key, release, grace_s)
+        await Deadline(cancel, grace_s).run(earlier_runs)
         return release.until_us
 
     async def _close(self, scope: Topic, inbox: _Inbox) -> None:

@@ -38,7 +38,7 @@ async def identify(services: Services, request: Request) -> Actor:
     refusals: Refusals = request.app.state.refusals
     address = address_of(request)
     now_s = services.clock.monotonic()
-    async with refusals.turn(address, now_s):
+    async with refusals.throttle(address, now_s):
         try:
             return await authenticate(services, key, secret)
         except AuthenticationError:

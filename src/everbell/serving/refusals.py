@@ -32,7 +32,7 @@ class Refusals:
         self._not_logged = 0
         self._logged_s: float | None = None
 
-    def turn(self, address: str, now_s: float) -> AbstractAsyncContextManager[None]:
+    def throttle(self, address: str, now_s: float) -> AbstractAsyncContextManager[None]:
         """Return a context to hold while a login is checked."""
         return self._checking if self._wait_s(address, now_s) else nullcontext()
 

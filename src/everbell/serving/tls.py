@@ -122,7 +122,7 @@ class TlsListener:
         self._certificate = certificate
         self._connection = connection
         self._opening: set[asyncio.Task[None]] = set()
-        self._turns: deque[asyncio.Future[None]] = deque()
+        self._waiters: deque[asyncio.Future[None]] = deque()
         self._pause: asyncio.TimerHandle | None = None
         self._begin()
 
@@ -148,7 +148,7 @@ class TlsListener:
         connection = self._connection()
         connection.begin_handshake()
         try:
-            await self._turn(client, connection.head_s)
+            await self._wait_in_queue(client, connection.head_s)
             await self._loop.connect_accepted_socket(
                 lambda: connection,
                 client,
@@ -160,29 +160,29 @@ class TlsListener:
             log.debug("a TLS handshake failed: %s", error)
             connection.leave()
 
-    async def _turn(self, client: socket, limit_s: float) -> None:
+    async def _wait_in_queue(self, client: socket, limit_s: float) -> None:
         """Wait until the client has sent something and all earlier handshakes have started."""
-        turn: asyncio.Future[None] = self._loop.create_future()
-        self._loop.add_reader(client, self._queue, client, turn)
+        waiter: asyncio.Future[None] = self._loop.create_future()
+        self._loop.add_reader(client, self._queue, client, waiter)
         try:
             async with asyncio.timeout(limit_s):
-                await turn
+                await waiter
         except BaseException:
             self._loop.remove_reader(client)
             client.close()
             raise
 
-    def _queue(self, client: socket, turn: asyncio.Future[None]) -> None:
+    def _queue(self, client: socket, waiter: asyncio.Future[None]) -> None:
         self._loop.remove_reader(client)
-        self._turns.append(turn)
-        if len(self._turns) == 1:
+        self._waiters.append(waiter)
+        if len(self._waiters) == 1:
             self._loop.call_soon(self._next)
 
     def _next(self) -> None:
-        turn = self._turns.popleft()
-        if not turn.done():
-            turn.set_result(None)
-        if self._turns:
+        waiter = self._waiters.popleft()
+        if not waiter.done():
+            waiter.set_result(None)
+        if self._waiters:
             self._loop.call_soon(self._next)
 
     def close(self) -> None:

@@ -33,7 +33,7 @@ class KitLoop(VirtualLoop):
         super().__init__(0)
         self._random: Any = _KeepOrder()
         self._calls: _Calls = deque()
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._task: asyncio.Task[Any] | None = None
         self.depth = 0
         self.nested_calls = 0
@@ -56,12 +56,12 @@ class KitLoop(VirtualLoop):
 
     def drive(self, work: Coroutine[Any, Any, T]) -> T:
         """Run the loop until a coroutine has ended, and return its result."""
-        with self._turn:
+        with self._lock:
             task = self.create_task(work)
             if self.depth:
                 self.nested_calls += 1
         while not task.done() or (self._calls and not self.depth):
-            with self._turn:
+            with self._lock:
                 self._task = task
                 self.run_forever()
                 if task.done() and self.depth:
@@ -80,7 +80,7 @@ class KitLoop(VirtualLoop):
             resolve = partial(future.set_exception, error)
         finally:
             self.depth -= 1
-        with self._turn:
+        with self._lock:
             self._outside.set()
             if not future.done():
                 resolve()

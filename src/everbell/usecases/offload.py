@@ -59,7 +59,7 @@ class RequestThreads:
         self._cpu_s = cpu_s
         self._pool = ThreadPoolExecutor(MAX_CALLERS, thread_name_prefix="everbell-request")
         self._callers: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._turns = _Turns()
+        self._fair_lock = _FairLock()
 
     def request(self, caller: str) -> Offload:
         """Return an executor for the computations of one request."""
@@ -67,10 +67,10 @@ class RequestThreads:
         if lock is None:
             lock = asyncio.Lock()
             self._callers[caller] = lock
-        return _Request(self._pool, self._turns, lock, self._cpu_s)
+        return _Request(self._pool, self._fair_lock, lock, self._cpu_s)
 
 
-class _Turns:
+class _FairLock:
     """A fair lock for threads: the one that has waited longest gets it."""
 
     def __init__(self) -> None:
@@ -83,9 +83,9 @@ class _Turns:
             if not self._taken:
                 self._taken = True
                 return
-            turn = threading.Event()
-            self._waiting.append(turn)
-        turn.wait()
+            waiter = threading.Event()
+            self._waiting.append(waiter)
+        waiter.wait()
 
     def __exit__(self, *_: object) -> None:
         with self._mutex:
@@ -106,12 +106,12 @@ class _Request:
     def __init__(
         self,
         pool: ThreadPoolExecutor,
-        turns: _Turns,
+        fair_lock: _FairLock,
         caller: asyncio.Lock,
         cpu_s: Callable[[], float],
     ) -> None:
         self._pool = pool
-        self._turns = turns
+        self._fair_lock = fair_lock
         self._caller = caller
         self._cpu_s = cpu_s
         self._spent_s = 0.0
@@ -126,7 +126,7 @@ class _Request:
             )
 
     def _measured(self, work: Callable[[], T]) -> T:
-        with self._turns, budget(self._check):
+        with self._fair_lock, budget(self._check):
             self._begun_s = self._cpu_s() - self._spent_s
             self._slice_end_s = self._spent_s + SLICE_S
             try:
@@ -145,5 +145,5 @@ class _Request:
                 hint="send fewer jobs, a shorter time range, or schedules with fewer exclusions",
             )
         if spent_s > self._slice_end_s:
-            self._turns.pass_on()
+            self._fair_lock.pass_on()
             self._slice_end_s = spent_s + SLICE_S

@@ -176,8 +176,8 @@ class _Resource:
         if "\0" in "".join((*request.query_params.values(), *request.path_params.values())):
             raise UserError("the address has a NUL character")
         is_large = visit.is_post and bool(route.long_fields) and has_large_body(request)
-        large_body_turn = visit.share.large if is_large else nullcontext()
-        async with large_body_turn, visit.share.working:
+        large_body_limit = visit.share.large if is_large else nullcontext()
+        async with large_body_limit, visit.share.working:
             if route.needs:
                 route.needs.require_scopes(visit)
             if visit.is_post:

@@ -51,8 +51,8 @@ async def test_what_happened_to_slots(world):
         UnclaimedSlot(slot_us=slots[2], state="missed", reason="x", until_us=slots[20], count=19),
     ]
     await decide(
-        world, job_id, [slots[0]], unclaimed_slots, slots[21], finished_us=slots[1] + SEC, state="failed",
-        error="exit status 3", code=3,
+        world, job_id, [slots[0]], unclaimed_slots, slots[21], finished_us=slots[1] + SEC,
+        state="failed", error="exit status 3", code=3,
     )  # fmt: skip
     got = await asked(world, job_id, "2026-02-02T02:41:00Z")
     assert got["verdict"] == "failed, 2.5 s late: exit status 3"

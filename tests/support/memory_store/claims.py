@@ -13,7 +13,7 @@ from everbell.domain.cluster.placement import shard_of
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
-from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
+from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, lane_of
 from everbell.domain.runs.run_rules import is_delayed_follower
@@ -159,7 +159,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             )
             for project_id, pairs in waiting.items()
         ]
-        return list(islice(take_turns(queues, left), limit))
+        return list(islice(round_robin(queues, left), limit))
 
     def _waiting_since_us(self, first_takeable: Run, keys: Sequence[RunKey] | None) -> int:
         """Return the time that orders the run's project among those with as many active runs."""

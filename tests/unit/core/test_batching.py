@@ -6,7 +6,7 @@ import pytest
 
 from everbell.core.batching import Batches, batching, together
 from everbell.core.batching.batches import BATCH_MAX
-from everbell.core.batching.turns import CALLS_OF_METHOD_MAX
+from everbell.core.batching.throttle import CALLS_OF_METHOD_MAX
 from everbell.domain.errors import StoreUnavailable
 
 

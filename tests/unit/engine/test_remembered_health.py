@@ -27,7 +27,7 @@ from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 DAY_US = 86_400 * US
-TURNS = ("failure", "missed", "recovered")
+STATE_CHANGES = ("failure", "missed", "recovered")
 
 
 class Watched:
@@ -37,7 +37,7 @@ class Watched:
         self.small, self.store, self.services, self.told = small, small.store, small.services, {}
         self.now = small.clock.now_us
 
-    async def create(self, on=TURNS, **given):
+    async def create(self, on=STATE_CHANGES, **given):
         self.small.cluster.lives[0].engine.dependencies.executors["notify"] = (
             self.small.cluster.lives[0].executor
         )
@@ -278,7 +278,7 @@ async def test_a_parked_job_is_reported_once_and_works_again_only_when_it_is_res
     small, park_after
 ):
     it = await Watched(small).create(
-        ("parked", *TURNS), on_failure=OnFailure(park_after=park_after)
+        ("parked", *STATE_CHANGES), on_failure=OnFailure(park_after=park_after)
     )
     ends = [FAILED, FAILED, DONE] * 2
     small.script["a", "work"] = [(0, end) for end in ends]

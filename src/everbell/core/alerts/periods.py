@@ -27,7 +27,7 @@ from msgspec import msgpack
 
 from everbell.domain.alerts.alerts import (
     REST,
-    TURNS,
+    STATE_CHANGES,
     URGENT_US,
     AlertEvent,
     Period,
@@ -58,16 +58,16 @@ async def note_urgent(
     A part of the alert's ``per_hour`` messages is reserved for such failures (``urgent_per_hour``).
     The hour keeps a job that fails and recovers again and again from using up that part.
 
-    Only the events in ``TURNS`` count: ``failure``, ``parked`` and ``recovered``.
+    Only the events in ``STATE_CHANGES`` count: ``failure``, ``parked`` and ``recovered``.
     """
-    turns = [event for event in events if event.on in TURNS]
-    if not turns or not urgent_per_hour(action_of(alert)):
+    changes = [event for event in events if event.on in STATE_CHANGES]
+    if not changes or not urgent_per_hour(action_of(alert)):
         return set()
-    scopes = {event.job_id: topic("events", alert.id, event.job_id) for event in turns}
+    scopes = {event.job_id: topic("events", alert.id, event.job_id) for event in changes}
     await store.remember_many(
-        [Remembered(scopes[event.job_id], name_of(event), b"", now_us) for event in turns]
+        [Remembered(scopes[event.job_id], name_of(event), b"", now_us) for event in changes]
     )
-    failures = [event for event in turns if event.on != "recovered"]
+    failures = [event for event in changes if event.on != "recovered"]
     if not failures:
         return set()
     last_hours = await store.recall_many(

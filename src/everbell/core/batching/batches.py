@@ -12,7 +12,7 @@ Request = TypeVar("Request")
 Answer = TypeVar("Answer")
 
 BATCH_MAX = 500
-"""Requests in one call. Their tasks continue in one turn of the event loop, which must be short."""
+"""Requests in one call. Their tasks continue in one event loop iteration; keep that short."""
 
 
 @dataclass(slots=True)

@@ -1,7 +1,7 @@
 """A store that merges concurrent calls into bulk operations.
 
 Each call has the same effect and answer as on the store itself, because it is answered by a query
-that begins after it. Calls that can't be merged only take turns; see ``turns``.
+that begins after it. Calls that can't be merged are only throttled; see ``throttle``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, cast
 from msgspec.structs import replace
 
 from everbell.core.batching.batches import Batches
-from everbell.core.batching.turns import TakingTurns
+from everbell.core.batching.throttle import ThrottledStore
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Run, RunKey, unknown_run
@@ -59,7 +59,7 @@ class _BatchingStore:
     """Each public method is that of ``Store``. The private method after it answers a batch."""
 
     def __init__(self, store: Store) -> None:
-        self._store = cast("Store", TakingTurns(store))
+        self._store = cast("Store", ThrottledStore(store))
         self._shared_reads = Batches(self._read_once)
         self._jobs = Batches(self._get_jobs)
         self._jobs_by_name = Batches(self._named_jobs)

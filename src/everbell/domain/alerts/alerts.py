@@ -24,9 +24,9 @@ FIRST = "1-first"
 REST = "1-rest"
 """The trigger ids of an alert's messages in one period: its first event, and all others."""
 MESSAGES = frozenset({FIRST, REST})
-TURNS = frozenset({"failure", "parked", "recovered"})
+STATE_CHANGES = frozenset({"failure", "parked", "recovered"})
 """The events that say how the runs of a job end."""
-OF_HEALTH = TURNS | {"missed"}
+OF_HEALTH = STATE_CHANGES | {"missed"}
 """The events that say whether a job works. Those of one job are reported in their order."""
 PROBLEMS = OF_HEALTH - {"recovered"}
 """The events that are reported again if their message doesn't arrive."""

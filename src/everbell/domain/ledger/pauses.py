@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from everbell.domain.job import US
 
-PASSES_PER_LOOK_AHEAD = 5
-"""Maximum passes per look-ahead while slots follow one another closely."""
+ITERATIONS_PER_LOOK_AHEAD = 5
+"""Maximum iterations per look-ahead while slots follow one another closely."""
 BLOCKED_S = 0.05
 """Shortest pause while due slots can't be decided."""
 
@@ -20,16 +20,16 @@ def pause_s(
     progress: bool,
     begun_us: int | None = None,
 ) -> float:
-    """Return the seconds until the next pass, if the next slot or queued run is at ``next_us``.
+    """Return the seconds until the next iteration, if the next slot or run is at ``next_us``.
 
-    The last pass began at ``begun_us``, read slots up to ``read_us``, and stored something if it
-    made ``progress``. Blocked slots can be decided at ``wait_us``.
+    The last iteration began at ``begun_us``, read slots up to ``read_us``, and stored something if
+    it made ``progress``. Blocked slots can be decided at ``wait_us``.
     """
     if begun_us and any(begun_us < due_us <= now_us for due_us in (next_us, wait_us or 0)):
-        return 0.0  # it became due during the pass, so it may not be blocked
+        return 0.0  # it became due during the iteration, so it may not be blocked
     # Slots that follow one another closely are claimed together, still well ahead.
     read_us = min(read_us, now_us + ahead_us)
-    at_us = max(next_us, read_us + ahead_us // PASSES_PER_LOOK_AHEAD) - ahead_us
+    at_us = max(next_us, read_us + ahead_us // ITERATIONS_PER_LOOK_AHEAD) - ahead_us
     if next_us > read_us and at_us > now_us:
         return (at_us - now_us) / US
     if progress:

@@ -281,16 +281,16 @@ class ProjectQueue(Generic[T]):
     runs: Iterator[T]
 
 
-def take_turns(queues: Iterable[ProjectQueue[T]], room: Capacity) -> Iterator[T]:
+def round_robin(queues: Iterable[ProjectQueue[T]], room: Capacity) -> Iterator[T]:
     """Return one run of each project in turn, until all queues have ended.
 
     The projects with the fewest active runs start, and among these the one that has waited longest.
     """
 
-    def turn(queue: ProjectQueue[T]) -> tuple[int, int, int]:
+    def priority(queue: ProjectQueue[T]) -> tuple[int, int, int]:
         return room.taken(queue.project_id), queue.first_due_us, queue.project_id
 
-    waiting = deque(sorted(queues, key=turn))
+    waiting = deque(sorted(queues, key=priority))
     while waiting:
         queue = waiting.popleft()
         run = next(queue.runs, None)

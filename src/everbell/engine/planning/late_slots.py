@@ -28,7 +28,7 @@ from everbell.ports.store import RunFilter, Store
 BLOCKING_RUNS_READ = 10
 """How many of a job's newest unfinished runs show whether it is being repaired."""
 BEFORE_PLAN_US = 20_000
-"""A slot that is due this soon may be decided by the same pass, which reads the clock again."""
+"""A slot that is due this soon may be decided by the same iteration, which rereads the clock."""
 
 
 async def with_late_runs(

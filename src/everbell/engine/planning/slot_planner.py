@@ -29,7 +29,7 @@ from everbell.engine.running.inflight import InFlight
 
 log = logging.getLogger(__name__)
 
-SLOTS_PER_PASS = 20_000
+SLOTS_PER_ITERATION = 20_000
 """How many slots to decide before other services get their turn; an outage leaves many."""
 
 
@@ -85,7 +85,7 @@ class SlotPlanner:
         ready = self._inflight.select("ready")
         waiting = Counter(run.key.job_id for run in ready if run.attempt == 1)
         plans: list[tuple[DueJob, SlotPlan]] = []
-        slots_left = SLOTS_PER_PASS
+        slots_left = SLOTS_PER_ITERATION
         for job in due:
             if slots_left <= 0:
                 break

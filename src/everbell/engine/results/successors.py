@@ -95,7 +95,7 @@ class Successors(Service):
         self._screenings = Batches(self._screen)
         self._notices = Batches(partial(messages_of_group, self._store, clock))
         self._alert_reads = Batches(self._read_alerts)
-        self._failure_turns = WeakValueDictionary[int, asyncio.Semaphore]()
+        self._failure_semaphores = WeakValueDictionary[int, asyncio.Semaphore]()
         """By project, while it has failures to judge."""
         self._unjudged_failures = 0
         self._alerts: dict[int, list[Job]] = {}
@@ -181,10 +181,12 @@ class Successors(Service):
         return self._unjudged_failures >= MANY_FAILURES
 
     async def _messages_about_failure(self, end: _End) -> list[NewRun]:
-        turns = self._failure_turns.setdefault(end.job.project_id, asyncio.Semaphore(FAILURES_MAX))
+        semaphore = self._failure_semaphores.setdefault(
+            end.job.project_id, asyncio.Semaphore(FAILURES_MAX)
+        )
         self._unjudged_failures += 1
         try:
-            async with turns:
+            async with semaphore:
                 return await self._messages(end)
         finally:
             self._unjudged_failures -= 1

@@ -48,14 +48,14 @@ from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.results.finisher import Finisher
 from everbell.engine.running.inflight import Attempt, InFlight
 from everbell.engine.running.lanes import LocalRun
-from everbell.engine.running.retry_turns import RetryTurns
+from everbell.engine.running.paced_retries import PacedRetries
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
 from everbell.ports.observer import LOG_HIDES
 from everbell.ports.store import Finish, NewRun, OutputChunk, Store
 
 RESUMED_MAX = 20
-"""The database answers many attempts at once. Only this many continue in one turn of the event
+"""The database answers many attempts at once. Only this many continue in one iteration of the event
 loop, so that other runs start on time."""
 CHECK_AGAIN_S = 0.1
 """Pause between checks of the lease."""
@@ -84,7 +84,7 @@ class AttemptRunner:
         self._executors = dependencies.executors
         self._inflight = inflight
         self._admission = inflight.ready.admission
-        self._turns = asyncio.Semaphore(RESUMED_MAX)
+        self._semaphore = asyncio.Semaphore(RESUMED_MAX)
         self._overrun_s = settings.execution.kill_grace + OVERRUN_GRACE_S
         defaults = job_defaults(settings)
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
@@ -92,8 +92,8 @@ class AttemptRunner:
         self._unreadable_inputs = UnreadableInputs(store)
         self._secret_key = dependencies.secret_key
         self._defaults = defaults
-        self._retry_turns = (
-            RetryTurns(clock, store, catalog, defaults) if settings.callbacks.adapt else None
+        self._paced_retries = (
+            PacedRetries(clock, store, catalog, defaults) if settings.callbacks.adapt else None
         )
         self._events = events
         self._labels = labels
@@ -179,7 +179,7 @@ class AttemptRunner:
             self._inflight.give_up([run])
             self._events.on_unverified()
             return None
-        await self._wait_for_turn()
+        await self._yield_to_loop()
         return prepared
 
     async def _skip_stored_output(self, local: LocalRun) -> None:
@@ -189,7 +189,7 @@ class AttemptRunner:
         for last_byte in await read_output(run.key, run.attempt, -1, 1):
             local.output_offset = last_byte.offset + len(last_byte.data)
             local.earlier_bytes = local.output_offset
-        await self._wait_for_turn()
+        await self._yield_to_loop()
 
     def _begin_request(
         self, attempt: Attempt, job: Job, project: Project, prepared: Prepared, started_us: int
@@ -225,9 +225,9 @@ class AttemptRunner:
             work = replace(work, traceparent=attempt.trace.traceparent)
         return work
 
-    async def _wait_for_turn(self) -> None:
-        """Continue in a later turn of the event loop; see ``RESUMED_MAX``."""
-        async with self._turns:
+    async def _yield_to_loop(self) -> None:
+        """Continue in a later iteration of the event loop; see ``RESUMED_MAX``."""
+        async with self._semaphore:
             await self._clock.sleep(0)
 
     def _admit_next_step(self, attempt: Attempt, job: Job) -> bool:
@@ -286,7 +286,7 @@ class AttemptRunner:
         holds = await until_available(self._clock, run, self._store.list_holds)()
         check_place = until_available(self._clock, run, must_queue_again)
         must_wait = bool(holding(run, job, holds)) or await check_place(self._store, run, job)
-        await self._wait_for_turn()
+        await self._yield_to_loop()
         return must_wait
 
     async def may_continue(self, attempt: Attempt) -> bool:
@@ -343,17 +343,17 @@ class AttemptRunner:
         if attempt.cancel.is_set():
             stopped = attempt.stop_reason or "cancelled"
         run = attempt.run
-        if outcome.state == "succeeded" and job is not None and self._retry_turns is not None:
-            self._retry_turns.on_accepted(run, job)
+        if outcome.state == "succeeded" and job is not None and self._paced_retries is not None:
+            self._paced_retries.on_accepted(run, job)
         return decide_after_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
 
     async def paced(
         self, run: Run, job: Job, outcome: Outcome, retry_decision: RetryDecision
     ) -> RetryDecision:
-        """Put off the retry of a refused callback until its turn. May wait for the database."""
-        if self._retry_turns is None:
+        """Delay the retry of a refused callback; see ``PacedRetries``. May query the database."""
+        if self._paced_retries is None:
             return retry_decision
-        return await self._retry_turns.paced(run, job, outcome, retry_decision)
+        return await self._paced_retries.paced(run, job, outcome, retry_decision)
 
     def result(
         self,

@@ -1,7 +1,7 @@
 """Starts a burst of callbacks in groups, and in smaller groups while the node is short of CPU.
 
-A *callback* is a run that sends an HTTP request. A *turn* is one iteration of the event loop. The
-run loop starts up to ``group_size`` callbacks, and then calls ``pause_after_group``.
+The run loop starts up to ``group_size`` callbacks, and then calls ``pause_after_group``. The pause
+is counted in iterations of the event loop.
 """
 
 from __future__ import annotations
@@ -20,20 +20,21 @@ GROWTH = 1.01
 their callbacks needs a connection, whose TLS handshake can cost as much as ten calls."""
 BURST_GAP_S = 1.0
 """After this long without a whole group, a new burst begins. Idle connections close about then."""
-TURNS_PER_GROUP = 4
-"""How many turns of the event loop pass after a group of callbacks, so that the next group can
+ITERATIONS_PER_GROUP = 4
+"""How many iterations of the event loop pass after a group of callbacks, so that the next group can
 reuse its connections."""
-YIELDED_TURNS = 16
-"""The same while many failures wait for their alert. The first message needs a few hundred turns,
-which would otherwise come after the whole burst. A turn without work takes almost no time."""
+YIELDED_ITERATIONS = 16
+"""The same while many failures wait for their alert. The first message needs a few hundred
+iterations, which would otherwise come after the whole burst. An iteration without work takes almost
+no time."""
 SLOW_S = 0.2
-"""If those turns take longer, the node is overloaded. Each callback that finds no open connection
-then needs a handshake, which costs far more than the call. Many of them at once would delay the
-node's polls and heartbeats, and use up the timeouts of the callbacks."""
+"""If those iterations take longer, the node is overloaded. Each callback that finds no open
+connection then needs a handshake, which costs far more than the call. Many of them at once would
+delay the node's polls and heartbeats, and use up the timeouts of the callbacks."""
 
 
 class Pacer:
-    """Calls ``start`` in a later turn of the event loop. Several requests result in one call.
+    """Calls ``start`` in a later iteration of the event loop. Several requests result in one call.
 
     ``has_urgent_work`` returns whether other work needs the CPU more than the burst does.
     """
@@ -49,8 +50,8 @@ class Pacer:
         self._is_pausing = False
         self._clock = clock
         self._start = start
-        self._turns_left = 0
-        """Turns until ``start`` is called; 0 = no call is planned."""
+        self._iterations_left = 0
+        """Iterations until ``start`` is called; 0 = no call is planned."""
         self._paused_at_s = 0.0
 
     def group_size(self) -> int:
@@ -60,7 +61,7 @@ class Pacer:
         return int(self._size)
 
     def must_wait(self) -> bool:
-        """Return whether no run may start until the last group has had its turns.
+        """Return whether no run may start until the last group has had its iterations.
 
         Groups only reach their full size on a node that keeps up. There, a run that comes due
         during a burst starts at once.
@@ -68,29 +69,31 @@ class Pacer:
         return self._is_pausing and self._size < GROUP_MAX
 
     def start_soon(self) -> None:
-        """Call ``start`` in the next turn, unless a call is already planned."""
-        if not self._turns_left:
-            self._start_after(turns=1)
+        """Call ``start`` in the next iteration, unless a call is already planned."""
+        if not self._iterations_left:
+            self._start_after(iterations=1)
 
     def pause_after_group(self) -> None:
-        """Call ``start`` when the group that has just started has had its turns."""
+        """Call ``start`` when the group that has just started has had its iterations."""
         if self._is_pausing:
             return
-        self._start_after(turns=YIELDED_TURNS if self._has_urgent_work() else TURNS_PER_GROUP)
+        self._start_after(
+            iterations=YIELDED_ITERATIONS if self._has_urgent_work() else ITERATIONS_PER_GROUP
+        )
         self._is_pausing = True
         self._paused_at_s = self._clock.monotonic()
 
-    def _start_after(self, *, turns: int) -> None:
+    def _start_after(self, *, iterations: int) -> None:
         """Plan the call of ``start``, or move the call that is already planned."""
-        is_counting_down = self._turns_left > 0
-        self._turns_left = turns
+        is_counting_down = self._iterations_left > 0
+        self._iterations_left = iterations
         if not is_counting_down:
-            asyncio.get_running_loop().call_soon(self._on_turn)
+            asyncio.get_running_loop().call_soon(self._on_iteration)
 
-    def _on_turn(self) -> None:
-        self._turns_left -= 1
-        if self._turns_left:
-            asyncio.get_running_loop().call_soon(self._on_turn)
+    def _on_iteration(self) -> None:
+        self._iterations_left -= 1
+        if self._iterations_left:
+            asyncio.get_running_loop().call_soon(self._on_iteration)
             return
         if self._is_pausing:
             self._is_pausing = False

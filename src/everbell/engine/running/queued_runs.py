@@ -1,9 +1,7 @@
 """Claims runs from the queue in the database, as far as this node has room for them.
 
-The run loop calls ``take`` in each pass. With Redis, other nodes also *offer* the runs that they
-queue, and ``take_offered`` claims those. A *lane* has the runs of one project that call the same
-destination or function. A lane is *crowded* if its runs have waited here for so long that they went
-back to the database. The *room* is a ``Capacity``: how many more runs of each lane fit.
+The run loop calls ``take`` in each iteration. With Redis, other nodes also offer the runs that
+they queue, and ``take_offered`` claims those. A ``Capacity`` says how many runs of each lane fit.
 """
 
 from __future__ import annotations
@@ -25,9 +23,9 @@ from everbell.ports.store import Store
 EARLY_OFFER_US = US // 2
 """Clocks differ, so an offered run may be claimed this long before its time by the local clock."""
 CLAIMS_MAX = 100
-"""Queued runs that one pass claims. They go through each step of an attempt together, and other
-runs wait for the event loop meanwhile."""
-TURN_US = US // 5
+"""Queued runs that one iteration claims. They go through each step of an attempt together, and
+other runs wait for the event loop meanwhile."""
+ROTATION_US = US // 5
 """Lanes that fill whole batches are left out of a batch this often, so other lanes get a turn."""
 _LEFT_OUT_MAX = CLAIMS_MAX
 """When more lanes than this are left out, all are served again. Otherwise the first lane would wait
@@ -155,9 +153,9 @@ class QueuedRuns:
 
         lanes = set(map(self._catalog.lane, taken))
         is_whole_batch = len(taken) == self._batch_size
-        # Read the lanes that this search left out before ``_take_turns`` chooses the next ones.
+        # Read the lanes that this search left out before ``_rotate_lanes`` chooses the next ones.
         self.has_more = self._must_continue_traversal() or is_whole_batch or bool(self._left_out)
-        self._take_turns(lanes, now_us, is_whole_batch=is_whole_batch)
+        self._rotate_lanes(lanes, now_us, is_whole_batch=is_whole_batch)
         if takes_all and (self.has_more or not self._store.is_queue_searched):
             # The remaining runs may never be offered, so the next search must include them too.
             self.is_requested = True
@@ -170,17 +168,17 @@ class QueuedRuns:
     def _must_continue_traversal(self) -> bool:
         return self._pace.must_continue(is_complete=self._store.is_queue_searched)
 
-    def _take_turns(self, served: set[Lane], now_us: int, *, is_whole_batch: bool) -> None:
+    def _rotate_lanes(self, served: set[Lane], now_us: int, *, is_whole_batch: bool) -> None:
         """Choose the lanes that the next batch leaves out, so that no backlog hides other lanes.
 
-        Every ``TURN_US``, the lanes of a whole batch are left out. As long as the next batches are
-        whole too, their lanes are added. After that, all lanes are served again.
+        Every ``ROTATION_US``, the lanes of a whole batch are left out. As long as the next batches
+        are whole too, their lanes are added. After that, all lanes are served again.
         """
         if not is_whole_batch or len(self._left_out) > _LEFT_OUT_MAX:
             self._left_out = set()
             return
-        is_turn_due = abs(now_us - self._left_out_at_us) >= TURN_US  # the clock may go back
-        if self._left_out or is_turn_due:
+        is_rotation_due = abs(now_us - self._left_out_at_us) >= ROTATION_US  # the clock may go back
+        if self._left_out or is_rotation_due:
             self._left_out |= served
             self._left_out_at_us = now_us
 

@@ -503,7 +503,7 @@ def several_events(
     project_option = project_flag(project)
     commands = [
         *_repairs(reports, selection, project, zone),
-        *_repairs_in_turn(ordered, project, zone),
+        *_ordered_repairs(ordered, project, zone),
         ("Failing jobs", f"everbell job list --failing{project_option}"),
     ]
     return Message(
@@ -529,7 +529,7 @@ def _in_order_of_slots(reports: Sequence[Report]) -> list[Report]:
     return sorted(reports, key=lambda report: slots_us.get(report.event.job_id, report.event.at_us))
 
 
-def _repairs_in_turn(
+def _ordered_repairs(
     ordered: Sequence[Report], project: str, zone: ZoneInfo
 ) -> list[tuple[str, str]]:
     """Return a retry for each job, if the summary's one command would start commands together."""

@@ -97,7 +97,7 @@ class Capture:
 
     def close(self) -> None:
         """Store the rest of the buffer, and ignore later writes. Call it in the loop's thread."""
-        # On newer Pythons, awaiting a thread that has already ended gives the loop no turn.
+        # On newer Pythons, awaiting a thread that has already ended doesn't yield to the loop.
         if self._waiting:
             self._store_waiting()
         if self._lock is not None and self._buffer is not None:

@@ -20,13 +20,13 @@ class Gate:
         if not self._waiting and self._inside < self._limit():
             self._inside += 1
             return
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(turn)
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append(waiter)
         self._admit()
         try:
-            await turn
+            await waiter
         except asyncio.CancelledError:
-            if not turn.cancelled():  # the caller was admitted at the same moment
+            if not waiter.cancelled():  # the caller was admitted at the same moment
                 self._leave()
             raise
 
@@ -40,7 +40,7 @@ class Gate:
 
     def _admit(self) -> None:
         while self._waiting and self._inside < self._limit():
-            turn = self._waiting.popleft()
-            if not turn.cancelled():
+            waiter = self._waiting.popleft()
+            if not waiter.cancelled():
                 self._inside += 1
-                turn.set_result(None)
+                waiter.set_result(None)

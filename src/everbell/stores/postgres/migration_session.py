@@ -1,7 +1,7 @@
 """What the source and the target of a migration share.
 
-Here, a *migration* is `everbell migrate`, which moves all data to another database. Its move record
-is a row of ``meta`` that records how far the move has come. A *digest* is the number of a table's
+Here, a *migration* is `everbell migrate`, which moves all data to another database. A ``Move`` record
+in ``meta`` says how far the move has come. A *digest* is the number of a table's
 rows and a sum of their hashes, which shows whether both databases have the same rows.
 """
 

@@ -1,8 +1,8 @@
 """The target of ``everbell migrate``: an empty PostgreSQL database, filled in one transaction.
 
 ``fill`` copies a snapshot of the source, and compares the digests (checksums) of each table on both
-sides. ``commit`` ends the transaction. A ``Shape`` is a table with its columns, and the move record
-is the stored record of how far a move has come.
+sides. ``commit`` ends the transaction. A ``Shape`` is a table with its columns, and a ``Move``
+records how far the move has come.
 """
 
 from __future__ import annotations

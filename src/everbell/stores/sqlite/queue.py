@@ -14,7 +14,7 @@ from typing import Any, Literal, NamedTuple
 
 import apsw
 
-from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
+from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS
 from everbell.stores import conditions, places, rows, selection, waiting
@@ -190,7 +190,7 @@ class RunSelector:
     def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[Key]:
         """Return the keys of queued runs that can start, in the order of their turns."""
         queues = self._all() if keys is None else self._by_keys(keys)
-        chosen = list(islice(take_turns(queues, self._selection.room), limit))
+        chosen = list(islice(round_robin(queues, self._selection.room), limit))
         if keys is None:
             with_more = frozenset(self._positions)
             unfinished = (

@@ -56,7 +56,7 @@ def _rhythms(jobs: Sequence[Job], holds: Sequence[Hold]) -> dict[int, int]:
     return rhythm_by_job
 
 
-def in_turns(job_ids: Iterable[int], rhythm_by_job: Mapping[int, int]) -> list[int]:
+def interleaved(job_ids: Iterable[int], rhythm_by_job: Mapping[int, int]) -> list[int]:
     """Return the first job of each rhythm, then the second of each, and so on.
 
     A job without a rhythm, such as one with only a deferred run, counts among the rarest.
@@ -64,5 +64,5 @@ def in_turns(job_ids: Iterable[int], rhythm_by_job: Mapping[int, int]) -> list[i
     ids_by_rhythm = defaultdict[int, list[int]](list)
     for job_id in job_ids:
         ids_by_rhythm[rhythm_by_job.get(job_id, _RAREST)].append(job_id)
-    turns = zip_longest(*ids_by_rhythm.values())
-    return [job_id for turn in turns for job_id in turn if job_id is not None]
+    rounds = zip_longest(*ids_by_rhythm.values())
+    return [job_id for round_ids in rounds for job_id in round_ids if job_id is not None]

@@ -169,7 +169,7 @@ async def _coming_jobs(
         visit.is_pending = True
         rhythm_by_job = {}
     scheduled_ids = [job_id for job_id in rhythm_by_job if job_id not in without]
-    varied_ids = rhythms.in_turns(scheduled_ids, rhythm_by_job)[:room]
+    varied_ids = rhythms.interleaved(scheduled_ids, rhythm_by_job)[:room]
     requested_ids = list(future)[:NEXT]
     later = await jobs.by_ids(visit.services, visit.actor, [*varied_ids, *requested_ids])
     candidates = {job.id: job for job in (*soon, *later) if job.id not in without}
@@ -180,7 +180,7 @@ async def _coming_jobs(
     ordered = sorted(candidates.values(), key=lambda job: (start_us(job), job.name))
     starting_ids = [job.id for job in ordered if start_us(job) < math.inf]
     idle_ids = [job.id for job in ordered if job.id not in starting_ids]
-    preferred_ids = rhythms.in_turns(starting_ids, rhythm_by_job) + idle_ids
+    preferred_ids = rhythms.interleaved(starting_ids, rhythm_by_job) + idle_ids
     return [job for job in ordered if job.id in preferred_ids[:room]]
 
 

@@ -109,7 +109,7 @@ async def _start(visit: Visit, link: str) -> str:
     services = visit.services
     caller = visit.actor
     refusals: Refusals = visit.request.app.state.refusals
-    async with refusals.turn(caller.address, services.clock.monotonic()):
+    async with refusals.throttle(caller.address, services.clock.monotonic()):
         with counting_failures(visit):
             if link:
                 return await sessions.start_with_link(services, caller, link)

@@ -6,7 +6,7 @@ from everbell.domain.job import CommandAction, Definition, HttpAction, PythonAct
 from everbell.domain.projects.sharing import (
     Capacity,
     ProjectQueue,
-    take_turns,
+    round_robin,
 )
 from everbell.domain.runs.lanes import Lane, needs_worker
 from everbell.domain.runs.waiting import Wait
@@ -76,4 +76,4 @@ def test_projects_with_the_fewest_runs_begin_then_those_that_wait_longest():
     room = Capacity(workers=9, connections=9)
     room.take(A)
     queues = [(1, 0, iter("abc")), (2, 7, iter("x")), (3, 5, iter("yz")), (4, 1, iter(""))]
-    assert "".join(take_turns([ProjectQueue(*queue) for queue in queues], room)) == "yxazbc"
+    assert "".join(round_robin([ProjectQueue(*queue) for queue in queues], room)) == "yxazbc"

@@ -7,7 +7,7 @@ from everbell.engine.running.pacing import (
     GROUP_MAX,
     GROUP_MIN,
     SLOW_S,
-    YIELDED_TURNS,
+    YIELDED_ITERATIONS,
     Pacer,
 )
 from support.hand_clock import HandClock
@@ -58,5 +58,5 @@ async def test_a_burst_leaves_turns_to_urgent_work():
         turns += 1
         await asyncio.sleep(0)
 
-    assert turns == YIELDED_TURNS
+    assert turns == YIELDED_ITERATIONS
     assert pacer.group_size() == GROUP_MIN

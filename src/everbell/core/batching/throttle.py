@@ -15,22 +15,22 @@ from everbell.ports.store import Store
 CALLS_MAX = 6
 """Calls that are in the store at once. By default, a node has eight connections to PostgreSQL."""
 CALLS_OF_METHOD_MAX = 4
-"""The same for one method, so that a flood of one kind leaves turns for the other kinds."""
+"""The same for one method, so that a flood of one kind leaves capacity for the other kinds."""
 
 
-class TakingTurns:
+class ThrottledStore:
     """Has the asynchronous methods of a store, but passes on only a few calls at a time."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._turns = asyncio.Semaphore(CALLS_MAX)
+        self._semaphore = asyncio.Semaphore(CALLS_MAX)
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         """Create a method when it is first used."""
-        turns_of_method = asyncio.Semaphore(CALLS_OF_METHOD_MAX)
+        method_semaphore = asyncio.Semaphore(CALLS_OF_METHOD_MAX)
 
         async def method(*args: Any, **named: Any) -> Any:
-            async with turns_of_method, self._turns:
+            async with method_semaphore, self._semaphore:
                 return await getattr(self._store, name)(*args, **named)
 
         setattr(self, name, method)

@@ -1,4 +1,4 @@
-"""Gives the retry of a refused callback its turn; ``domain.runs.turns`` has the rule."""
+"""Delays the retries of refused callbacks; ``domain.runs.retry_pacing`` has the rule."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from everbell.core.batching.store import RUNS_OF_JOB_MAX
 from everbell.domain.attempts.retries import Defaults, retry_delay_s
 from everbell.domain.job import US, HttpAction, Job
 from everbell.domain.run import Outcome, RetryDecision, Run
-from everbell.domain.runs.turns import Turns
+from everbell.domain.runs.retry_pacing import RetryPacer
 from everbell.engine.base.service import until_available
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock
 from everbell.ports.store import RunFilter, Store
 
 CALL_S = 1.0
-"""The time that a turn leaves for its call before the job's next slot."""
+"""The time that a delayed retry leaves for its call before the job's next slot."""
 
 
-class RetryTurns:
+class PacedRetries:
     """Learns from the callbacks of jobs with retries. Batches aren't paced."""
 
     def __init__(self, clock: Clock, store: Store, catalog: Catalog, defaults: Defaults) -> None:
@@ -28,23 +28,23 @@ class RetryTurns:
         self._store = store
         self._catalog = catalog
         self._default_retry = defaults.retry
-        self._turns = Turns()
+        self._pacer = RetryPacer()
 
     def on_accepted(self, run: Run, job: Job) -> None:
         """Count a call that has succeeded."""
         url = self._paced_url(job)
         if url is not None:
-            self._turns.on_accepted(run, url, self._clock.monotonic())
+            self._pacer.on_accepted(run, url, self._clock.monotonic())
 
     async def paced(
         self, run: Run, job: Job, outcome: Outcome, decision: RetryDecision
     ) -> RetryDecision:
-        """Return the retry decision of a refused call, with a retry that waits for its turn."""
+        """Return the decision about a refused call, with the extra delay of its retry."""
         url = self._paced_url(job)
         due_us = decision.next_due_us
         if url is None or due_us is None:
             return decision
-        # A retry keeps its place in its job and its shared limits, so its turn would block others.
+        # A retry keeps its place in its job and its shared limits, so a delay would block others.
         if job.definition.limits or await self._is_place_wanted(run, job):
             return decision
         # The retries that are left need time too, at least as much as this one.
@@ -52,8 +52,10 @@ class RetryTurns:
         retry_after_s = outcome.retry_after_s or 0.0
         delay_s = max(retry_delay_s(retry, run), retry_after_s)
         later_retries = retry.max - run.used_retries - 1
-        room_s = self._room_s(job, due_us) - later_retries * delay_s
-        wait_s = self._turns.take(run, url, retry_after_s, room_s, self._clock.monotonic())
+        longest_s = self._longest_delay_s(job, due_us) - later_retries * delay_s
+        wait_s = self._pacer.extra_delay_s(
+            run, url, retry_after_s, longest_s, self._clock.monotonic()
+        )
         return replace(decision, next_due_us=due_us + int(wait_s * US))
 
     def _paced_url(self, job: Job) -> str | None:
@@ -76,7 +78,7 @@ class RetryTurns:
         # A queued retry has its own place.
         return any(other.attempt == 1 and other.due_us <= soon_us for other in queued)
 
-    def _room_s(self, job: Job, due_us: int) -> float:
+    def _longest_delay_s(self, job: Job, due_us: int) -> float:
         """Return how long a retry can be put off without getting in the way of the next slot."""
         entry = self._catalog.latest(job.id)
         if entry is None or entry.schedule is None or job.definition.active_limit is None:

@@ -14,7 +14,7 @@ from itertools import islice, starmap
 from typing import Any
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
+from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, LINE_RANGE, Lane
 from everbell.stores import places, selection
@@ -239,7 +239,7 @@ class QueueClaimer:
             # A run takes its room only at its project's turn, because `filter` is lazy.
             startable = filter(selected.take, candidates)
             queues.append(ProjectQueue(project_id, candidates[0].due_us, startable))
-        chosen = islice(take_turns(queues, selected.room), limit)
+        chosen = islice(round_robin(queues, selected.room), limit)
         return {RunKey(*candidate.key): candidate.lane for candidate in chosen}
 
     async def _read_first_pages(self, sql: PostgresSql, limit: int) -> list[Candidate]:
