@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.job import US, NotifyAction, Retry, Rights
 from everbell.domain.runs.keys import later_key
-from everbell.domain.runs.retry_pacing import LINES_MAX, PATIENCE_S, RetryPacer
+from everbell.domain.runs.retry_pacing import PATIENCE_S, URLS_MAX, RetryPacer
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import limits, projects
 from everbell.usecases.runs import runs
@@ -112,7 +112,7 @@ async def test_a_receiver_that_refuses_everything_gets_exact_retries_and_causes_
 
 
 @with_receivers()
-async def test_a_first_attempt_does_not_wait_behind_the_line(world):
+async def test_a_first_attempt_does_not_wait_behind_paced_retries(world):
     world.limit = Bucket(2)
     job = await remind(world, retries=2)
     await world.clock.sleep(3)
@@ -211,10 +211,10 @@ def test_a_node_remembers_a_limited_number_of_urls():
     pacer = RetryPacer()
     run = make_run()
 
-    for number in range(LINES_MAX + 1):
+    for number in range(URLS_MAX + 1):
         pacer.on_accepted(run, f"url{number}", 0)
 
-    assert len(retry_pacing._lines) == LINES_MAX
+    assert len(pacer._states) == URLS_MAX
 
 
 def test_a_refusal_of_yesterday_does_not_end_the_turns_of_today():

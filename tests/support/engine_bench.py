@@ -256,7 +256,7 @@ class Bench:
         self.parts = RunParts(
             self.clock,
             on_due=lambda due: self.run_loop.on_due(due),
-            on_room=lambda: self.run_loop.on_room(),
+            on_capacity=lambda: self.run_loop.on_capacity(),
             wake_loop=lambda: self.run_loop.wake(),
             **shared,
         )

@@ -51,25 +51,25 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
 
 
 async def has_full_shared_limit(store: Store, job: Job, run: Run) -> bool:
-    """Return whether a limit that a job shares with others has no room for a queued run."""
+    """Return whether a limit that a job shares with others has no capacity for a queued run."""
     limits = await _shared_limits(store, job)
-    # A run that waits for its retry keeps its place, so the limit counts it already.
-    own_places = 1 if run.attempt > 1 else 0
-    return any(limit.active - own_places >= limit.most for limit in limits)
+    # A run that waits for its retry keeps its permit, so the limit counts it already.
+    own_permits = 1 if run.attempt > 1 else 0
+    return any(limit.active - own_permits >= limit.most for limit in limits)
 
 
 async def must_queue_again(store: Store, retry: Run, job: Job) -> bool:
     """Return whether a claimed retry has to go through the queue, now that it is due.
 
-    That is so if its job or a shared limit has more runs with a place than it allows, as after a
+    That is so if its job or a shared limit has more runs with a permit than it allows, as after a
     hold has paused one of them. Another of these runs may have started since the claim.
     """
     if (retry.claimed_us or 0) >= retry.due_us:
         return False  # it was claimed when it was due, so it has counted as running since then
     active_limit = job.definition.active_limit
     if active_limit is not None:
-        with_place = RunFilter(job_id=job.id, future=None).only_with_place()
-        if len(await store.list_runs(with_place, active_limit + 1)) > active_limit:
+        with_permit = RunFilter(job_id=job.id, future=None).only_with_permit()
+        if len(await store.list_runs(with_permit, active_limit + 1)) > active_limit:
             return True
     return any(limit.active > limit.most for limit in await _shared_limits(store, job))
 

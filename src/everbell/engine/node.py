@@ -107,7 +107,7 @@ class NodeEngine:
             events=self,
             labels=self.labels,
             on_due=self._on_due,
-            on_room=self._on_room,
+            on_capacity=self._on_capacity,
             wake_loop=self._wake_loop,
         )
         self.catalog = self.parts.catalog
@@ -156,7 +156,7 @@ class NodeEngine:
             self.intake = Intake(
                 clock,
                 transports.ready,
-                room=self.run_loop.room,
+                offers_wanted=self.run_loop.offers_wanted,
                 claim_offered=self.run_loop.claim_offered,
             )
 
@@ -168,7 +168,7 @@ class NodeEngine:
             loads=self.parts.loads,
             node_id=lambda: self.node_id,
             is_scheduler=self.settings.node.is_scheduler,
-            on_share=self.run_loop.set_share,
+            on_shards=self.run_loop.set_shards,
             behind_us=look_ahead_us(self.settings) + BEHIND_US,
             handover_s=self.settings.node.heartbeat,
             on_nodes_seen=self._on_nodes_seen,
@@ -291,8 +291,8 @@ class NodeEngine:
 
     def free_workers(self) -> int:
         """Return how many more runs that need a worker this node would claim now."""
-        offers_wanted = self.run_loop.room()
-        capacity = self.parts.inflight.ready.room()
+        offers_wanted = self.run_loop.offers_wanted()
+        capacity = self.parts.inflight.ready.capacity()
         return max(min(offers_wanted, capacity.free_workers), 0)
 
     def services(self) -> tuple[Service, ...]:
@@ -493,7 +493,7 @@ class NodeEngine:
         self.rest.interrupt()
         self.catalog.forget(change.jobs)
         if change.functions:
-            self.catalog.forget([*self.catalog.foreign])
+            self.catalog.forget([*self.catalog.unsupported])
         if change.nodes:
             self.heartbeat.wake()
         if change.cancelled:
@@ -593,8 +593,8 @@ class NodeEngine:
     def _on_due(self, due: list[LocalRun]) -> None:
         self.run_loop.on_due(due)
 
-    def _on_room(self) -> None:
-        self.run_loop.on_room()
+    def _on_capacity(self) -> None:
+        self.run_loop.on_capacity()
 
     def _wake_loop(self) -> None:
         self.run_loop.wake()

@@ -5,18 +5,14 @@
 3. Claim: store the decisions. The slots that this node has won are its runs. It also claims queued
    runs (manual, chained, or taken over).
 4. Wait until the run is due. One timer serves all runs.
-5. Execute: once ``Admission`` has room for it, and while the lease is valid.
+5. Execute: once ``Admission`` has a permit for it, and while the lease is valid.
 6. Finish: store the result. A retry goes back to step 4.
 
 Each iteration of the loop does steps 1 to 3, in the way that the loop's ``Mode`` asks for. Timers
 and tasks do the other steps.
 
-A *lane* has the runs of one project that call the same destination or function. A *share* is the
-set of jobs that this node decides first. An attempt is *fenced* when this node abandons it, as
-after being declared dead. The result of a fenced attempt isn't stored.
-
-A lane is *crowded* if its runs have waited here so long that they went back to the database. A job
-is *foreign* if this node's executors can't run it. An *offer* passes a queued run to other nodes.
+If this node was declared dead, other nodes take over its runs. It then abandons their attempts with
+the reason ``fenced``, and stores no result for them.
 """
 
 from __future__ import annotations
@@ -62,12 +58,12 @@ from everbell.engine.running.pacing import Pacer
 from everbell.engine.running.queued_runs import NEVER_US, QueuedRuns
 from everbell.ports.clock import Clock
 from everbell.ports.observer import LOG_SUBJECT
-from everbell.ports.store import Finish, Finished, Share
+from everbell.ports.store import Finish, Finished, OwnShards
 
 log = logging.getLogger(__name__)
 
-ONLY_BOUND = Share(shards=(), behind_us=1 << 60)
-"""A share without shards. Only the jobs that are bound to machines are in every share."""
+ONLY_BOUND = OwnShards(shards=(), behind_us=1 << 60)
+"""No shards, which leaves only the jobs that are bound to machines."""
 REPLACED_MAX = 1000
 """How many runs of a job one iteration reads to replace them. The next iteration continues."""
 ATTEMPTS_MAX = 5000
@@ -179,7 +175,7 @@ class RunLoop(Service):
         )
         self._pacer = Pacer(clock, self.start_ready, parts.successors.has_many_failures)
 
-        self._share: Share | None = None
+        self._own_shards: OwnShards | None = None
         self._can_start = True
         self.waits_for_host = False
         """Whether it starts nothing for now; see ``NodeEngine.pause``."""
@@ -202,13 +198,13 @@ class RunLoop(Service):
         self._queued.request_full_search()
         self.wake()
 
-    def set_share(self, share: Share | None) -> None:
-        """Decide the jobs of this share first; None = all jobs."""
-        self._share = share
+    def set_shards(self, own_shards: OwnShards | None) -> None:
+        """Decide the jobs of these shards first; None = all jobs."""
+        self._own_shards = own_shards
         self.wake()
 
-    def _decided_share(self) -> Share | None:
-        return self._share if self._decided.has_unbound else ONLY_BOUND
+    def _decided_shards(self) -> OwnShards | None:
+        return self._own_shards if self._decided.has_unbound else ONLY_BOUND
 
     # The loop --------------------------------------------------------------------------------
 
@@ -267,7 +263,7 @@ class RunLoop(Service):
         """
         progress = await self._decide(node_id, self._queued.space())
         labels = self._decided.labels
-        next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
+        next_us = await self._store.next_due_us(self._own_shards, queued=False, labels=labels)
         # Not the current time: on a busy node, further slots come due during every iteration.
         self._first_begun_us = min(self._first_begun_us, self._begun_us)
         has_overdue_slots = next_us is not None and next_us <= self._first_begun_us
@@ -333,12 +329,14 @@ class RunLoop(Service):
     # 1. Due ----------------------------------------------------------------------------------
 
     async def _read_due_jobs(self) -> list[DueJob]:
-        """Return jobs whose next slot comes soon, those of this node's share first."""
+        """Return jobs whose next slot comes soon, those of this node's shards first."""
         until_us = self.clock.now_us()
         if self._claims_ahead():
             until_us += self._look_ahead_us
-        share = self._decided_share()
-        return await self._due_jobs.read(until_us, self._batch_size, share, self._decided.labels)
+        own_shards = self._decided_shards()
+        return await self._due_jobs.read(
+            until_us, self._batch_size, own_shards, self._decided.labels
+        )
 
     # 2. Plan ---------------------------------------------------------------------------------
 
@@ -430,14 +428,14 @@ class RunLoop(Service):
         self._events.on_queued()
         if self._is_worker:
             self.poll_now()  # no other node offers what was queued here
-        if not self._is_worker or self._inflight.ready.crowded:
+        if not self._is_worker or self._inflight.ready.backlogged:
             self._notifier.offer(queued)
         if any(self._needs_certain_node(key.job_id) for key in queued):
             self._notifier.notify()  # an offer could reach a node that can't run it either
 
     def _needs_certain_node(self, job_id: int) -> bool:
         """Return whether a job needs a function or a label that only some workers may have."""
-        if job_id in self._catalog.foreign:
+        if job_id in self._catalog.unsupported:
             return True
         entry = self._catalog.latest(job_id)
         run_on = "" if entry is None else entry.job.definition.run_on
@@ -474,15 +472,15 @@ class RunLoop(Service):
         return True
 
     def on_due(self, due: Iterable[LocalRun]) -> None:
-        """Queue runs whose time has come, and start those for which the limits have room."""
+        """Queue runs whose time has come, and start those for which the limits have capacity."""
         for local in due:
             self._inflight.wait_for_admission(local, self._catalog.steps(local.run))
         self.start_ready()
         if self._inflight.count("ready"):
             self._events.on_active()  # the reporter says what they wait for, and returns them
 
-    def on_room(self) -> None:
-        """Start and claim more runs, because time has made room under a limit."""
+    def on_capacity(self) -> None:
+        """Start and claim more runs, because time has freed capacity under a limit."""
         self._start_soon()
         if self._has_overdue:
             self.poll_now()
@@ -490,7 +488,7 @@ class RunLoop(Service):
     # 5. Execute -------------------------------------------------------------------------------
 
     def start_ready(self) -> None:
-        """Start due runs while their limits have room and the lease holds."""
+        """Start due runs while their limits have capacity and the lease holds."""
         inflight = self._inflight
         if not self._can_start or not inflight.count("ready") or self._pacer.must_wait():
             return
@@ -539,7 +537,7 @@ class RunLoop(Service):
         try:
             cached = self._catalog.known(run.key.job_id, run.version, run.project_id)
             job, project = cached or await until_available(self.clock, run, self._catalog.read)(run)
-            is_foreign = run.key.job_id in self._catalog.foreign
+            is_unsupported = run.key.job_id in self._catalog.unsupported
             may_wait = run.attempt > 1 or self._other_machines.exist
             must_wait = may_wait and job is not None and await self._must_wait(attempt, job)
             may_continue = await self._attempts.may_continue(attempt)
@@ -549,7 +547,7 @@ class RunLoop(Service):
                 outcome = Outcome(state="cancelled", reason="job_deleted")
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
-            elif must_wait or is_held or is_foreign or not is_readable(job):
+            elif must_wait or is_held or is_unsupported or not is_readable(job):
                 self._inflight.give_up([run])  # for later, or for another node
                 self._events.on_unverified()
                 return
@@ -610,7 +608,7 @@ class RunLoop(Service):
         retry_decision = self._attempts.decide_retry(attempt, outcome, job, now_us)
         self._attempts.store_output(attempt, last=True)
         if outcome.code == TOO_MANY_REQUESTS and job is not None:
-            self._make_room(attempt)
+            self._release_permit(attempt)
             with self._finisher.expecting(run):
                 retry_decision = await self._attempts.paced(run, job, outcome, retry_decision)
             if attempt.stop_reason == "fenced":
@@ -624,7 +622,7 @@ class RunLoop(Service):
         ):
             find_successors = until_available(self.clock, run, self._successors.find)
             started_run = replace(run, started_us=outcome.started_us or attempt.started_us)
-            self._make_room(attempt)
+            self._release_permit(attempt)
             with self._finisher.expecting(run):
                 then = await find_successors(
                     started_run, job, retry_decision, now_us, attempt.sink.total_bytes
@@ -636,7 +634,7 @@ class RunLoop(Service):
         self._inflight.move(attempt.local, "ending")
         self._finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
 
-    def _make_room(self, attempt: Attempt) -> None:
+    def _release_permit(self, attempt: Attempt) -> None:
         """Let another run start while an attempt that has ended waits for the database."""
         attempt.has_ended = True
         if len(self._inflight.running) <= ATTEMPTS_MAX:
@@ -671,7 +669,7 @@ class RunLoop(Service):
             return
         self._announced_keys = keys
         self.poll_now()
-        if self.room() <= 0:
+        if self.offers_wanted() <= 0:
             self._notifier.notify()
 
     # Capacity and pauses ------------------------------------------------------------------------
@@ -680,14 +678,14 @@ class RunLoop(Service):
         self.start_ready()
         return self._events.may_claim()
 
-    def room(self) -> int:
+    def offers_wanted(self) -> int:
         """Return how many offers of queued runs to take; 0 while this node may not claim."""
         return self._queued.offers_wanted() if self._is_worker and self._may_claim() else 0
 
     async def next_due_us(self, until_us: int) -> int | None:
         """Return when this node's next slot, or next queued run up to a time, is due; or None."""
         return await self._store.next_due_us(
-            self._decided_share(),
+            self._decided_shards(),
             queued=self._is_worker,
             labels=self._decided.labels,
             queued_until_us=until_us,
@@ -705,7 +703,7 @@ class RunLoop(Service):
         if next_us is None:
             return self._poll_s
         if self._is_scheduler:
-            self._preloader.expect(next_us, self._decided_share(), self._decided.labels)
+            self._preloader.expect(next_us, self._decided_shards(), self._decided.labels)
         if next_us > self._begun_us:
             self._queued.expect_run(next_us)
         seconds = pause_s(

@@ -35,7 +35,7 @@ class RunParts:
     """The jobs and runs that a node has in hand, and the parts that work on them.
 
     Only the run loop gets all of them. Every other service gets the parts that it uses.
-    ``on_due``, ``on_room`` and ``wake_loop`` call the run loop, which is built afterwards.
+    ``on_due``, ``on_capacity`` and ``wake_loop`` call the run loop, which is built afterwards.
     """
 
     def __init__(  # noqa: PLR0913  (names each part that it uses)
@@ -48,7 +48,7 @@ class RunParts:
         events: RunEvents,
         labels: tuple[str, ...],
         on_due: Callable[[list[LocalRun]], None],
-        on_room: Callable[[], None],
+        on_capacity: Callable[[], None],
         wake_loop: Callable[[], None],
     ) -> None:
         store = dependencies.store
@@ -93,7 +93,7 @@ class RunParts:
             self.admission,
             on_due=on_due,
             on_unverified=events.on_unverified,
-            on_room=on_room,
+            on_capacity=on_capacity,
         )
         self.blocked_lanes = BlockedLanes(clock, store, self.inflight, events.overload)
         self.attempts = AttemptRunner(

@@ -75,7 +75,7 @@ class BoundedSink:
     ) -> None:
         self._reason = why
         self._on_kept = on_kept
-        self._head_room = limit - limit // 2
+        self._head_bytes_left = limit - limit // 2
         self._tail_limit = limit // 2
         self._head: list[tuple[str, bytearray]] = []
         self._tail: list[tuple[str, bytearray]] = []
@@ -101,7 +101,7 @@ class BoundedSink:
         if self._finished:
             self.dropped_bytes += len(data)
             return
-        if self._head_room > 0:
+        if self._head_bytes_left > 0:
             data = self._to_head(stream, data)
         if data:
             self._to_tail(stream, data)
@@ -137,10 +137,10 @@ class BoundedSink:
             self._head_stream = stream
             self._head_switches += 1
             if self._head_switches > MAX_SEGMENTS:
-                self._head_room = 0
+                self._head_bytes_left = 0
                 return data
-        taken = data[: self._head_room]
-        self._head_room -= len(taken)
+        taken = data[: self._head_bytes_left]
+        self._head_bytes_left -= len(taken)
         _append(self._head, stream, taken)
         return data[len(taken) :]
 

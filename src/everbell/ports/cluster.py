@@ -15,8 +15,8 @@ __all__ = [
     "UNSEEN_MAX_S",
     "ClusterStore",
     "HeartbeatReply",
+    "OwnShards",
     "ShardAssignment",
-    "Share",
 ]
 
 NO_END_US = (1 << 63) - 1
@@ -25,7 +25,7 @@ UNSEEN_MAX_S = 0.25
 """Other nodes declare a process dead after its connection was missing for 0.4 s."""
 
 
-class Share(Record, frozen=True):
+class OwnShards(Record, frozen=True):
     """The jobs that a node decides first: those in its ``shards`` (domain.placement.shard_of).
 
     Jobs of all other shards count as due ``behind_us`` later, so that no job waits for a node that
@@ -35,9 +35,9 @@ class Share(Record, frozen=True):
     shards: tuple[int, ...]
     behind_us: int
 
-    def own_from(self, slot_us: int, until_us: int) -> Share:
-        """Return a share for which, at ``until_us``, other shards have only earlier slots due."""
-        return Share(shards=self.shards, behind_us=max(self.behind_us, until_us - slot_us + 1))
+    def own_from(self, slot_us: int, until_us: int) -> OwnShards:
+        """Return a copy for which, at ``until_us``, other shards have only earlier slots due."""
+        return OwnShards(shards=self.shards, behind_us=max(self.behind_us, until_us - slot_us + 1))
 
 
 class HeartbeatReply(Record, frozen=True):

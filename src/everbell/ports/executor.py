@@ -12,7 +12,7 @@ import msgspec
 from everbell.domain.job import Action, Job, Leftovers, Record
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.run_input import Parent
-from everbell.domain.runs.destinations import Ticket
+from everbell.domain.runs.destinations import RequestPermit
 
 LEASE_RECHECK_S = 0.1
 """Seconds between two checks whether a claim is valid again."""
@@ -34,7 +34,7 @@ class AttemptRequest(Record, frozen=True):
     ``is_searched``: the sink must receive all output, even the part that it won't store.
     ``ends_with_account``: the attempt fails if the account of its user has expired.
     ``runs_once``: the target must not receive it twice.
-    ``ticket``: its request has passed the limits of its destination; None = there are none.
+    ``request_permit``: its request has passed the limits of its destination; None = there are none.
     ``holds``, called on the event loop, returns whether this node certainly still has the run: its
     lease is valid, and no other node has taken the run over.
     ``kill`` is set if a cancelled run must end now, without the usual time to clean up.
@@ -60,7 +60,7 @@ class AttemptRequest(Record, frozen=True):
     ends_with_account: bool = False
     owner: str = ""
     runs_once: bool = False
-    ticket: Ticket | None = None
+    request_permit: RequestPermit | None = None
     holds: Callable[[], bool] = lambda: True  # for runs that can't be taken over
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     work_id: str = ""
@@ -138,7 +138,7 @@ class Executor(Protocol):
 
     - ``run`` returns an Outcome for everything that the target does; it only raises
       ``RefusedError`` (never retried), ``LeaseInDoubt`` or ``Bug``.
-    - It has no limits of its own, and never waits for room: the node has admitted the attempt.
+    - It has no limits of its own, and never waits for capacity: the node has admitted the attempt.
     - It ends within ``timeout_s`` plus a short grace period, with ``timed_out``, and leaves no
       process, connection or file descriptor open.
     - When ``cancel`` is set, it stops the target and returns ``cancelled``.

@@ -16,8 +16,8 @@ class RunFilter(Record, frozen=True):
     the runs for which ``runs.keys.is_future`` holds at ``now_us``; True selects those of them
     that are queued; None includes them. A test ensures that each of our own filters chooses.
     ``running_at_us``: some attempt ran during the minute that begins then. ``waiting``: see
-    ``run_rules.waits``, at ``now_us``. ``with_place``: runs that are active or wait for a retry.
-    Set these two with ``only_waiting`` and ``only_with_place``.
+    ``run_rules.waits``, at ``now_us``. ``with_permit``: runs that are active or wait for a retry.
+    Set these two with ``only_waiting`` and ``only_with_permit``.
     """
 
     project_ids: tuple[int, ...] | None = None
@@ -35,7 +35,7 @@ class RunFilter(Record, frozen=True):
     now_us: int = 0
     running_at_us: int | None = None
     waiting: bool = False
-    with_place: bool = False
+    with_permit: bool = False
     without_done: bool = False
     """Leave out the runs that succeeded, or found nothing to do."""
     oldest_first: bool = False
@@ -51,6 +51,6 @@ class RunFilter(Record, frozen=True):
             self, states=self.states or UNFINISHED, waiting=True, future=False, now_us=now_us
         )
 
-    def only_with_place(self) -> RunFilter:
+    def only_with_permit(self) -> RunFilter:
         """Return this filter for the runs that count for overlap and shared limits."""
-        return replace(self, states=UNFINISHED, with_place=True)
+        return replace(self, states=UNFINISHED, with_permit=True)

@@ -47,7 +47,13 @@ from everbell.domain.run import Attempt, Listing, NewRun, Run, RunKey, State
 from everbell.ports.answers import AnswerStore
 from everbell.ports.audit import PURGE_MAX, AuditStore
 from everbell.ports.bulk import BulkStore
-from everbell.ports.cluster import NO_END_US, ClusterStore, HeartbeatReply, ShardAssignment, Share
+from everbell.ports.cluster import (
+    NO_END_US,
+    ClusterStore,
+    HeartbeatReply,
+    OwnShards,
+    ShardAssignment,
+)
 from everbell.ports.deleted_jobs import DeletedJobStore
 from everbell.ports.health import HealthStore
 from everbell.ports.job_filter import JobFilter, Page
@@ -83,7 +89,7 @@ __all__ = [  # noqa: RUF022  (grouped by port)
     "RunStore",
     "OutputChunk",
     "OutputStore",
-    "Share",
+    "OwnShards",
     "HeartbeatReply",
     "ShardAssignment",
     "ClusterStore",
@@ -413,15 +419,15 @@ class RunStore(Protocol):
 
     - There is only one row per RunKey, ever: inserting the same key again does nothing.
     - ``due`` lists enabled, not parked, not quarantined, not held jobs whose cursor is at most
-      ``until_us``, sorted by (cursor, id); with a ``share``, jobs of other shards only if their
-      cursor is at most ``until_us - behind_us``.
+      ``until_us``, sorted by (cursor, id); with a ``own_shards``, jobs of other shards only if
+      their cursor is at most ``until_us - behind_us``.
     - ``decide`` answers each decision separately, in order; see Decision and Decided. Each job has
       at most one decision. Claimed runs have attempt 1 and a token greater than any earlier token
       of the job.
     - ``take_queued`` claims up to ``limit`` queued runs with ``due_us <= now_us``. Their jobs must
       not be held, must have fewer active runs than ``max_running`` (no limit for overlap
       ``allow``), and their shared limits must allow another run. With ``keys``, it only claims
-      those runs. It claims no more than there is ``room`` for on the node. Projects take turns,
+      those runs. It claims no more than the node's ``capacity``. Projects take turns,
       those with the fewest runs on the node first. The runs of one project are claimed by (due,
       key). The attempt stays the same, the token is new, and the version becomes the job's current
       one. The reason is kept, because it says what the run waited for. For disabled or parked jobs,
@@ -462,14 +468,14 @@ class RunStore(Protocol):
       times of jobs, runs and leases after ``now_us`` back to it. Releases store it as
       ``set_back_us``.
     - ``next_due_us`` is the earliest time at which ``due`` or ``take_queued`` may return something
-      (for this share); None if there is nothing.
+      (for these shards); None if there is nothing.
     """
 
     async def due(
         self,
         until_us: int,
         limit: int,
-        share: Share | None = None,
+        own_shards: OwnShards | None = None,
         *,
         without: Collection[int] = (),
         among: Collection[int] | None = None,
@@ -481,7 +487,7 @@ class RunStore(Protocol):
 
     async def next_due_us(
         self,
-        share: Share | None = None,
+        own_shards: OwnShards | None = None,
         *,
         queued: bool = True,
         labels: Collection[str] | None = None,
@@ -509,10 +515,10 @@ class RunStore(Protocol):
         limit: int,
         keys: Sequence[RunKey] | None = None,
         *,
-        room: Capacity | None = None,
+        capacity: Capacity | None = None,
         labels: Collection[str] | None = None,
     ) -> list[Run]:
-        """Claim queued runs. ``room`` None = no limit.
+        """Claim queued runs. ``capacity`` None = no limit.
 
         Of projects with equally many active runs, the one with the oldest queued run starts. On
         SQLite and rqlite, that includes runs that can't start, because an index then suffices.

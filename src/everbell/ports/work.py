@@ -31,7 +31,7 @@ class WorkFilter(Record, frozen=True):
         return self.from_us is None and self.to_us is None and self.keys is None
 
 
-class Place(NamedTuple):
+class WorkPosition(NamedTuple):
     """A position in the list of failed work."""
 
     failed_us: int
@@ -95,9 +95,9 @@ class WorkStore(Protocol):
         ...
 
     async def list_failed(
-        self, where: WorkFilter, limit: int, after: Place | None = None
+        self, where: WorkFilter, limit: int, after: WorkPosition | None = None
     ) -> list[FailedWork]:
-        """Return failed work whose last run is still stored, sorted by ``Place``."""
+        """Return failed work whose last run is still stored, sorted by ``WorkPosition``."""
         ...
 
     async def count_failed(self, where: WorkFilter) -> FailedCount:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from everbell.ports.store import BOUND_MAX, BoundRun
-from everbell.stores import conditions, places, rows
+from everbell.stores import conditions, permits, rows
 from everbell.stores.selection import ORDER
 from everbell.stores.sql import Parameters, Sql
 
@@ -18,11 +18,11 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
     dialect = sql.dialect
     parameters = Parameters(dialect)
     now = parameters.add(now_us)
-    executing = places.executing_of_job(dialect, "jobs.id", now)
+    executing = permits.executing_of_job(dialect, "jobs.id", now)
     with_job = dialect.lookup("jobs", "jobs", "id = job")
     query = f"""
         WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS},
-        full_limits AS MATERIALIZED ({places.full_limits(dialect)}),
+        full_limits AS MATERIALIZED ({permits.full_limits(dialect)}),
         -- The jobs with one of the labels, and how many more of their runs may be active.
         bound AS MATERIALIZED (
             SELECT id AS job,
@@ -33,9 +33,9 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
                         SELECT 1 FROM full_limits WHERE project_id = u.project_id AND name = u.name
                     )
                 ) THEN 0
-                ELSE coalesce(max_active - {places.taken_of_job(dialect, "jobs.id")}, {BOUND_MAX})
+                ELSE coalesce(max_active - {permits.taken_of_job(dialect, "jobs.id")}, {BOUND_MAX})
                 END AS room,
-                CASE WHEN {places.queued_retries_of_job(dialect, "jobs.id")} = 0 THEN 0
+                CASE WHEN {permits.queued_retries_of_job(dialect, "jobs.id")} = 0 THEN 0
                 ELSE coalesce(max_active - {executing}, {BOUND_MAX})
                 END AS room_for_retries
             FROM with_queued_runs {with_job}

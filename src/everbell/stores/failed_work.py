@@ -21,7 +21,7 @@ from everbell.domain.run import Listing, NewRun, RunKey
 from everbell.domain.runs.keys import work_in_key
 from everbell.domain.runs.work import FailedCount, FailedWork
 from everbell.ports.store import Finish, Verdict
-from everbell.ports.work import Place, WorkFilter
+from everbell.ports.work import WorkFilter, WorkPosition
 from everbell.stores import rows
 from everbell.stores.dialect import Dialect
 from everbell.stores.links import LINK_COLUMNS, link_queued, link_values
@@ -44,7 +44,7 @@ from everbell.stores.work import (
 
 FAILURE_COLUMNS = f"{LINK_COLUMNS} needs_input"
 """The columns of ``failures_json``. ``needs_input``: list the run only if it has an input."""
-_PLACE = f"w.failed_us, {WORK}"
+_POSITION = f"w.failed_us, {WORK}"
 """The order of the list."""
 
 
@@ -91,17 +91,17 @@ def _as_column(condition: str) -> str:
 
 
 async def list_failed(
-    sql: Sql, where: WorkFilter, limit: int, after: Place | None = None
+    sql: Sql, where: WorkFilter, limit: int, after: WorkPosition | None = None
 ) -> list[FailedWork]:
     """See WorkStore.list_failed."""
     dialect = sql.dialect
     parameters = Parameters(dialect)
     query = f"""
-        SELECT {_PLACE}, {_as_column(is_retrying(dialect))},
+        SELECT {_POSITION}, {_as_column(is_retrying(dialect))},
             coalesce(octet_length(r.input), 0), {rows.RUN_OF_R}
         FROM {_source(where, parameters)} {join_run(dialect, LAST_RUN)}
         WHERE {_condition(where, parameters, after)}
-        ORDER BY {_PLACE} LIMIT {limit:d}
+        ORDER BY {_POSITION} LIMIT {limit:d}
     """
     return [
         FailedWork(
@@ -145,11 +145,13 @@ def _given_work(dialect: Dialect, parameter: str) -> str:
     return f"{keys} {dialect.lookup('failed_work', 'w', has_key('w', GIVEN))}"
 
 
-def _condition(where: WorkFilter, parameters: Parameters, after: Place | None = None) -> str:
+def _condition(where: WorkFilter, parameters: Parameters, after: WorkPosition | None = None) -> str:
     """Return the condition for the listed work of a filter."""
     conditions = [_is_owned(where), is_listed(parameters.dialect)]
     if after is not None:
-        conditions.append(f"({_PLACE}) > ({parameters.add(after.failed_us, *astuple(after.key))})")
+        conditions.append(
+            f"({_POSITION}) > ({parameters.add(after.failed_us, *astuple(after.key))})"
+        )
     # Only the later of the two lower bounds, because the index may start at the other one.
     if where.from_us is not None and (after is None or after.failed_us < where.from_us):
         conditions.append(f"w.failed_us >= {parameters.add(where.from_us)}")

@@ -19,7 +19,7 @@ from everbell.domain.run import Attempt, Run, RunKey, State, unknown_run
 from everbell.domain.runs.run_rules import UNMARKED_US
 from everbell.domain.times import MINUTE_US
 from everbell.ports.store import RunFilter
-from everbell.stores import conditions, places, rows
+from everbell.stores import conditions, permits, rows
 from everbell.stores.sql import Parameters, Sql
 from everbell.stores.work import GIVEN, KEY_COLUMNS, join_run, keys_json
 
@@ -69,7 +69,7 @@ def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = No
 
 
 def _progress_terms(where: RunFilter, parameters: Parameters) -> Iterator[str]:
-    """Yield the conditions of ``without_done``, ``waiting`` and ``with_place``, if they are set."""
+    """Yield the conditions of ``without_done``, ``waiting`` and ``with_permit``, if set."""
     if where.without_done:
         yield _IS_NOT_DONE
     if where.waiting:
@@ -78,8 +78,8 @@ def _progress_terms(where: RunFilter, parameters: Parameters) -> Iterator[str]:
         is_overdue = f"due_us < {unmarked_from} AND coalesce(claimed_us, 0) < {unmarked_from}"
         waits_on_node = f"attempt > 1 AND due_us > {now} OR {is_overdue}"
         yield f"(state = 'queued' OR state = 'claimed' AND ({waits_on_node}))"
-    if where.with_place:
-        yield f"(state IN {rows.ACTIVE_STATES} OR {places.IS_QUEUED_RETRY})"
+    if where.with_permit:
+        yield f"(state IN {rows.ACTIVE_STATES} OR {permits.IS_QUEUED_RETRY})"
 
 
 def order(where: RunFilter) -> str:

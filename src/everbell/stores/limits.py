@@ -12,7 +12,7 @@ from typing import Any
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.records import Limit
-from everbell.stores import places, rows
+from everbell.stores import permits, rows
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Parameters, Sql
 
@@ -49,10 +49,10 @@ async def list_limits(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Lim
 
 async def _list(sql: Sql, condition: str, *values: Any) -> list[Limit]:
     has_lingering = await sql.has_table("lingering")
-    count = places.taken_of_limit if has_lingering else places.active_of_limit
+    count = permits.taken_of_limit if has_lingering else permits.active_of_limit
     in_use = count(sql.dialect)
     query = f"""
-        SELECT project_id, name, {places.MAXIMUM}, {in_use}, {_JOBS}
+        SELECT project_id, name, {permits.MAXIMUM}, {in_use}, {_JOBS}
         FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) l
         WHERE {condition} ORDER BY project_id, name
     """

@@ -79,7 +79,7 @@ def latest_slots(ledger: str) -> tuple[str, str]:
     return latest("trigger_id = ''"), latest("(trigger_id = '' OR cause = 'backfill')")
 
 
-def by_place(run_rows: Iterable[Any], count: int) -> list[list[Run]]:
+def by_position(run_rows: Iterable[Any], count: int) -> list[list[Run]]:
     """Return one list of runs for each of the ``count`` items that ``slot_runs`` was given.
 
     Each row begins with the position of its item.

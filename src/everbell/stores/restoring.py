@@ -10,7 +10,7 @@ import msgspec
 
 from everbell.domain.database.stored import decode
 from everbell.domain.job import Record
-from everbell.stores import conditions, places, rows
+from everbell.stores import conditions, permits, rows
 
 UNKNOWN_TOKENS = 1 << 40
 """Added to the fencing token if the last token before the restore is unknown. No installation uses
@@ -41,7 +41,7 @@ backup. The nodes of the backup count as shut down, not as crashed."""
 ACTIVE_JOBS = (
     "SELECT id, name, definition FROM jobs JOIN definitions ON job_id = id"
     f" WHERE id IN (SELECT r.job_id FROM runs r WHERE state IN {rows.ACTIVE_STATES}"
-    f" UNION SELECT r.job_id FROM runs r WHERE {places.IS_QUEUED_RETRY}) ORDER BY id"
+    f" UNION SELECT r.job_id FROM runs r WHERE {permits.IS_QUEUED_RETRY}) ORDER BY id"
 )
 """The jobs that had a claimed or running run, or a waiting retry, when the backup was made."""
 LATE_JOBS = (

@@ -1,9 +1,9 @@
 """The rule by which every database selects the queued runs that a node claims.
 
-A *candidate* is a queued run that is due. It is selected if the node has room for it, and neither
-its job nor one of its shared limits is *full*. The *room* is a copy of the node's capacity, from
-which each selected run takes its share. ``stores.places`` says when a job or limit is full, and
-``stores.waiting`` defines lanes and lingering work.
+A *candidate* is a queued run that is due. It is selected if the node has capacity for it, and
+neither its job nor one of its shared limits is *full*. Each selected run is subtracted from a
+copy of the node's ``Capacity``. ``stores.permits`` says when a job or limit
+is full, and ``stores.waiting`` defines lanes and lingering work.
 
 Each database reads a project's candidates in *pages*. The first page is usually the only one, so
 it is read in the cheapest way, and ``SelectedRuns`` skips its blocked runs. The query of a later
@@ -23,9 +23,9 @@ import msgspec
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
-from everbell.stores import conditions, places, rows, waiting
+from everbell.stores import conditions, permits, rows, waiting
 from everbell.stores.dialect import Dialect
-from everbell.stores.places import LimitName, Tally
+from everbell.stores.permits import LimitName, PermitCounts
 from everbell.stores.sql import Parameters, Sql
 
 Key = tuple[int, int, str]
@@ -94,7 +94,7 @@ def _full_jobs_query(dialect: Dialect) -> str:
                 SELECT job_id FROM lingering WHERE {waiting.ON_LIVE_NODE}
             ) busy
             GROUP BY job
-            HAVING count(*) + {places.queued_retries_of_job(dialect, "job")} >= (
+            HAVING count(*) + {permits.queued_retries_of_job(dialect, "job")} >= (
                 SELECT max_active FROM jobs WHERE id = job
                 -- The test message of an alert may start although the alert is full.
                 AND NOT (line = {ALERTS} AND EXISTS (
@@ -107,32 +107,32 @@ def _full_jobs_query(dialect: Dialect) -> str:
     """
 
 
-def room_or_unlimited(room: Capacity | None) -> Capacity:
-    """Return a copy of a node's room; None = the node has no limits."""
-    return Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
+def capacity_or_unlimited(capacity: Capacity | None) -> Capacity:
+    """Return a copy of a node's capacity; None = the node has no limits."""
+    return Capacity(sys.maxsize, sys.maxsize) if capacity is None else capacity.copy()
 
 
 class SelectedRuns:
     """Selects candidates one by one, and counts what they take; use one object per transaction.
 
-    ``room`` None = the node has no limits.
+    ``capacity`` None = the node has no limits.
     """
 
-    def __init__(self, room: Capacity | None, now_us: int) -> None:
-        self.room = room_or_unlimited(room)
+    def __init__(self, capacity: Capacity | None, now_us: int) -> None:
+        self.capacity = capacity_or_unlimited(capacity)
         self._now_us = now_us
         # What the database has shown. Copies share these.
         self._limits_of_job: dict[int, list[LimitName]] = {}
         self._already_full = _Full()
         # What this object has selected, and what it has found to be in the way.
-        self._first_attempts = Tally()
-        self._retries = Tally()
+        self._first_attempts = PermitCounts()
+        self._retries = PermitCounts()
         self._full_lanes: set[Lane] = set()
 
     def trial(self) -> SelectedRuns:
         """Return a copy to take from without changing this one. What either loads, both know."""
         trial = copy(self)
-        trial.room = self.room.copy()
+        trial.capacity = self.capacity.copy()
         for name in ("_first_attempts", "_retries", "_full_lanes"):
             setattr(trial, name, getattr(self, name).copy())
         return trial
@@ -157,34 +157,34 @@ class SelectedRuns:
             return
         for project_id, job_ids in await sql.rows(_full_jobs_query(sql.dialect)):
             full.job_ids[project_id] = list(map(int, job_ids.split(",")))
-        for project_id, name in await sql.rows(places.full_limits(sql.dialect)):
+        for project_id, name in await sql.rows(permits.full_limits(sql.dialect)):
             full.limit_names.setdefault(project_id, []).append(name)
         full.is_loaded = True
 
     async def _load_jobs(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
-        executing = places.executing_of_job(sql.dialect, "jobs.id", parameters.add(self._now_us))
+        executing = permits.executing_of_job(sql.dialect, "jobs.id", parameters.add(self._now_us))
         query = f"""
-            SELECT id, {places.taken_of_job(sql.dialect, "jobs.id")}, {executing}
+            SELECT id, {permits.taken_of_job(sql.dialect, "jobs.id")}, {executing}
             FROM jobs WHERE id {parameters.one_of(job_ids)}
         """
-        counts = await sql.rows(query, *parameters.values)
-        for tally in (self._first_attempts, self._retries):
-            tally.taken_of_job.update(dict.fromkeys(job_ids, 0))  # in case a job was just deleted
-        for job_id, taken_count, executing_count in counts:
+        count_rows = await sql.rows(query, *parameters.values)
+        for counts in (self._first_attempts, self._retries):
+            counts.taken_of_job.update(dict.fromkeys(job_ids, 0))  # in case a job was just deleted
+        for job_id, taken_count, executing_count in count_rows:
             self._first_attempts.taken_of_job[job_id] = taken_count
             self._retries.taken_of_job[job_id] = executing_count
 
     async def _load_limits(self, sql: Sql, job_ids: list[int]) -> None:
         parameters = Parameters(sql.dialect)
-        executing = places.executing_of_limit(sql.dialect, parameters.add(self._now_us))
+        executing = permits.executing_of_limit(sql.dialect, parameters.add(self._now_us))
         query = f"""
             WITH named AS MATERIALIZED (
                 SELECT job_id, project_id, name FROM job_limits
                 WHERE job_id {parameters.one_of(job_ids)}
             ), counted AS MATERIALIZED (  -- so a limit is counted once, however many jobs name it
-                SELECT project_id, name, {places.MAXIMUM} AS most,
-                    {places.taken_of_limit(sql.dialect)} AS taken, {executing} AS executing
+                SELECT project_id, name, {permits.MAXIMUM} AS most,
+                    {permits.taken_of_limit(sql.dialect)} AS taken, {executing} AS executing
                 FROM (SELECT DISTINCT project_id, name FROM named) l
             )
             SELECT job_id, project_id, name, most - taken, most - executing
@@ -201,24 +201,24 @@ class SelectedRuns:
         """Select a loaded candidate if it can start; return whether it can."""
         job_id = candidate.job_id
         lane = candidate.lane
-        # A full lane stays full, because the room only shrinks.
-        if lane in self._full_lanes or self.room.waits_for(lane):
+        # A full lane stays full, because the capacity only shrinks.
+        if lane in self._full_lanes or self.capacity.waits_for(lane):
             if lane.number != ANY_LANE:
                 self._full_lanes.add(lane)
             return False
-        if not candidate.is_takeable or job_id in self.room.without_jobs:
+        if not candidate.is_takeable or job_id in self.capacity.without_jobs:
             return False
-        left_out = self.room.without_attempts
+        left_out = self.capacity.without_attempts
         if left_out and (RunKey(*candidate.key), candidate.attempt) in left_out:
             return False
         limits = self._limits_of_job.get(job_id, ())
         is_retry = candidate.attempt > 1
-        tally = self._retries if is_retry else self._first_attempts
-        if not tally.has_place(job_id, candidate.max_active, limits):
+        counts = self._retries if is_retry else self._first_attempts
+        if not counts.has_permit(job_id, candidate.max_active, limits):
             return False
-        self.room.take(lane)
+        self.capacity.take(lane)
         self._retries.take(job_id, limits)
-        if not is_retry:  # a queued retry had its place already
+        if not is_retry:  # a queued retry had its permit already
             self._first_attempts.take(job_id, limits)
         return True
 
@@ -227,7 +227,7 @@ class SelectedRuns:
         numbers = {lane.number for lane in self._full_lanes if lane.project_id == project_id}
         if numbers:
             # Add the others now, or each of them would cost a page.
-            numbers |= {lane.number for lane in self.room.full_lanes(project_id)}
+            numbers |= {lane.number for lane in self.capacity.full_lanes(project_id)}
         return sorted(numbers - {ANY_LANE})
 
     def page_parameters(self, project_id: int, after: Position) -> dict[str, Any]:
@@ -236,7 +236,7 @@ class SelectedRuns:
         any_worker_lane = Lane(project_id, needs_worker=True, number=ANY_LANE)
         any_other_lane = Lane(project_id, needs_worker=False, number=ANY_LANE)
         full = self._already_full
-        left_out_retries = self._retries.full_jobs | self.room.without_jobs
+        left_out_retries = self._retries.full_jobs | self.capacity.without_jobs
         left_out = left_out_retries | self._first_attempts.full_jobs
         left_out.update(full.job_ids.get(project_id, ()))
         filled_limits = self._first_attempts.full_limits(project_id)
@@ -247,8 +247,8 @@ class SelectedRuns:
             "after_slot": after_slot,
             "after_job": after_job,
             "after_trigger": after_trigger,
-            "has_workers": not self.room.waits_for(any_worker_lane),
-            "has_connections": not self.room.waits_for(any_other_lane),
+            "has_workers": not self.capacity.waits_for(any_worker_lane),
+            "has_connections": not self.capacity.waits_for(any_other_lane),
             "left_out": sorted(left_out),
             "filled_limits": sorted(filled_limits),
             "left_out_retries": sorted(left_out_retries),

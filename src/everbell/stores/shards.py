@@ -11,11 +11,11 @@ def packed(owners: Sequence[str]) -> tuple[list[str], list[int]]:
     Positions count from 1; 0 = no node. Stores save owners in this form.
     """
     nodes = sorted({owner for owner in owners if owner})
-    places = {"": 0} | {node: place for place, node in enumerate(nodes, 1)}
-    return nodes, [places[owner] for owner in owners]
+    positions = {"": 0} | {node: position for position, node in enumerate(nodes, 1)}
+    return nodes, [positions[owner] for owner in owners]
 
 
-def unpacked(nodes: Sequence[str], places: Sequence[int]) -> tuple[str, ...]:
+def unpacked(nodes: Sequence[str], positions: Sequence[int]) -> tuple[str, ...]:
     """Return the owners from their stored form."""
     names = ("", *nodes)
-    return tuple(names[place] for place in places)
+    return tuple(names[position] for position in positions)

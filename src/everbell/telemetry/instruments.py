@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from inspect import iscoroutinefunction
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from everbell.config.schema import Telemetry
 from everbell.domain.errors import StoreError
@@ -40,7 +40,7 @@ def open_instruments(settings: Telemetry, node: str, version: str) -> Instrument
 
 def metered(store: Store, clock: Clock, metrics: Metrics) -> Store:
     """Return the store with a metric for each of its calls."""
-    return cast("Store", _Metered(store, clock, metrics))
+    return _Metered(store, clock, metrics)
 
 
 class _Metered:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.config.schema import Callbacks, Queues, Settings
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import HttpAction, QueueAction
-from everbell.domain.runs.destinations import CircuitBreaker, Destination, Ticket
+from everbell.domain.runs.destinations import CircuitBreaker, Destination, RequestPermit
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.queue import QueueExecutor
 from everbell.ports.executor import LeaseInDoubt
@@ -122,8 +122,8 @@ async def test_an_unsent_request_has_no_outcome_and_does_not_count_as_a_destinat
     destination = Destination(server.url, CircuitBreaker(1, 30), None)
     for batch in (False, True):
         action = HttpAction(url=server.url, batch=batch)
-        ticket = Ticket(destination, None, print)
-        work = replace(assignment(action, holds=Claim()), ticket=ticket)
+        request_permit = RequestPermit(destination, None, print)
+        work = replace(assignment(action, holds=Claim()), request_permit=request_permit)
         with pytest.raises(LeaseInDoubt):
             await executor.run(work, asyncio.Event(), ListSink())
     assert server.seen == []

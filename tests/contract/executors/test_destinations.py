@@ -46,7 +46,9 @@ class Sender:
         assert self.refusal(work.action.url) is None
         permit = self.admission.admit(work.run.key, step_of(work.action), self.clock.monotonic())
         try:
-            return await self.executor.run(replace(work, ticket=permit.ticket), cancel, sink)
+            return await self.executor.run(
+                replace(work, request_permit=permit.request_permit), cancel, sink
+            )
         finally:
             self.admission.release(permit)
 

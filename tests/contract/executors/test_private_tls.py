@@ -154,7 +154,7 @@ async def test_a_proxy_gets_no_identity(clock, receiver, pem, tmp_path, monkeypa
 async def test_wrong_tls_does_not_count_for_the_breaker(http, receiver, pem, version):
     receiver.context.verify_mode = ssl.CERT_REQUIRED
     receiver.context.maximum_version = version
-    ticket = Mock()
+    request_permit = Mock()
 
     for tls, option in (
         (None, "--tls-ca"),
@@ -162,17 +162,19 @@ async def test_wrong_tls_does_not_count_for_the_breaker(http, receiver, pem, ver
         (Tls(pem("ca.pem")), "--tls-client"),
         (Tls(pem("ca.pem"), pem("other.pem", "other.key")), "--tls-client"),
     ):
-        assert option in (await call(http, receiver.url, tls, ticket=ticket)).error
+        assert option in (await call(http, receiver.url, tls, request_permit=request_permit)).error
 
-    ticket.on_result.assert_not_called()
+    request_permit.on_result.assert_not_called()
 
 
 async def test_an_outage_counts_for_the_breaker(http, pem):
-    ticket = Mock()
+    request_permit = Mock()
 
-    await call(http, f"https://127.0.0.1:{free_port()}/", Tls(pem("ca.pem")), ticket=ticket)
+    await call(
+        http, f"https://127.0.0.1:{free_port()}/", Tls(pem("ca.pem")), request_permit=request_permit
+    )
 
-    assert ticket.on_result.call_args.kwargs == {"has_failed": True}
+    assert request_permit.on_result.call_args.kwargs == {"has_failed": True}
 
 
 @pytest.mark.parametrize(

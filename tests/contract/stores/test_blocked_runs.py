@@ -36,26 +36,26 @@ def roomy(lane: Lane) -> Capacity:
 
 
 def rationed(lane: Lane) -> Capacity:
-    room = Capacity(100, 100)
-    room.ration(lane, 0)
-    return room
+    capacity = Capacity(100, 100)
+    capacity.ration(lane, 0)
+    return capacity
 
 
 def used_by_the_lane(count: int, **limits: Any) -> Callable[[Lane], Capacity]:
     def create(lane: Lane) -> Capacity:
-        room = Capacity(100, 100, **limits)
-        room.take(lane, count)
-        return room
+        capacity = Capacity(100, 100, **limits)
+        capacity.take(lane, count)
+        return capacity
 
     return create
 
 
 class Cause(msgspec.Struct, frozen=True, kw_only=True):
-    """How to block runs. ``room`` gets their lane; ``sql`` changes all their jobs or runs."""
+    """How to block runs. ``capacity`` gets their lane; ``sql`` changes all their jobs or runs."""
 
     action: Action = COMMAND
     fields: dict[str, Any] = msgspec.field(default_factory=lambda: {"overlap": "allow"})
-    room: Callable[[Lane], Capacity] = roomy
+    capacity: Callable[[Lane], Capacity] = roomy
     sql: tuple[str, ...] = ()
     has_many_lanes: bool = False
     is_foreign: bool = False
@@ -85,27 +85,27 @@ THREAD_OF_EACH = f"""
 OF_FIRST = f" AND id = {FIRST_COPY}"
 LIMIT_OF_THREAD = f"INSERT INTO lingering_limits VALUES (1, {FIRST_COPY}, '', 1, 'db')"
 LIMITED = {"overlap": "allow", "limits": ("db",)}
-FULL_LANE = Cause(action=CALLBACK, room=rationed)
-OVERLOADED = Cause(room=lambda _: Capacity(0, 0), free_action=None)
+FULL_LANE = Cause(action=CALLBACK, capacity=rationed)
+OVERLOADED = Cause(capacity=lambda _: Capacity(0, 0), free_action=None)
 FULL_JOB = Cause(fields={"overlap": "queue"}, sql=(ACTIVE_RUN_OF_EACH,))
 NOT_DUE = Cause(sql=(f"UPDATE runs SET due_us = {NOW + SEC} {OF_RUNS}",))
 ORPHANED = Cause(sql=(f"UPDATE runs SET state = 'running', node = 'gone' {OF_RUNS}",))
 
 OF_WAIT = {
-    Wait.WORKERS: Cause(room=used_by_the_lane(100), has_many_lanes=True),
+    Wait.WORKERS: Cause(capacity=used_by_the_lane(100), has_many_lanes=True),
     Wait.WORKER_SHARE: Cause(
-        room=used_by_the_lane(90, is_contested=lambda: True), has_many_lanes=True
+        capacity=used_by_the_lane(90, is_contested=lambda: True), has_many_lanes=True
     ),
-    Wait.PROJECT_RUNS: Cause(room=used_by_the_lane(5, project_most=5), free_project=2),
-    Wait.THREADS: Cause(room=rationed),
+    Wait.PROJECT_RUNS: Cause(capacity=used_by_the_lane(5, project_most=5), free_project=2),
+    Wait.THREADS: Cause(capacity=rationed),
     Wait.CONNECTIONS: Cause(
-        action=CALLBACK, room=used_by_the_lane(100), has_many_lanes=True, free_action=COMMAND
+        action=CALLBACK, capacity=used_by_the_lane(100), has_many_lanes=True, free_action=COMMAND
     ),
-    Wait.RESERVE: Cause(action=CALLBACK, room=used_by_the_lane(95)),
+    Wait.RESERVE: Cause(action=CALLBACK, capacity=used_by_the_lane(95)),
     Wait.RATE: FULL_LANE,
     Wait.BREAKER: FULL_LANE,
     Wait.ALERT_PLACES: Cause(
-        action=MESSAGE, room=used_by_the_lane(ALERT_PLACES * 9 // 10), free_project=2
+        action=MESSAGE, capacity=used_by_the_lane(ALERT_PLACES * 9 // 10), free_project=2
     ),
     Wait.MEMORY: OVERLOADED,
     Wait.CPU: OVERLOADED,
@@ -234,9 +234,9 @@ async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
     lane = await add_blocked(store, cause, job_count, run_count)
     if isinstance(store, PostgresStore):
         await analyze_as_empty(store)  # the worst case, whatever autovacuum has seen before
-    room = cause.room(lane)
+    capacity = cause.capacity(lane)
     if cause.is_foreign:
-        room.without_jobs = frozenset(range(FIRST_COPY, FIRST_COPY + job_count))
+        capacity.without_jobs = frozenset(range(FIRST_COPY, FIRST_COPY + job_count))
     expected = [FIRST_COPY] * cause.startable_count
     for job_name, action in {"free": cause.free_action, "alert": MESSAGE}.items():
         if action is not None:
@@ -249,7 +249,7 @@ async def test_a_free_run_and_an_alert_behind_blocked_runs_are_taken(
     monkeypatch.setattr(SelectedRuns, "take", lambda *both: examined.add(both[1]) or take(*both))
     taken = []
     for _ in range(math.ceil(run_count / queue.SCAN_MAX)):
-        taken += await store.take_queued("n1", NOW, 50, room=room, labels=("host=here",))
+        taken += await store.take_queued("n1", NOW, 50, capacity=capacity, labels=("host=here",))
         if store.is_queue_searched:
             break
     assert store.is_queue_searched

@@ -11,7 +11,7 @@ from everbell.core.lookup import all_jobs
 from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
-from everbell.ports.store import JobFilter, Page, RunFilter, Share, UnclaimedSlot, Verdict
+from everbell.ports.store import JobFilter, OwnShards, Page, RunFilter, UnclaimedSlot, Verdict
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.days import DAY_US
 from support.contracts.history import chunk
@@ -77,10 +77,10 @@ async def store(url: str) -> AsyncIterator[PostgresStore]:
 
 async def _hot_path(store: PostgresStore) -> None:
     """Call what an engine calls all the time, with batches of ordinary and odd kinds."""
-    share = Share(shards=tuple(range(0, SHARDS, 2)), behind_us=100)
+    own_shards = OwnShards(shards=tuple(range(0, SHARDS, 2)), behind_us=100)
     for odd in (False, True):
         due = await store.due(NOW + 999 * SEC, 100)
-        due += await store.due(NOW + 999 * SEC, 50, share)
+        due += await store.due(NOW + 999 * SEC, 50, own_shards)
         assert await store.due(NOW + 999 * SEC, 50, among=[due[0].id])
         jobs = await store.get_jobs(sorted({job.id for job in due}))
         given = [
@@ -118,18 +118,18 @@ async def _hot_path(store: PostgresStore) -> None:
             failed = [it.run for n, it in enumerate(ended) if n % 2 == 0 and it.run is not None]
             ends = [end(run, state="failed", failures="count") for run in failed]
             assert {it.outcome for it in await store.finish(ends, NOW)} == {"stored"}
-        await _the_rest(store, jobs, runs[0].key, share, f"m{odd}")
+        await _the_rest(store, jobs, runs[0].key, own_shards, f"m{odd}")
 
 
 async def _the_rest(
-    store: PostgresStore, jobs: list[Job], key: RunKey, share: Share, name: str
+    store: PostgresStore, jobs: list[Job], key: RunKey, own_shards: OwnShards, name: str
 ) -> None:
     new = await store.enqueue(new_run(jobs[0], name), NOW)
     taken = await store.take_queued("n1", NOW, 50)
     await store.hand_back(taken, NOW)
     await store.take_queued("n1", NOW, 50, [new.key])
     await store.next_due_us()
-    await store.next_due_us(share)
+    await store.next_due_us(own_shards)
     await store.heartbeat(node())
     await store.cancel_flags("n1")
     for polled in (JobFilter(bound=True), JobFilter(notifies=True, enabled=True, parked=False)):

@@ -58,7 +58,7 @@ class BulkContract:
             RunFilter(),
             RunFilter(states=("succeeded", "failed"), future=False, now_us=NOW),
             RunFilter(states=UNFINISHED, to_us=NOW + 999 * SEC),
-            RunFilter().only_with_place(),
+            RunFilter().only_with_permit(),
             RunFilter().only_waiting(NOW),
         ]
         cases = [

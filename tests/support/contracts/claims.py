@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from everbell.domain.ledger.decision import UnclaimedSlot, UndecidedSlots
 from everbell.domain.run import Run, RunKey
-from everbell.ports.store import Claim, Decision, RunFilter, Share, Store
+from everbell.ports.store import Claim, Decision, OwnShards, RunFilter, Store
 from support.contracts.making import (
     NOW,
     SEC,
@@ -265,7 +265,7 @@ class ClaimsContract:
         mine = ("host=web1", "role=web")
         assert [it.id for it in await store.due(NOW, 9, labels=mine)] == [anywhere.id, web.id]
         # Its nodes take it on time, whose shard it is of.
-        no_shards = Share(shards=(), behind_us=SEC)
+        no_shards = OwnShards(shards=(), behind_us=SEC)
         assert [it.id for it in await store.due(NOW, 9, no_shards, labels=mine)] == [web.id]
         assert await store.next_due_us(no_shards, labels=mine) == NOW
         assert await store.next_due_us(no_shards, labels=()) == NOW + SEC

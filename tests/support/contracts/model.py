@@ -25,9 +25,9 @@ from everbell.ports.store import (
     NewJob,
     NewRun,
     OutputChunk,
+    OwnShards,
     Page,
     RunFilter,
-    Share,
     Store,
     UnclaimedSlot,
     Verdict,
@@ -304,9 +304,9 @@ class Model(RuleBasedStateMachine):
 
     @rule(ahead=offsets, shard=few, behind=st.integers(0, 3))
     def look(self, ahead: int, shard: int, behind: int) -> None:
-        share = Share(shards=(shard, shard + 2), behind_us=behind)
-        self.both("due", self.now + ahead, 3, share)
-        self.both("next_due_us", share)
+        own_shards = OwnShards(shards=(shard, shard + 2), behind_us=behind)
+        self.both("due", self.now + ahead, 3, own_shards)
+        self.both("next_due_us", own_shards)
 
     @precondition(lambda self: self.runs)
     @rule(which=st.integers(0, 50), stale=st.booleans())

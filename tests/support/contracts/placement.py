@@ -11,7 +11,7 @@ from everbell.domain.cluster.resources import Uses
 from everbell.domain.job import Job
 from everbell.domain.records import AGENT_ROLES
 from everbell.domain.run import RunKey
-from everbell.ports.store import BOUND_MAX, BoundRun, Page, ShardAssignment, Share, Store
+from everbell.ports.store import BOUND_MAX, BoundRun, OwnShards, Page, ShardAssignment, Store
 from support.contracts.making import (
     NOW,
     SEC,
@@ -29,19 +29,19 @@ from support.contracts.making import (
 )
 
 
-def share(*jobs: Job, behind_us: int = 5 * SEC) -> Share:
+def own_shards(*jobs: Job, behind_us: int = 5 * SEC) -> OwnShards:
     """Return a share that contains these jobs."""
-    return Share(shards=tuple(sorted({shard_of(job.id) for job in jobs})), behind_us=behind_us)
+    return OwnShards(shards=tuple(sorted({shard_of(job.id) for job in jobs})), behind_us=behind_us)
 
 
 class PlacementContract:
-    """``share`` of ``due`` and ``next_due_us``, ``keys`` of ``take_queued``, assignments, loads."""
+    """Shards in ``due`` and ``next_due_us``, ``keys`` of ``take_queued``, and placement."""
 
     async def test_jobs_of_other_shards_are_due_later(self, store: Store) -> None:
         a, b, c = await add_jobs(
             store, new_job("a"), new_job("b", cursor=NOW - SEC), new_job("c", cursor=NOW + 1)
         )
-        own = share(a, c)
+        own = own_shards(a, c)
         assert [job.id for job in await store.due(NOW, 9, own)] == [a.id]
         assert [job.id for job in await store.due(NOW + 1, 9, own)] == [a.id, c.id]
         assert [job.id for job in await store.due(NOW + 4 * SEC - 1, 9, own)] == [a.id, c.id]
@@ -56,7 +56,10 @@ class PlacementContract:
         self, store: Store
     ) -> None:
         job = await add_job(store)
-        nothing, everything = share(), Share(shards=tuple(range(SHARDS)), behind_us=5 * SEC)
+        nothing, everything = (
+            own_shards(),
+            OwnShards(shards=tuple(range(SHARDS)), behind_us=5 * SEC),
+        )
         assert await store.due(NOW + 5 * SEC - 1, 9, nothing) == []
         assert [it.id for it in await store.due(NOW + 5 * SEC, 9, nothing)] == [job.id]
         assert [it.id for it in await store.due(NOW, 9, everything)] == [job.id]
@@ -65,27 +68,27 @@ class PlacementContract:
 
     async def test_what_is_due_next_is_of_the_share(self, store: Store) -> None:
         a, b = await add_jobs(store, new_job("a"), new_job("b", cursor=NOW - SEC))
-        assert await store.next_due_us(share(a)) == NOW
-        assert await store.next_due_us(share(a, behind_us=SEC // 2)) == NOW - SEC // 2
-        assert await store.next_due_us(share(b)) == NOW - SEC
-        assert await store.next_due_us(share(a, b)) == await store.next_due_us() == NOW - SEC
+        assert await store.next_due_us(own_shards(a)) == NOW
+        assert await store.next_due_us(own_shards(a, behind_us=SEC // 2)) == NOW - SEC // 2
+        assert await store.next_due_us(own_shards(b)) == NOW - SEC
+        assert await store.next_due_us(own_shards(a, b)) == await store.next_due_us() == NOW - SEC
         await store.enqueue(new_run(a, due=NOW - SEC // 2), NOW)
-        assert await store.next_due_us(share(a)) == NOW - SEC // 2
-        assert await store.next_due_us(share()) == NOW - SEC // 2
-        assert await store.next_due_us(share(a), queued=False) == NOW
+        assert await store.next_due_us(own_shards(a)) == NOW - SEC // 2
+        assert await store.next_due_us(own_shards()) == NOW - SEC // 2
+        assert await store.next_due_us(own_shards(a), queued=False) == NOW
         assert await store.next_due_us(queued=False) == NOW - SEC
-        no_shards = Share(shards=(), behind_us=1 << 60)
+        no_shards = OwnShards(shards=(), behind_us=1 << 60)
         assert await store.due(NOW + 999 * SEC, 9, no_shards) == []
         assert await store.next_due_us(no_shards) == NOW - SEC // 2
 
     async def test_what_is_not_planned_is_of_no_share(self, store: Store) -> None:
         a, b = await add_jobs(store, new_job("a"), new_job("b", cursor=NOW + SEC))
         await store.change_job(replace(a, enabled=False), 1, NOW)
-        assert await store.next_due_us(share(a, b)) == NOW + SEC
-        assert await store.next_due_us(share(a)) == NOW + 6 * SEC
+        assert await store.next_due_us(own_shards(a, b)) == NOW + SEC
+        assert await store.next_due_us(own_shards(a)) == NOW + 6 * SEC
         await store.add_hold(hold())
-        assert await store.next_due_us(share(a, b)) is None
-        assert await store.due(NOW + 9 * SEC, 9, share(a, b)) == []
+        assert await store.next_due_us(own_shards(a, b)) is None
+        assert await store.due(NOW + 9 * SEC, 9, own_shards(a, b)) == []
 
     async def test_only_the_requested_keys_are_taken(self, store: Store) -> None:
         job, off = await add_jobs(

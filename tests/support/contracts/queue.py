@@ -115,29 +115,29 @@ class QueueContract:
         jobs = await add_jobs(store, new_job("a", 1), new_job("b", 2))
         for job, due in zip(jobs, (NOW - 1, NOW), strict=True):
             await store.enqueue(new_run(job, due=due), NOW)
-        room = Capacity(workers=9, connections=9)
-        room.take(Lane(1, needs_worker=True, number=ANY_LANE))
-        [taken] = await store.take_queued("n1", NOW, 1, room=room)
+        capacity = Capacity(workers=9, connections=9)
+        capacity.take(Lane(1, needs_worker=True, number=ANY_LANE))
+        [taken] = await store.take_queued("n1", NOW, 1, capacity=capacity)
         assert taken.project_id == 2
 
     async def test_runs_of_jobs_that_the_node_leaves_out_are_not_taken(self, store: Store) -> None:
         a, b = await add_jobs(store, new_job("a", overlap="allow"), new_job("b"))
         first = await store.enqueue(new_run(a, due=NOW - 1), NOW)
         await store.enqueue(new_run(b), NOW)
-        room = Capacity(workers=9, connections=9)
-        room.without_jobs = frozenset({a.id})
-        assert await store.take_queued("n1", NOW, 1, [first.key], room=room) == []
-        [taken] = await store.take_queued("n1", NOW, 9, room=room)
+        capacity = Capacity(workers=9, connections=9)
+        capacity.without_jobs = frozenset({a.id})
+        assert await store.take_queued("n1", NOW, 1, [first.key], capacity=capacity) == []
+        [taken] = await store.take_queued("n1", NOW, 9, capacity=capacity)
         assert taken.key.job_id == b.id
 
     async def test_an_attempt_that_the_node_leaves_out_hides_no_other(self, store: Store) -> None:
         [job] = await add_jobs(store, new_job("a", overlap="allow"))
         first = await store.enqueue(new_run(job, due=NOW - 1), NOW)
         second = await store.enqueue(replace(new_run(job), key=RunKey(NOW, job.id, "other")), NOW)
-        room = Capacity(workers=9, connections=9)
-        room.without_attempts = frozenset({(first.key, 1), (second.key, 2)})
-        assert await store.take_queued("n1", NOW, 1, [first.key], room=room) == []
-        [taken] = await store.take_queued("n1", NOW, 9, room=room)
+        capacity = Capacity(workers=9, connections=9)
+        capacity.without_attempts = frozenset({(first.key, 1), (second.key, 2)})
+        assert await store.take_queued("n1", NOW, 1, [first.key], capacity=capacity) == []
+        [taken] = await store.take_queued("n1", NOW, 9, capacity=capacity)
         assert taken.key == second.key
 
     async def test_only_runs_are_taken_for_which_the_node_has_room(self, store: Store) -> None:
@@ -152,22 +152,22 @@ class QueueContract:
             for job in (a, b):
                 await store.enqueue(new_run(job, f"{job.name}{number}", due=NOW - 9), NOW)
         await store.enqueue(new_run(c, "c"), NOW)
-        taken = await store.take_queued("n1", NOW, 10, room=Capacity(workers=1, connections=3))
+        taken = await store.take_queued("n1", NOW, 10, capacity=Capacity(workers=1, connections=3))
         assert [run.key.trigger_id for run in taken] == ["a0", "b0", "b1", "b2"]
         no_workers = Capacity(workers=0, connections=9)
         changed = replace(b, definition=definition("b", overlap="allow", action=command))
         await store.change_job(changed, b.version, NOW)
-        assert await store.take_queued("n1", NOW, 10, room=no_workers) == []
+        assert await store.take_queued("n1", NOW, 10, capacity=no_workers) == []
 
     async def test_a_project_leaves_room_for_others(self, store: Store) -> None:
         job = await add_job(store, overlap="allow")
         for number in range(30):
             await store.enqueue(new_run(job, f"m{number}"), NOW)
-        room = Capacity(workers=20, connections=20, is_contested=lambda: True)
+        capacity = Capacity(workers=20, connections=20, is_contested=lambda: True)
         keys = [RunKey(NOW, job.id, "m5")]
-        assert len(await store.take_queued("n1", NOW, 99, keys, room=room)) == 1
-        assert len(await store.take_queued("n1", NOW, 99, room=room)) == 18
-        assert await store.take_queued("n1", NOW, 99, keys, room=Capacity(0, 0)) == []
+        assert len(await store.take_queued("n1", NOW, 99, keys, capacity=capacity)) == 1
+        assert len(await store.take_queued("n1", NOW, 99, capacity=capacity)) == 18
+        assert await store.take_queued("n1", NOW, 99, keys, capacity=Capacity(0, 0)) == []
 
     async def test_a_taken_run_has_the_current_version(self, store: Store) -> None:
         job = await add_job(store)

@@ -129,7 +129,7 @@ class RetriesContract:
             return {run.key for run in runs}
 
         for base in (RunFilter(), RunFilter(job_id=job.id)):
-            assert await keys(base.only_with_place()) == {retry.key, about_to_start.key}
+            assert await keys(base.only_with_permit()) == {retry.key, about_to_start.key}
             assert await keys(base.only_waiting(NOW)) == {retry.key, queued.key}
             all_keys = {retry.key, queued.key, about_to_start.key}
             assert await keys(base.only_waiting(DUE + 3 * SEC)) == all_keys

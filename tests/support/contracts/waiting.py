@@ -25,8 +25,8 @@ SAME_LINE = [HttpAction(url=f"http://{host}:8000/") for host in ("127.1.1.10", "
 """Release 1.3 couldn't tell these destinations apart."""
 
 
-async def take(store, room=None):
-    return [run.key.job_id for run in await store.take_queued("n1", NOW, 50, room=room)]
+async def take(store, capacity=None):
+    return [run.key.job_id for run in await store.take_queued("n1", NOW, 50, capacity=capacity)]
 
 
 class WaitingContract:
@@ -61,9 +61,9 @@ class WaitingContract:
         for job in (up, alert):
             await store.enqueue(new_run(job), NOW)
         assert await take(store, Capacity(0, 0)) == [alert.id]
-        room = Capacity(0, 100)
-        room.ration(lane_of(1, down.definition), 2)
-        assert await take(store, room) == [down.id, down.id, up.id, up.id]
+        capacity = Capacity(0, 100)
+        capacity.ration(lane_of(1, down.definition), 2)
+        assert await take(store, capacity) == [down.id, down.id, up.id, up.id]
 
     async def test_queued_runs_follow_their_job_to_another_destination(self, store):
         down = await add_job(store, "down", action=DOWN, overlap="allow")
@@ -71,13 +71,13 @@ class WaitingContract:
         backlog = tuple(mark(NOW - 1000 + number, "queued") for number in range(300))
         await store.decide("n1", [decision(down, unclaimed_slots=backlog)], NOW)
         await store.enqueue(new_run(moved), NOW)
-        room = Capacity(0, 100)
-        room.ration(lane_of(1, down.definition), 0)
-        assert await take(store, room) == []
+        capacity = Capacity(0, 100)
+        capacity.ration(lane_of(1, down.definition), 0)
+        assert await take(store, capacity) == []
         await store.change_job(
             replace(moved, definition=replace(moved.definition, action=UP)), 1, NOW
         )
-        assert await take(store, room) == [moved.id]
+        assert await take(store, capacity) == [moved.id]
 
     async def test_destinations_in_the_same_line_have_different_lanes(self, store):
         down = await add_job(store, "down", action=SAME_LINE[0], overlap="allow")
@@ -86,22 +86,22 @@ class WaitingContract:
         backlog = tuple(mark(NOW - 1000 + number, "queued") for number in range(300))
         await store.decide("n1", [decision(down, unclaimed_slots=backlog)], NOW)
         await store.enqueue(new_run(up), NOW)
-        room = Capacity(0, 100)
-        room.ration(lane_of(1, down.definition), 0)
-        assert await take(store, room) == [up.id]
+        capacity = Capacity(0, 100)
+        capacity.ration(lane_of(1, down.definition), 0)
+        assert await take(store, capacity) == [up.id]
 
     async def test_more_full_lanes_than_a_search_has_pages_hide_no_other(self, store):
-        room = Capacity(0, 100)
+        capacity = Capacity(0, 100)
         for number in range(22):
             action = HttpAction(url=f"http://down{number}/")
             down = await add_job(store, f"down{number}", action=action, overlap="allow")
             first_us = NOW - 100_000 + 1000 * number
             backlog = tuple(mark(first_us + offset, "queued") for offset in range(100))
             await store.decide("n1", [decision(down, unclaimed_slots=backlog)], NOW)
-            room.ration(lane_of(1, down.definition), 0)
+            capacity.ration(lane_of(1, down.definition), 0)
         up = await add_job(store, "up", action=UP)
         await store.enqueue(new_run(up), NOW)
-        assert await take(store, room) == [up.id]
+        assert await take(store, capacity) == [up.id]
 
     async def test_a_lane_is_blocked_while_its_node_lives_and_says_so(self, store):
         await store.heartbeat(node())

@@ -13,7 +13,7 @@ from everbell.domain.run import RunKey
 from everbell.domain.runs.work import PASSED_OVER, FailedCount
 from everbell.ports.health import PendingReport
 from everbell.ports.store import JobFilter, Page, Verdict
-from everbell.ports.work import Place, WorkFilter
+from everbell.ports.work import WorkFilter, WorkPosition
 from support.contracts.making import NOW, SEC, add_job, decision, end, hold, mark, new_run
 
 ALL = WorkFilter()
@@ -73,7 +73,7 @@ class WorkContract:
         assert await listed(store) == ["a", "b"]
         await store.recover([Verdict(run=run, state="lost", reason="", listing="yes")], NOW + 9)
         assert await listed(store) == ["a", "b", "c"]
-        assert await listed(store, ALL, 1, Place(NOW + 2, first)) == ["b"]
+        assert await listed(store, ALL, 1, WorkPosition(NOW + 2, first)) == ["b"]
         for where, names in (
             (WorkFilter(job_ids=(other.id,), project_ids=(job.project_id,)), ["c"]),
             (WorkFilter(project_ids=()), []),

@@ -18,7 +18,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, lane_of
 from everbell.domain.runs.run_rules import is_delayed_follower
 from everbell.ports.cluster import NO_END_US
-from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
+from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, OwnShards
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 from support.memory_store.definitions import MemoryDefinitions
@@ -36,7 +36,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         self,
         until_us: int,
         limit: int,
-        share: Share | None = None,
+        own_shards: OwnShards | None = None,
         *,
         without: Collection[int] = (),
         among: Collection[int] | None = None,
@@ -45,7 +45,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
     ) -> list[DueJob]:
         """See RunStore."""
         data = self._data
-        waits_us = _waiting(share)
+        waits_us = _waiting(own_shards)
         found = [
             DueJob(
                 id=job.id,
@@ -73,7 +73,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
 
     async def next_due_us(
         self,
-        share: Share | None = None,
+        own_shards: OwnShards | None = None,
         *,
         queued: bool = True,
         labels: Collection[str] | None = None,
@@ -81,7 +81,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
     ) -> int | None:
         """See RunStore."""
         data = self._data
-        waits_us = _waiting(share)
+        waits_us = _waiting(own_shards)
         planned = [
             job.next_slot_us + waits_us(job)
             for job in data.jobs.values()
@@ -99,10 +99,10 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             run_on, most = job.definition.run_on, job.definition.active_limit
             is_retry = run.attempt > 1
             busy = self._data.busy(job.id, now_us if is_retry else None)
-            room = BOUND_MAX if most is None else most - busy
+            capacity = BOUND_MAX if most is None else most - busy
             is_free = is_retry or has_room(self._data, job)
             is_due = run.due_us <= now_us
-            if run_on and is_due and places[job.id, is_retry] < room and is_free:
+            if run_on and is_due and places[job.id, is_retry] < capacity and is_free:
                 places[job.id, is_retry] += 1
                 found = BoundRun(
                     key=run.key, project_id=job.project_id, version=job.version, run_on=run_on
@@ -141,11 +141,11 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         limit: int,
         keys: Sequence[RunKey] | None = None,
         *,
-        room: Capacity | None = None,
+        capacity: Capacity | None = None,
         labels: Collection[str] | None = None,
     ) -> list[Run]:
         """See RunStore."""
-        left = room.copy() if room is not None else Capacity(sys.maxsize, sys.maxsize)
+        left = capacity.copy() if capacity is not None else Capacity(sys.maxsize, sys.maxsize)
         waiting: dict[int, list[tuple[Run, Job]]] = {}
         takeable = self._takeable(labels)
         for run, job in sorted(takeable, key=lambda pair: (pair[0].due_us, pair[0].key)):
@@ -207,11 +207,11 @@ def _runs_on(job: Job, labels: Collection[str] | None) -> bool:
     return not run_on or labels is None or run_on in labels
 
 
-def _waiting(share: Share | None) -> Callable[[Job], int]:
+def _waiting(own_shards: OwnShards | None) -> Callable[[Job], int]:
     """Return a function that returns how much later (us) than its slot a job counts as due."""
-    if share is None:
+    if own_shards is None:
         return lambda _: 0
-    own, behind_us = set(share.shards), share.behind_us
+    own, behind_us = set(own_shards.shards), own_shards.behind_us
     return lambda job: 0 if job.definition.run_on or shard_of(job.id) in own else behind_us
 
 
@@ -227,7 +227,7 @@ def _decide(data: Data, node: str, decision: Decision, now_us: int) -> Decided:
         data.jobs[job.id] = replace(job, quarantined=decision.quarantine, updated_us=now_us)
         return Decided(outcome="done")
     known = data.of_job(job.id)
-    places = len(data.with_place(job.id))
+    places = len(data.with_permit(job.id))
     if blocked(decision, places, lambda slot: RunKey(slot, decision.job_id) in known):
         return Decided(outcome="blocked")
     if data.overlaps(job.id, decision.unclaimed_slots):

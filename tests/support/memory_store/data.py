@@ -131,7 +131,7 @@ class Data:
         """Return the job's runs."""
         return self.runs.setdefault(job_id, {})
 
-    def with_place(self, job_id: int, retry_at_us: int | None = None) -> list[Run]:
+    def with_permit(self, job_id: int, retry_at_us: int | None = None) -> list[Run]:
         """Return the job's runs that count against a first attempt, or a retry at that time."""
         runs = self.unfinished_of(job_id)
         if retry_at_us is None:
@@ -143,7 +143,7 @@ class Data:
         """Return how many runs of the job have a place, or linger."""
         lingering = self.live_lingering() if self.lingering else ()
         own_lingering = sum(work.key.job_id == job_id for work, _ in lingering)
-        return len(self.with_place(job_id, retry_at_us)) + own_lingering
+        return len(self.with_permit(job_id, retry_at_us)) + own_lingering
 
     def is_alive(self, node: str) -> bool:
         """Return whether a node is known, and neither dead nor gone."""

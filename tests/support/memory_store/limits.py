@@ -68,7 +68,7 @@ def _used(data: Data, project_id: int, name: str, retry_at_us: int | None = None
     active = sum(
         run.state != "queued" or data.may_start(run)
         for job in sharing(data, project_id, name)
-        for run in data.with_place(job.id, retry_at_us)
+        for run in data.with_permit(job.id, retry_at_us)
     )
     return active + sum(work.project_id == project_id for work in lingering)
 

@@ -16,7 +16,7 @@ from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_future
-from everbell.domain.runs.run_rules import has_place, is_between_attempts, may_plan, waits
+from everbell.domain.runs.run_rules import has_permit, is_between_attempts, may_plan, waits
 from everbell.domain.runs.work import is_done
 from everbell.domain.times import MINUTE_US
 from everbell.ports.audit import PURGE_MAX
@@ -295,7 +295,7 @@ def _matches(run: Run, where: RunFilter) -> bool:
         and not (where.without_done and (is_done(run) or run.reason == "nothing_to_do"))
         and (not where.late or is_late(run))
         and (not where.waiting or waits(run, where.now_us))
-        and (not where.with_place or has_place(run))
+        and (not where.with_permit or has_permit(run))
         and where.parent in {None, run.parent}
         and where.future in {None, is_future(run.key, where.now_us)}
         and (not where.future or run.state == "queued")

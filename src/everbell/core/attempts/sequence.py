@@ -123,7 +123,7 @@ async def with_lease(worker: Worker, work: AttemptRequest, sink: OutputSink) -> 
     """Call an executor, and call it again if it couldn't start because the lease was in doubt.
 
     The next call waits until the lease holds, and gets the whole timeout again. The run keeps its
-    place meanwhile, because no other run can start either.
+    permit meanwhile, because no other run can start either.
     """
     while True:
         try:

@@ -35,7 +35,7 @@ RUNS_OF_JOB_MAX = 25
 
 def batching(store: Store) -> Store:
     """Return the asynchronous methods of a store, for many concurrent callers."""
-    return store if isinstance(store, _BatchingStore) else cast("Store", _BatchingStore(store))
+    return store if isinstance(store, _BatchingStore) else _BatchingStore(store)
 
 
 class _RunsRequest(NamedTuple):
@@ -59,6 +59,7 @@ class _BatchingStore:
     """Each public method is that of ``Store``. The private method after it answers a batch."""
 
     def __init__(self, store: Store) -> None:
+        # It lacks the few synchronous members of a store, such as ``audited``. No batch uses those.
         self._store = cast("Store", ThrottledStore(store))
         self._shared_reads = Batches(self._read_once)
         self._jobs = Batches(self._get_jobs)

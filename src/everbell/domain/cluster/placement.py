@@ -9,10 +9,10 @@ The formula:
 - weight of a job = runs per hour x mean seconds of a run: the seconds of work that it needs in
   an hour. An unknown mean counts as ``UNKNOWN_S``, and a short one as at least ``MIN_DURATION_S``,
   because every run costs something.
-- capacity of a node = sqrt(workers x cores x idle) x room. Jobs that wait need workers, jobs that
-  compute need cores, hence the mean of both. ``idle`` is the machine's idle CPU and ``room`` its
-  free memory, both in a few coarse steps, so that small changes don't move shards. Nodes on one
-  host share its machine, so each of them uses the average of their measurements.
+- capacity of a node = sqrt(workers x cores x idle) x memory_factor. Jobs that wait need workers,
+  jobs that compute need cores, hence the mean of both. ``idle`` is the machine's idle CPU and
+  ``memory_factor`` its free memory, both in a few coarse steps, so that small changes don't move
+  shards. Nodes on one host share its machine, so each uses the average of their measurements.
 - a node that is drained, throttled, dead, stopping, or not a scheduler has no capacity.
 
 ``place`` guarantees:
@@ -63,7 +63,7 @@ _IDLE_FACTOR_MIN = 0.2
 """The factor ``idle`` of the formula, by the fraction of the CPU that is at least idle."""
 _MEMORY_FACTORS = {0.15: 1.0, 0.05: 0.5}
 _MEMORY_FACTOR_MIN = 0.1
-"""The factor ``room`` of the formula, by the fraction of the memory that is at least free."""
+"""The formula's ``memory_factor``, by the fraction of the memory that is at least free."""
 _NO_OWNER = -1
 
 
@@ -91,11 +91,11 @@ def capacity(node: Node) -> float:
     if node.state != "up" or node.drained or "scheduler" not in node.roles:
         return 0.0
     idle = _factor(1.0 - node.machine_cpu / 100.0, _IDLE_FACTORS, _IDLE_FACTOR_MIN)
-    room = 1.0
+    memory_factor = 1.0
     if node.memory_total_bytes > 0:
         free = node.memory_free_bytes / node.memory_total_bytes
-        room = _factor(free, _MEMORY_FACTORS, _MEMORY_FACTOR_MIN)
-    return round(math.sqrt(max(node.workers, 1) * max(node.cores, 1) * idle) * room, 2)
+        memory_factor = _factor(free, _MEMORY_FACTORS, _MEMORY_FACTOR_MIN)
+    return round(math.sqrt(max(node.workers, 1) * max(node.cores, 1) * idle) * memory_factor, 2)
 
 
 def _factor(free: float, factors: Mapping[float, float], lowest: float) -> float:
@@ -105,7 +105,7 @@ def _factor(free: float, factors: Mapping[float, float], lowest: float) -> float
     return lowest
 
 
-def places(nodes: Iterable[Node], now_us: int) -> list[NodeCapacity]:
+def capacities_of(nodes: Iterable[Node], now_us: int) -> list[NodeCapacity]:
     """Return the nodes with their capacities, sorted by id.
 
     Dead nodes are included, so that a restarted node is recognized by its name. If two nodes have

@@ -73,7 +73,7 @@ class OverlapRule:
 
         is_surplus = self._may_skip(slot) and self._is_full()
         if is_surplus and not self._due.waits_for_repair:
-            # If the active runs only wait for room on this node, the job itself isn't too slow.
+            # If the active runs only wait for capacity on this node, the job itself isn't too slow.
             is_running = self._active_count > self._due.waiting
             self._skip(slot, "overlap" if is_running else "backlog")
         elif self._queued_count >= QUEUE_MAX:

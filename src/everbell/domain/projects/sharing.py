@@ -21,7 +21,7 @@ Key = TypeVar("Key", bound=Hashable)
 
 SHARE = 9
 """A project may have up to this many times the capacity that it leaves for others."""
-ALERT_PLACES = 100
+ALERT_PERMITS = 100
 """Messages to people that a node sends at once, besides all its other runs."""
 RESERVED_PER_DESTINATION = 2
 """One connection for the destination's first call, which may hang, and one that stays free."""
@@ -88,7 +88,7 @@ class Capacity:
 
     One project alone may use every worker. If the server has several projects (``is_contested``),
     each gets nine tenths at most, so a project without runs can always start some. The same rule
-    divides the reserve of connections. Messages to people have their own places, because they
+    divides the reserve of connections. Messages to people have their own permits, because they
     report what fills the others. ``project_most``: maximum runs of one project; 0 = no limit.
 
     The search of the queue gets a copy, and takes from it whatever it claims. A copy can also have
@@ -112,7 +112,7 @@ class Capacity:
         self.without_attempts: frozenset[tuple[RunKey, int]] = frozenset()
         self._project_most = project_most
         self._is_contested = is_contested
-        self._free_alert_places = ALERT_PLACES
+        self._free_alert_permits = ALERT_PERMITS
         # What each project has, by its id.
         self._runs_of: dict[int, int] = {}
         self._workers_of: dict[int, int] = {}
@@ -123,11 +123,11 @@ class Capacity:
 
     # The rules. ``ahead``: as if that many runs of the same lane had started first. ---------------
 
-    def waits_for_place(self, lane: Lane, ahead: int = 0) -> Wait | None:
+    def waits_for_permit(self, lane: Lane, ahead: int = 0) -> Wait | None:
         """Return the limit that keeps a run from starting, apart from connections; None = none."""
         project_id = lane.project_id
         if lane.number == ALERTS:
-            free = self._free_alert_places - ahead
+            free = self._free_alert_permits - ahead
             used = self._alerts_of.get(project_id, 0) + ahead
             return Wait.ALERT_PLACES if free <= 0 or _exceeds_share(used, free) else None
         if self._project_most and self.taken(project_id) + ahead >= self._project_most:
@@ -178,10 +178,10 @@ class Capacity:
 
     # Taking and giving back. A negative ``count`` gives back. -------------------------------------
 
-    def take_place(self, lane: Lane, count: int = 1) -> None:
+    def take_permit(self, lane: Lane, count: int = 1) -> None:
         """Count runs that start, and their workers."""
         if lane.number == ALERTS:
-            self._free_alert_places -= count
+            self._free_alert_permits -= count
             _add(self._alerts_of, lane.project_id, count)
             return
         _add(self._runs_of, lane.project_id, count)
@@ -217,14 +217,14 @@ class Capacity:
         """Return the limit that keeps a run of the lane from starting; None = it can start."""
         if lane in self._rations and ahead >= self._rations[lane]:
             return Wait.NODE
-        wait = self.waits_for_place(lane, ahead)
+        wait = self.waits_for_permit(lane, ahead)
         if wait is None and lane.needs_connection:
             return self.waits_for_connection(lane, ahead)
         return wait
 
     def take(self, lane: Lane, count: int = 1) -> None:
         """Count runs of a lane that will start."""
-        self.take_place(lane, count)
+        self.take_permit(lane, count)
         if lane.needs_connection:
             self.take_connections(lane, count)
         if lane in self._rations:
@@ -241,7 +241,7 @@ class Capacity:
         return all(self.waits_for(lane) for lane in lanes)
 
     def full_lanes(self, project_id: int | None = None) -> dict[Lane, Wait]:
-        """Return the lanes that are known to have no room, each with its limit; None = of all."""
+        """Return the lanes that are known to be full, each with its limit; None = of all."""
         # A search may run in another thread than the node's, which changes ``recent``. So copy it.
         lanes = (*self._open_calls, *self._rations, *self.recent.timed_out.copy())
         lanes_of_project = (lane for lane in lanes if project_id in {None, lane.project_id})
@@ -281,14 +281,14 @@ class ProjectQueue(Generic[T]):
     runs: Iterator[T]
 
 
-def round_robin(queues: Iterable[ProjectQueue[T]], room: Capacity) -> Iterator[T]:
+def round_robin(queues: Iterable[ProjectQueue[T]], capacity: Capacity) -> Iterator[T]:
     """Return one run of each project in turn, until all queues have ended.
 
     The projects with the fewest active runs start, and among these the one that has waited longest.
     """
 
     def priority(queue: ProjectQueue[T]) -> tuple[int, int, int]:
-        return room.taken(queue.project_id), queue.first_due_us, queue.project_id
+        return capacity.taken(queue.project_id), queue.first_due_us, queue.project_id
 
     waiting = deque(sorted(queues, key=priority))
     while waiting:

@@ -2,9 +2,9 @@
 
 The node asks before it stores any start, and a step gets all that it needs at once, or nothing:
 
-- a place: a worker if its job needs one, and in any case one of its project's runs;
-- a connection, if it waits for a response (``Capacity`` shares places and connections);
-- a ticket, if it is a request and destinations have a rate limit or a breaker;
+- a permit of its project, and a worker if its job needs one;
+- a connection, if it waits for a response (``Capacity`` shares permits and connections);
+- a request permit, if it is a request and destinations have a rate limit or a breaker;
 - a thread, if it is a synchronous function.
 
 A refusal names the limit. Executors have no limits of their own, so an admitted step begins.
@@ -25,7 +25,7 @@ from everbell.domain.runs.destinations import (
     CircuitBreaker,
     Destination,
     RateLimit,
-    Ticket,
+    RequestPermit,
     destination_name,
 )
 from everbell.domain.runs.lanes import Lane, callback_lane, lane_of, target_of
@@ -41,7 +41,7 @@ two searches of the queue, and ends before the node would return the runs as stu
 class Step(Record, frozen=True, gc=False):
     """What a check or an action needs.
 
-    ``lane``: that of its job, in which it waits and takes its place.
+    ``lane``: that of its job, in which it waits and takes its permit.
     ``connection``: the destination for which its connection counts; None = it needs none.
     ``origin``: the URL of its request, without the path; "" = the step doesn't use HTTP.
     ``batch``: steps with the same value can share a request; None = it needs its own.
@@ -103,7 +103,7 @@ class Permit(Record, frozen=True, gc=False):
     key: RunKey
     step: Step
     is_reserved: bool
-    ticket: Ticket | None
+    request_permit: RequestPermit | None
 
 
 class Limits(Record, frozen=True):
@@ -140,7 +140,7 @@ class Admission:
         self._limits = limits
         self._shared_rates = shared_rates or {}
         self._limits_all_destinations = limits.rate > 0 or limits.breaker_failures > 0
-        self._has_tickets = self._limits_all_destinations or bool(shared_rates)
+        self._limits_requests = self._limits_all_destinations or bool(shared_rates)
         self._stuck_threads = stuck_threads
         self._on_breaker_changed = on_breaker_changed
         self._busy_threads = 0
@@ -160,11 +160,11 @@ class Admission:
         """
         self.capacity.recent.expire(now_s)
         for step in steps:
-            if self._has_tickets and self._needs_ticket(step):
+            if self._limits_requests and self._needs_request_permit(step):
                 refusal = self._destination_refusal(step, now_s)
                 if refusal is not None:
                     return refusal
-            wait = self.capacity.waits_for_place(step.lane)
+            wait = self.capacity.waits_for_permit(step.lane)
             if wait is None and step.connection is not None:
                 wait = self.capacity.waits_for_connection(step.connection)
             if wait is None and step.needs_thread and self._free_threads() <= 0:
@@ -175,18 +175,18 @@ class Admission:
 
     def admit(self, key: RunKey, step: Step, now_s: float) -> Permit:
         """Take all that a step needs. Call this right after ``refusal`` has returned None."""
-        self.capacity.take_place(step.lane)
+        self.capacity.take_permit(step.lane)
         is_reserved = False
         if step.connection is not None:
             is_reserved = self.capacity.take_connections(step.connection) > 0
             self.capacity.recent.on_called(step.connection, now_s)
         if step.needs_thread:
             self._busy_threads += 1
-        ticket = None
-        if self._has_tickets and self._needs_ticket(step):
-            ticket = self._ticket(step, now_s)
-            ticket.add_holder(key)
-        return Permit(key=key, step=step, is_reserved=is_reserved, ticket=ticket)
+        request_permit = None
+        if self._limits_requests and self._needs_request_permit(step):
+            request_permit = self._request_permit(step, now_s)
+            request_permit.add_holder(key)
+        return Permit(key=key, step=step, is_reserved=is_reserved, request_permit=request_permit)
 
     def on_outcome(self, permit: Permit, outcome: Outcome, now_s: float) -> None:
         """Note how a step has ended. That decides how much of the reserve its destination gets."""
@@ -201,13 +201,13 @@ class Admission:
     def release(self, permit: Permit) -> None:
         """Give back all that a step has taken."""
         step = permit.step
-        self.capacity.take_place(step.lane, -1)
+        self.capacity.take_permit(step.lane, -1)
         if step.connection is not None:
             self.capacity.give_back_connection(step.connection, is_reserved=permit.is_reserved)
         if step.needs_thread:
             self._busy_threads -= 1
-        if permit.ticket is not None:
-            permit.ticket.remove_holder(permit.key)
+        if permit.request_permit is not None:
+            permit.request_permit.remove_holder(permit.key)
 
     def startable_soon(self, steps: Steps, now_s: float) -> int | None:
         """Return how many runs with these steps are worth claiming; None = as many as fit.
@@ -226,7 +226,7 @@ class Admission:
             free = self._free_threads()
             # A few more than are free, so that a thread never waits for the database.
             return free + self._limits.threads // 4 + 1 if free > 0 else 0
-        if not (self._has_tickets and self._needs_ticket(step)):
+        if not (self._limits_requests and self._needs_request_permit(step)):
             return None
         destination = self._destination(step, now_s)
         if destination.breaker is not None and destination.needs_test:
@@ -241,14 +241,14 @@ class Admission:
         threads_max = self._limits.threads
         return min(threads_max, 2 * threads_max - self._stuck_threads()) - self._busy_threads
 
-    def _needs_ticket(self, step: Step) -> bool:
+    def _needs_request_permit(self, step: Step) -> bool:
         if not step.origin:
             return False
         return self._limits_all_destinations or destination_name(step.origin) in self._shared_rates
 
     def _destination_refusal(self, step: Step, now_s: float) -> Refusal | None:
         destination = self._destination(step, now_s)
-        if self._open_ticket(destination, step) is not None:
+        if self._open_request_permit(destination, step) is not None:
             return None
         if destination.breaker is not None and (wait_s := destination.breaker.wait_s(now_s)):
             return Refusal(wait=Wait.BREAKER, ask_again_s=wait_s)
@@ -256,16 +256,18 @@ class Admission:
             return Refusal(wait=Wait.RATE, ask_again_s=wait_s)
         return None
 
-    def _ticket(self, step: Step, now_s: float) -> Ticket:
+    def _request_permit(self, step: Step, now_s: float) -> RequestPermit:
         destination = self._destination(step, now_s)
-        shared = self._open_ticket(destination, step)
-        return shared or Ticket(destination, step.batch, self._on_breaker_changed)
+        shared = self._open_request_permit(destination, step)
+        return shared or RequestPermit(destination, step.batch, self._on_breaker_changed)
 
-    def _open_ticket(self, destination: Destination, step: Step) -> Ticket | None:
-        """Return the ticket of a batch that isn't sent yet, and has room for one more run."""
-        ticket = destination.open_batches.get(step.batch)
-        has_room = ticket is not None and len(ticket.holders) < self._limits.batch_max
-        return ticket if has_room else None
+    def _open_request_permit(self, destination: Destination, step: Step) -> RequestPermit | None:
+        """Return the permit of a batch that isn't sent yet, and can take one more run."""
+        request_permit = destination.open_batches.get(step.batch)
+        has_room = (
+            request_permit is not None and len(request_permit.holders) < self._limits.batch_max
+        )
+        return request_permit if has_room else None
 
     def _destination(self, step: Step, now_s: float) -> Destination:
         name = destination_name(step.origin)

@@ -155,7 +155,8 @@ class RateLimit:
 class Destination:
     """The limits of one scheme, host and port, for all projects. None = that limit is off.
 
-    ``open_batches``: the tickets that more runs can share, by what their request has in common.
+    ``open_batches``: the request permits that more runs can share, by what their request has in
+    common.
     """
 
     __slots__ = ("breaker", "name", "open_batches", "rate")
@@ -166,7 +167,7 @@ class Destination:
         self.name = name
         self.breaker = breaker
         self.rate = rate
-        self.open_batches: dict[Hashable, Ticket] = {}
+        self.open_batches: dict[Hashable, RequestPermit] = {}
 
     @property
     def state(self) -> BreakerState:
@@ -200,7 +201,7 @@ def destination_name(url: str) -> str:
     return f"{target.scheme}://{host}:{target.port}"
 
 
-class Ticket:
+class RequestPermit:
     """Lets one request pass the limits of its destination. The runs of a batch share one.
 
     Creating it reserves a token, and makes the request the test of a paused destination. Its
@@ -231,12 +232,12 @@ class Ticket:
             destination.open_batches[batch] = self
 
     def add_holder(self, key: RunKey) -> None:
-        """Let a run use this ticket."""
+        """Let a run use this request permit."""
         self.holders.add(key)
         self.absent.add(key)
 
     def remove_holder(self, key: RunKey) -> None:
-        """Note that a run no longer needs this ticket. An unused one costs no token."""
+        """Note that a run no longer needs this request permit. An unused one costs no token."""
         self.holders.discard(key)
         self.absent.discard(key)
         if self.holders:
@@ -246,7 +247,7 @@ class Ticket:
             self._destination.breaker.ended(self._epoch)
 
     def close(self) -> None:
-        """Let no further run share this ticket."""
+        """Let no further run share this request permit."""
         if self._destination.open_batches.get(self._batch) is self:
             del self._destination.open_batches[self._batch]
 

@@ -68,7 +68,7 @@ def is_delayed_follower(run: Run, now_us: int) -> bool:
     return run.trigger == "chain" and is_unstarted and run.due_us > now_us
 
 
-def has_place(run: Run) -> bool:
+def has_permit(run: Run) -> bool:
     """Return whether a run counts for the overlap of its job, and for shared limits."""
     return run.state in ACTIVE or is_between_attempts(run)
 

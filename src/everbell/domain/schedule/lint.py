@@ -92,11 +92,11 @@ def _even_spacing(field: Field, step: int, parsed: CronFields) -> str:
     if not (parsed.day.every and _is_in_all_months(parsed)):
         return general
     clock = [parsed.second, parsed.minute, parsed.hour]
-    place = clock.index(field)
-    if any(smaller.mask.bit_count() > 1 for smaller in clock[:place]):
+    position = clock.index(field)
+    if any(smaller.mask.bit_count() > 1 for smaller in clock[:position]):
         return general
     interval = f"every {step} {unit}s"
-    if parsed.weekday.every and all(larger.every for larger in clock[place + 1 :]):
+    if parsed.weekday.every and all(larger.every for larger in clock[position + 1 :]):
         return f"`{interval}`"
 
     hours = parsed.hour.values()

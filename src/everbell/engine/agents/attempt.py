@@ -29,7 +29,7 @@ from everbell.domain.job import Action, Expect
 from everbell.domain.reasons import EXPECT
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.run_input import Parent
-from everbell.engine.agents.room import Room
+from everbell.engine.agents.size_budget import SizeBudget
 from everbell.ports.agents import MAX_ERROR, Claim, Order, Piece, Report, Result
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import (
@@ -116,8 +116,8 @@ class AgentAttempt:
         if kill:
             self._kill.set()
 
-    def report(self, room: Room) -> Report:
-        """Return a report with as much of the unstored output as fits into ``room``.
+    def report(self, budget: SizeBudget) -> Report:
+        """Return a report with as much of the unstored output as fits into ``budget``.
 
         It includes the result only if all the output fits, and the result does too.
         """
@@ -126,22 +126,22 @@ class AgentAttempt:
         output: list[Piece] = []
         has_all_output = True
         for piece in self._unsent:
-            size = room.take_piece(len(piece.data))
+            size = budget.take_piece(len(piece.data))
             if size:
                 output.append(replace(piece, data=piece.data[:size]))
             if size < len(piece.data):
                 has_all_output = False
                 break
-        result = self._result_to_send(room) if has_all_output else None
+        result = self._result_to_send(budget) if has_all_output else None
         claim = self._claim
         return Report(run=claim.run, token=claim.token, output=tuple(output), result=result)
 
-    def _result_to_send(self, room: Room) -> Result | None:
+    def _result_to_send(self, budget: SizeBudget) -> Result | None:
         """Return the result with its present age; None = there is none, or it doesn't fit."""
         result = self._result
         if result is None:
             return None
-        if not room.take_result(RESULT_BYTES + BYTES_PER_CHARACTER * len(result.error)):
+        if not budget.take_result(RESULT_BYTES + BYTES_PER_CHARACTER * len(result.error)):
             return None
         ago_s = result.ago_s + self._clock.monotonic() - self._ended_s
         return replace(result, ago_s=ago_s, truncated=result.truncated or self._has_dropped_output)

@@ -139,7 +139,7 @@ class Dispatcher:
         to_stop += await self._orders.paused_retries(to_send)  # which frees their shared limits
         free_workers = max(message.workers - session.running, 0)
         due = _oldest_due(to_send, now_us, limit=free_workers)
-        # The agent's next sync must have room for a report about each of its runs.
+        # The agent's next sync must fit a report about each of its runs.
         has_room_for_reports = len(runs.active) + ORDERS_MAX < MAX_REPORTS
         if not is_drained and has_room_for_reports:
             due += await self._claim(agent, session, free_workers - len(due), runs.running + due)
@@ -207,17 +207,17 @@ class Dispatcher:
             return []
         await self._planned_holds.start_due()
         serves_several_projects = agent.project_id is None and catalog.has_several_projects
-        room = Capacity(
+        capacity = Capacity(
             workers=free_workers + len(occupying),
             connections=0,
             project_most=self._max_project_runs,
             is_contested=lambda: serves_several_projects,
         )
         for run in occupying:
-            room.take(Lane(run.project_id, needs_worker=True, number=ANY_LANE))
+            capacity.take(Lane(run.project_id, needs_worker=True, number=ANY_LANE))
         limit = min(free_workers, ORDERS_MAX)
         runs = await self._store.take_queued(
-            session.id, now_us, limit, keys, room=room, labels=agent.labels
+            session.id, now_us, limit, keys, capacity=capacity, labels=agent.labels
         )
         if self._observer is not None:
             self._observer.claimed(runs)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from everbell.core.attempts.stop_signals import StopSignals
 from everbell.domain.errors import StoreUnavailable
 from everbell.engine.agents.attempt import AgentAttempt, Workplace
-from everbell.engine.agents.room import Sizing
+from everbell.engine.agents.size_budget import Sizing
 from everbell.engine.base.service import Wakeup
 from everbell.ports.agents import MAX_REPORTS, Claim, Orders, Refused, Result, ServerLink, Sync
 
@@ -157,13 +157,13 @@ class AgentEngine:
         await self._clock.sleep(GAP_S)
 
     def _message(self) -> Sync:
-        room = self._sizing.room(self._clock.monotonic())
+        budget = self._sizing.budget(self._clock.monotonic())
         # Ended attempts first: a command with endless output must not delay their results.
         ordered = sorted(self._attempts.values(), key=lambda attempt: attempt.is_running)
         return replace(
             self._installation.describe(),
             start=self._start_number,
-            runs=tuple(attempt.report(room) for attempt in ordered),
+            runs=tuple(attempt.report(budget) for attempt in ordered),
             is_leaving=self._is_leaving,
         )
 

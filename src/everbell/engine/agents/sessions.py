@@ -162,7 +162,7 @@ class AgentSessions:
             if is_online(other, now_us):
                 await self._check_precedence(node, other, is_new=is_new, has_booted=has_booted)
         if is_new:
-            await self._make_room(others, now_us)
+            await self._evict_sessions(others, now_us)
 
     async def _check_precedence(
         self, node: Node, other: Node, *, is_new: bool, has_booted: bool
@@ -230,7 +230,7 @@ class AgentSessions:
             if is_replaced:
                 await self._store.leave(other.id, now_us)
 
-    async def _make_room(self, others: list[Node], now_us: int) -> None:
+    async def _evict_sessions(self, others: list[Node], now_us: int) -> None:
         """Delete an agent's oldest sessions, so that it can't fill the list of nodes."""
         recent = [other for other in others if 0 <= now_us - other.started_us < 60 * US]
         if len(recent) >= SESSIONS_MAX:

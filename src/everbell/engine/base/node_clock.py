@@ -1,7 +1,7 @@
 """The clock of a node: it follows the machine's clock, unless that was just set to a wrong time.
 
-A *step* is a jump of a clock, as when an administrator sets it. A *beat* is a heartbeat, whose
-request also compares the node's clock with that of the database.
+A *step* is a jump of a clock, as when an administrator sets it. The request of each
+heartbeat also compares the node's clock with that of the database.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ CONFIRM_S = 600.0
 """A clock that ran this long without a step is trusted even if no other clock confirms it."""
 GAP_S = 60.0
 """A longer time since the last heartbeat may be an outage, or a clock that is ahead."""
-BAD_BEATS = 2
+BAD_HEARTBEATS = 2
 """How many heartbeats in a row must find the clock wrong: one may have been interrupted."""
 SLOW_S = 0.25
 """If a request took longer, it shows the database's clock only roughly."""
-SLOW_BEATS = 5
+SLOW_HEARTBEATS = 5
 """After this many slow requests in a row, a clock that may be right counts as right."""
 
 
@@ -80,8 +80,8 @@ class NodeClock:
         # Comparisons at heartbeats. The first one decides alone: nothing else is known at the
         # start.
         self.is_compared = False
-        self._bad_beats = BAD_BEATS - 1
-        self._slow_beats = 0
+        self._bad_heartbeats = BAD_HEARTBEATS - 1
+        self._slow_heartbeats = 0
         # When the database's clock was seen to jump away from the node's; None = it wasn't.
         self._database_off_since_s: float | None = None
         # The database's time in its latest reply; None = it has no clock of its own.
@@ -260,8 +260,8 @@ class NodeClock:
         offset_s = (store_us - node_us) / US
         may_be_right = self._is_within_limit(offset_s, lasted_s)
 
-        self._slow_beats = self._slow_beats + 1 if lasted_s > SLOW_S else 0
-        if may_be_right and 0 < self._slow_beats < SLOW_BEATS:
+        self._slow_heartbeats = self._slow_heartbeats + 1 if lasted_s > SLOW_S else 0
+        if may_be_right and 0 < self._slow_heartbeats < SLOW_HEARTBEATS:
             return  # too rough to confirm the clock, so wait for a faster request
 
         if not may_be_right and self._is_within_limit(self._machine_offset_s(offset_s), lasted_s):
@@ -294,13 +294,13 @@ class NodeClock:
         self.is_compared = True
         self.confirm()
         self._database_off_since_s = None
-        self._bad_beats = 0
+        self._bad_heartbeats = 0
         if self.problem:
             log.warning("clock: right again")
         self.problem = ""
 
     def _on_disagreement(self, offset_s: float, at_s: float) -> None:
-        """Set ``problem`` once ``BAD_BEATS`` heartbeats in a row have found the clock wrong.
+        """Set ``problem`` once ``BAD_HEARTBEATS`` heartbeats in a row have found the clock wrong.
 
         If it was the database's clock that jumped, heartbeats don't count for ``CONFIRM_S``.
         """
@@ -315,8 +315,8 @@ class NodeClock:
         jumped_at_s = self._database_off_since_s or -CONFIRM_S  # no jump counts as one long ago
         if at_s - jumped_at_s < CONFIRM_S:
             return
-        self._bad_beats += 1
-        if self._bad_beats >= BAD_BEATS:
+        self._bad_heartbeats += 1
+        if self._bad_heartbeats >= BAD_HEARTBEATS:
             problem = (
                 f"off by {-offset_s:+.2f} s from the database's clock; set the clock (NTP),"
                 f" or raise node.max_clock_offset ({self._max_offset_s:g})"

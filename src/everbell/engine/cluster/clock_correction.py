@@ -139,13 +139,15 @@ class ClockCorrection(Service):
         ends_s: dict[int, float] = {}
         for node in nodes:
             if node.state in LIVING and lease_is_ahead(node, now_us):
-                beat_us = node.heartbeat_us
+                heartbeat_us = node.heartbeat_us
                 end_if_new_s = now_s + self._lease_length_s(node)
-                ends_s[beat_us] = self._lease_ends_s.get(beat_us, end_if_new_s)
+                ends_s[heartbeat_us] = self._lease_ends_s.get(heartbeat_us, end_if_new_s)
         self._lease_ends_s = ends_s
-        expired_beats_us = [beat_us for beat_us, end_s in ends_s.items() if end_s <= now_s]
-        if expired_beats_us:
-            await self._end_leases(expired_beats_us, now_us)
+        expired_heartbeats_us = [
+            heartbeat_us for heartbeat_us, end_s in ends_s.items() if end_s <= now_s
+        ]
+        if expired_heartbeats_us:
+            await self._end_leases(expired_heartbeats_us, now_us)
 
     def _lease_length_s(self, node: Node) -> float:
         """Return how long a node's lease was meant to last."""
@@ -156,7 +158,7 @@ class ClockCorrection(Service):
             return self._lease_s
         return stored_length_us / US
 
-    async def _end_leases(self, beats_us: list[int], now_us: int) -> None:
+    async def _end_leases(self, heartbeats_us: list[int], now_us: int) -> None:
         """End the leases of the nodes whose last heartbeat still has one of these times."""
         # The store has one operation for rewinding jobs and ending leases. Here it gets no jobs.
-        await self._store.rewind([], now_us, beats_us)
+        await self._store.rewind([], now_us, heartbeats_us)

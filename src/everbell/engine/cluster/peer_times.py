@@ -27,7 +27,7 @@ class PeerTimes:
         self._first_seen_s: dict[int, float] = {}
         """When (monotonic) this node first saw the latest heartbeat of each peer, by its time."""
         self._joined_s = clock.monotonic()
-        self._oldest_beat_us: int | None = None
+        self._oldest_heartbeat_us: int | None = None
         """The oldest heartbeat of the nodes that were alive when this one joined."""
         self._warm_up_s = 2 * settings.lease
         """How long after joining all live nodes must have seen this node, and renewed."""
@@ -38,23 +38,25 @@ class PeerTimes:
         peers = _living(nodes)
         if not peers:
             return
-        self._oldest_beat_us = min(peer.heartbeat_us for peer in peers)
+        self._oldest_heartbeat_us = min(peer.heartbeat_us for peer in peers)
         longest_lease_us = max(peer.lease_until_us - peer.heartbeat_us for peer in peers)
         self._warm_up_s = max(self._warm_up_s, min(longest_lease_us, LEASE_MAX_US) / US)
 
     def on_nodes_seen(self, nodes: Sequence[Node], own_id: str) -> None:
         """Note the latest heartbeats of the other nodes."""
         now_s = self._clock.monotonic()
-        beats_us = [peer.heartbeat_us for peer in _living(nodes) if peer.id != own_id]
+        heartbeats_us = [peer.heartbeat_us for peer in _living(nodes) if peer.id != own_id]
         known_s = self._first_seen_s
-        self._first_seen_s = {beat_us: known_s.get(beat_us, now_s) for beat_us in beats_us}
+        self._first_seen_s = {
+            heartbeat_us: known_s.get(heartbeat_us, now_s) for heartbeat_us in heartbeats_us
+        }
 
     def lease_start_us(self, now_us: int) -> int:
         """Return the time (us) of the node that is furthest ahead; a lease must count from it."""
         now_s = self._clock.monotonic()
         latest_us = 0
-        for beat_us, seen_s in self._first_seen_s.items():
-            peer_now_us = beat_us + round((now_s - seen_s) * US)
+        for heartbeat_us, seen_s in self._first_seen_s.items():
+            peer_now_us = heartbeat_us + round((now_s - seen_s) * US)
             latest_us = max(latest_us, peer_now_us)
         if latest_us <= now_us + STEP_S * US:
             return max(now_us, latest_us)
@@ -72,8 +74,8 @@ class PeerTimes:
         now_us = self._clock.now_us()
         if since_joined_s < self._settings.lease:
             return 0
-        if since_joined_s < self._warm_up_s and self._oldest_beat_us is not None:
-            return min(now_us, self._oldest_beat_us + round(since_joined_s * US))
+        if since_joined_s < self._warm_up_s and self._oldest_heartbeat_us is not None:
+            return min(now_us, self._oldest_heartbeat_us + round(since_joined_s * US))
         return now_us
 
 

@@ -1,7 +1,7 @@
 """Tells the run loop which jobs this node decides first, and reports their load.
 
 A *shard* is a fixed group of jobs. The *assignment* names the node that owns each shard
-(``assigner.py``). A node's *share* has the shards whose due slots it decides first. That only
+(``assigner.py``). A node decides the due slots of its own shards first. That only
 spreads the load: if the owner of a job doesn't decide it in time, other nodes do a moment later.
 
 Each node measures the load of its shards (``engine/base/loads.py``), and reports it to the
@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from everbell.domain.agents.agents import is_online
-from everbell.domain.cluster.placement import SHARDS, NodeCapacity, places
+from everbell.domain.cluster.placement import SHARDS, NodeCapacity, capacities_of
 from everbell.domain.job import Record
 from everbell.domain.records import Node
 from everbell.domain.times import DAY_US
@@ -27,7 +27,7 @@ from everbell.engine.base.loads import Loads
 from everbell.engine.base.service import Service
 from everbell.engine.cluster.assigner import REPORT_S, Assigner
 from everbell.ports.clock import Clock
-from everbell.ports.cluster import Share
+from everbell.ports.cluster import OwnShards
 from everbell.ports.store import Store
 
 CONFLICT_S = 0.1
@@ -42,19 +42,19 @@ PLANNED_MAX = 10_000
 
 
 class _Membership(Record, frozen=True, kw_only=True):
-    """The id of this node, and all nodes. If either changes, the share is computed again."""
+    """The id of this node, and all nodes. If either changes, its shards are computed again."""
 
     own_id: str
     capacities: list[NodeCapacity]
 
 
 class Placement(Service):
-    """Keeps this node's ``Share``. The oldest live scheduler also updates the assignment.
+    """Keeps this node's ``OwnShards``. The oldest live scheduler also updates the assignment.
 
-    If ``share`` is None, this node decides every job, as when it is alone. Without an assignment,
-    all jobs still run, only less evenly spread. After shards have moved, their old owner keeps
-    deciding their jobs for ``handover_s``, so that the new owner has time to learn of the move.
-    Jobs outside the share count as due ``behind_us`` later.
+    If ``own_shards`` is None, this node decides every job, as when it is alone. Without an
+    assignment, all jobs still run, only less evenly spread. After shards have moved, their old
+    owner keeps deciding their jobs for ``handover_s``, so that the new owner has time to learn of
+    the move. Jobs of other shards count as due ``behind_us`` later.
     """
 
     name = "placement"
@@ -67,7 +67,7 @@ class Placement(Service):
         loads: Loads,
         node_id: Callable[[], str],
         is_scheduler: bool,
-        on_share: Callable[[Share | None], None],
+        on_shards: Callable[[OwnShards | None], None],
         behind_us: int,
         handover_s: float,
         on_nodes_seen: Callable[[Sequence[Node]], None],
@@ -76,15 +76,15 @@ class Placement(Service):
         self._store = store
         self._node_id = node_id
         self._is_scheduler = is_scheduler
-        self._on_share = on_share
+        self._on_shards = on_shards
         self._loads = loads
         self._behind_us = behind_us
         self._handover_s = handover_s
         self._on_nodes_seen = on_nodes_seen
         self._assigner = Assigner(clock, store)
-        self.share: Share | None = None
+        self.own_shards: OwnShards | None = None
         self._membership: _Membership | None = None
-        """The nodes for which ``share`` is right; None = the next step computes it again."""
+        """The nodes for which ``own_shards`` is right; None = the next step computes it again."""
         self._handed_over: set[int] = set()
         """Shards that have moved away. This node still decides them until ``_handover_ends_s``."""
         self._handover_ends_s = 0.0
@@ -99,7 +99,7 @@ class Placement(Service):
                 self.wake()
 
     async def step(self) -> float:
-        """Read the nodes, and update the share if they or the assignment have changed."""
+        """Read the nodes, and update its shards if they or the assignment have changed."""
         self._end_handover_if_due()
         nodes = await self._store.current_nodes()
         self._on_nodes_seen(nodes)
@@ -112,20 +112,20 @@ class Placement(Service):
         if len(scheduler_ids) <= 1:
             self._assigner.cancel_rebalancing()
             self._membership = None
-            await self._set_share(None)
+            await self._set_shards(None)
             return self.period_s
         is_oldest = scheduler_ids[0] == own_id
         if not is_oldest:
             self._assigner.cancel_rebalancing()
 
-        membership = _Membership(own_id=own_id, capacities=places(nodes, now_us))
+        membership = _Membership(own_id=own_id, capacities=capacities_of(nodes, now_us))
         has_changed = membership != self._membership or self._assigner.is_outdated()
         if has_changed or (is_oldest and self._assigner.is_renewal_due()):
             self._membership = None  # so that the next step repeats this if it fails
             await self._assigner.read(nodes)
             if is_oldest and not await self._renew_assignment(nodes, membership.capacities):
                 return CONFLICT_S
-            fits_live_nodes = await self._derive_share(membership)
+            fits_live_nodes = await self._derive_shards(membership)
             if fits_live_nodes:
                 self._membership = membership
 
@@ -137,18 +137,18 @@ class Placement(Service):
         self, nodes: Sequence[Node], capacities: Sequence[NodeCapacity]
     ) -> bool:
         """Renew the assignment by the latest loads; return False if another node was faster."""
-        if self.share is None:
+        if self.own_shards is None:
             # Report the loads known here before other nodes get some of the shards.
             await self._report_loads()
         reported = await self._store.shard_loads()
         measured = self._loads.weights()
-        own = {shard: measured[shard] for shard in _shards(self.share) if shard in measured}
+        own = {shard: measured[shard] for shard in _shards(self.own_shards) if shard in measured}
         return await self._assigner.renew(nodes, capacities, reported | own)
 
-    # The share --------------------------------------------------------------------------------
+    # Own shards -------------------------------------------------------------------------------
 
-    async def _derive_share(self, membership: _Membership) -> bool:
-        """Compute this node's share; return whether the assignment fits the live nodes.
+    async def _derive_shards(self, membership: _Membership) -> bool:
+        """Compute this node's shards; return whether the assignment fits the live nodes.
 
         Until the next rebalancing, all nodes share the shards of nodes that can't take any.
         """
@@ -157,40 +157,40 @@ class Placement(Service):
         others_with_capacity = ids_with_capacity - {own_id}
         owners = self._assigner.assignment.owners
         if not owners or not others_with_capacity:
-            await self._set_share(None)
+            await self._set_shards(None)
             return bool(owners)
         shards = [shard for shard, owner in enumerate(owners) if owner not in others_with_capacity]
-        await self._set_share(Share(shards=tuple(shards), behind_us=self._behind_us))
+        await self._set_shards(OwnShards(shards=tuple(shards), behind_us=self._behind_us))
         return set(owners) == ids_with_capacity
 
-    async def _set_share(self, share: Share | None) -> None:
+    async def _set_shards(self, own_shards: OwnShards | None) -> None:
         """Take over the estimates of new shards, and begin the handover of lost ones."""
-        if share == self.share:
+        if own_shards == self.own_shards:
             return
-        old_shards = _shards(self.share)
-        new_shards = _shards(share)
-        # A node without a share may have just started, and so have measured nothing.
-        received = new_shards if self.share is None else new_shards - old_shards
-        if received and share is not None:
+        old_shards = _shards(self.own_shards)
+        new_shards = _shards(own_shards)
+        # A node without shards may have just started, and so have measured nothing.
+        received = new_shards if self.own_shards is None else new_shards - old_shards
+        if received and own_shards is not None:
             stored_loads = await self._store.shard_loads()
             stored_uses = await self._store.shard_uses()
             self._loads.own(received, stored_loads, stored_uses)
             first_check_s = self.clock.monotonic() + ESTIMATES_S
             self._check_estimates_at_s = min(self._check_estimates_at_s, first_check_s)
-        self.share = share
+        self.own_shards = own_shards
         self._handed_over = (self._handed_over | old_shards) - new_shards
         self._handover_ends_s = self.clock.monotonic() + self._handover_s
-        if share is None:
-            self._on_share(None)
+        if own_shards is None:
+            self._on_shards(None)
         else:
             decided_shards = tuple(sorted(new_shards | self._handed_over))
-            self._on_share(replace(share, shards=decided_shards))
+            self._on_shards(replace(own_shards, shards=decided_shards))
 
     def _end_handover_if_due(self) -> None:
         if self._handed_over and self.clock.monotonic() >= self._handover_ends_s:
             self._loads.disown(self._handed_over)
             self._handed_over = set()
-            self._on_share(self.share)
+            self._on_shards(self.own_shards)
 
     # The loads --------------------------------------------------------------------------------
 
@@ -200,7 +200,7 @@ class Placement(Service):
         self._reported_at_s = now_s
         if now_s >= self._check_estimates_at_s:
             await self._end_estimates()
-        changed = self._loads.changed(sorted(_shards(self.share)))
+        changed = self._loads.changed(sorted(_shards(self.own_shards)))
         if changed:
             uses = self._loads.uses()
             await self._store.report_loads(changed, self.clock.now_us(), uses)
@@ -210,9 +210,9 @@ class Placement(Service):
         """Use measurements instead of estimates for the shards whose jobs have all run here."""
         if shards := self._loads.inherited_shards():
             until_us = self.clock.now_us() + LONGEST_PERIOD_US
-            # No slot is this late, so the share gets none from other shards.
-            share = Share(shards=tuple(sorted(shards)), behind_us=until_us)
-            planned = await self._store.due(until_us, PLANNED_MAX, share, labels=())
+            # No slot is this late, so the node gets none from other shards.
+            own_shards = OwnShards(shards=tuple(sorted(shards)), behind_us=until_us)
+            planned = await self._store.due(until_us, PLANNED_MAX, own_shards, labels=())
             self._loads.end_estimates(shards, planned)
         self._check_estimates_at_s = self.clock.monotonic() + ESTIMATES_S
 
@@ -224,5 +224,5 @@ def _schedulers_oldest_first(nodes: Sequence[Node], now_us: int) -> list[str]:
     return [node.id for node in schedulers]
 
 
-def _shards(share: Share | None) -> set[int]:
-    return set(range(SHARDS)) if share is None else set(share.shards)
+def _shards(own_shards: OwnShards | None) -> set[int]:
+    return set(range(SHARDS)) if own_shards is None else set(own_shards.shards)

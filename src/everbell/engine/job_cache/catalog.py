@@ -69,7 +69,7 @@ class Catalog:
     """Reads jobs when they are first due, and keeps them until their version changes.
 
     ``as_it_runs`` adjusts each job before it is cached. ``unusable`` has the entries with a
-    problem, by job id. ``foreign`` has the ids of the jobs that the ``executors`` of this node
+    problem, by job id. ``unsupported`` has the ids of the jobs that the ``executors`` of this node
     can't run. ``salts`` has the signing salt of each project that has replaced its signing secret,
     by project id.
     """
@@ -93,7 +93,7 @@ class Catalog:
         self._first_project_id: int | None = None
         self._projects: dict[int, Project] = {}
         self.unusable: dict[int, Entry] = {}
-        self.foreign: set[int] = set()
+        self.unsupported: set[int] = set()
         self.has_several_projects = False
         self.salts: dict[int, SigningSalt] = {}
         self._salts_sum = 0
@@ -126,7 +126,7 @@ class Catalog:
         entry = self._entries.get(job_id)
         return entry if entry is not None and entry.job.version == version else None
 
-    def has_spare_room(self) -> bool:
+    def has_spare_capacity(self) -> bool:
         """Return whether jobs may be loaded before they are needed, without evicting others."""
         return self.size_bytes < BYTES_MAX * SPARE_BELOW
 
@@ -139,11 +139,11 @@ class Catalog:
         for job_id in job_ids:
             self._drop(job_id)
             self.unusable.pop(job_id, None)
-            self.foreign.discard(job_id)
+            self.unsupported.discard(job_id)
 
     def job_ids(self) -> list[int]:
         """Return the ids of all jobs about which anything is cached."""
-        return [*self._entries, *self.foreign.difference(self._entries)]
+        return [*self._entries, *self.unsupported.difference(self._entries)]
 
     async def forget_unneeded(self, job_ids: Sequence[int]) -> None:
         """Drop those of the jobs that were deleted or have finished. Raises StoreError."""
@@ -192,8 +192,8 @@ class Catalog:
     def _evict(self) -> None:
         """Drop the oldest entries until the cache fits its limit, or the rest is in use.
 
-        ``foreign`` and ``unusable`` keep their jobs, which would otherwise be claimed or planned
-        again and again. ``Quarantine`` empties both from time to time.
+        ``unsupported`` and ``unusable`` keep their jobs, which would otherwise be claimed or
+        planned again and again. ``Quarantine`` empties both from time to time.
         """
         excess_bytes = self.size_bytes - BYTES_MAX
         if excess_bytes <= 0:
@@ -218,7 +218,7 @@ class Catalog:
     def left_to_others(self) -> list[int]:
         """Return the ids of the jobs whose runs this node can't execute."""
         jobs = (entry.job for entry in self.unusable.values())
-        return [*self.foreign, *(job.id for job in jobs if not is_readable(job))]
+        return [*self.unsupported, *(job.id for job in jobs if not is_readable(job))]
 
     async def load(self, wanted: Sequence[tuple[int, int]]) -> None:
         """Read those (job, version) pairs that are not cached yet. Raises StoreError.
@@ -240,7 +240,7 @@ class Catalog:
     async def _read_entries(self, job_ids: Sequence[int]) -> list[Entry]:
         """Read jobs into the cache, and return the entries of those that exist."""
         jobs = await self._store.get_jobs(job_ids)
-        await self._update_foreign(jobs)
+        await self._update_unsupported(jobs)
         self.forget(set(job_ids).difference(job.id for job in jobs))  # they were deleted
         entries = [_entry(self._as_it_runs(job), self._uses_thread) for job in jobs]
         for entry in entries:
@@ -251,13 +251,13 @@ class Catalog:
             await self.project(project_id)
         return entries
 
-    async def _update_foreign(self, jobs: Sequence[Job]) -> None:
+    async def _update_unsupported(self, jobs: Sequence[Job]) -> None:
         """Ask the executors which of these jobs they can't run, as when a function is missing."""
-        foreign: list[int] = []
+        unsupported: list[int] = []
         for executor in self._selective:
-            foreign += [job.id for job in jobs if not await executor.can_run(job)]
-        self.foreign.difference_update(job.id for job in jobs)
-        self.foreign.update(foreign)
+            unsupported += [job.id for job in jobs if not await executor.can_run(job)]
+        self.unsupported.difference_update(job.id for job in jobs)
+        self.unsupported.update(unsupported)
 
     async def load_claimed(self, runs: Sequence[Run]) -> None:
         """Read the jobs of claimed runs that aren't cached, all at once."""

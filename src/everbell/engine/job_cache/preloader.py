@@ -18,7 +18,7 @@ from everbell.domain.job import US
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock
-from everbell.ports.store import Share, Store
+from everbell.ports.store import OwnShards, Store
 
 AHEAD_US = 3 * US
 """Jobs that are due within this time are cached."""
@@ -36,7 +36,7 @@ BATCH = 250
 class _Search(NamedTuple):
     """The jobs that this node decides, as in ``Store.due``."""
 
-    share: Share | None
+    own_shards: OwnShards | None
     labels: Collection[str] | None
 
 
@@ -52,7 +52,9 @@ class Preloader(Service):
         self._searched_until_us = 0
         self._requested: _Search | None = None
 
-    def expect(self, next_us: int, share: Share | None, labels: Collection[str] | None) -> None:
+    def expect(
+        self, next_us: int, own_shards: OwnShards | None, labels: Collection[str] | None
+    ) -> None:
         """Note when this node has work next. Nothing is cached while the node is behind."""
         now_us = self.clock.now_us()
         until_us = now_us + AHEAD_US
@@ -60,27 +62,27 @@ class Preloader(Service):
             self._searched_until_us = 0
         is_search_due = until_us - self._searched_until_us >= EVERY_US
         if is_search_due and now_us < next_us <= until_us:
-            self._requested = _Search(share, labels)
+            self._requested = _Search(own_shards, labels)
             self.wake()
 
     async def step(self) -> float:
         """Search once, and read the jobs that aren't cached."""
         search = self._requested
         self._requested = None
-        if search is None or not self._catalog.has_spare_room():
+        if search is None or not self._catalog.has_spare_capacity():
             return IDLE_S
         now_us = self.clock.now_us()
         after_us = max(self._searched_until_us, now_us + EVERY_US)
         until_us = now_us + AHEAD_US
         self._searched_until_us = until_us
         read = partial(self._store.due, until_us, after_us=after_us, labels=search.labels)
-        due = await read(SAMPLE, search.share)
+        due = await read(SAMPLE, search.own_shards)
         if all(self._catalog.get(job.id, job.version) for job in due):
             return IDLE_S
         if len(due) == SAMPLE:
-            due = await read(JOBS_MAX, search.share)
+            due = await read(JOBS_MAX, search.own_shards)
         for first in range(0, len(due), BATCH):
-            if not self._catalog.has_spare_room():
+            if not self._catalog.has_spare_capacity():
                 break  # later jobs would push out those that are needed sooner
             await self._catalog.load([(job.id, job.version) for job in due[first : first + BATCH]])
         return IDLE_S

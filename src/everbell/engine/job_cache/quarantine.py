@@ -154,7 +154,7 @@ class Quarantine(Service):
     async def _retry_unreadable(self) -> None:
         """Give another try to the jobs that this node couldn't plan or run."""
         # Without their cached entries, these jobs are read and checked again when they are due.
-        self._catalog.forget([*self._catalog.unusable, *self._catalog.foreign])
+        self._catalog.forget([*self._catalog.unusable, *self._catalog.unsupported])
         # A quarantined job never comes due, so only a search finds it.
         if self._is_scheduler and self._searches.take():
             try:

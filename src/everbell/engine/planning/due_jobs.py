@@ -1,9 +1,9 @@
 """Reads the jobs whose next slot comes soon: step 1 of the run loop.
 
 Usually that is one read. In a *burst*, more jobs are due than fit into one batch. The node then
-keeps to its own share of the jobs, and lets those jobs go first that the burst would delay.
+keeps to the jobs of its own shards, and lets those jobs go first that the burst would delay.
 
-A *share* is the set of jobs that a node decides first; ``engine/cluster/placement.py`` assigns it.
+``engine/cluster/placement.py`` assigns the shards.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.results.finisher import Finisher
 from everbell.engine.running.queued_runs import NEVER_US
 from everbell.ports.clock import Clock
-from everbell.ports.store import Share, Store
+from everbell.ports.store import OwnShards, Store
 
 FAIR_SHARE_DIVISOR = 10
 """A project with more than a tenth of the due jobs must not delay the others."""
@@ -54,19 +54,25 @@ class DueJobReader:
         """The time (us) up to which the last read searched; 0 = it found no jobs."""
 
     async def read(
-        self, until_us: int, batch_size: int, share: Share | None, labels: Collection[str] | None
+        self,
+        until_us: int,
+        batch_size: int,
+        own_shards: OwnShards | None,
+        labels: Collection[str] | None,
     ) -> list[DueJob]:
-        """Return jobs whose next slot is due by ``until_us``, those of ``share`` first."""
+        """Return jobs whose next slot is due by ``until_us``, those of ``own_shards`` first."""
         # Jobs that this node can't plan stay due, and must not fill the batch.
         size = batch_size + len(self._catalog.unusable)
-        read_share = partial(self._store.due, until_us, size, labels=labels)
+        read_shards = partial(self._store.due, until_us, size, labels=labels)
 
-        # In a burst, help others only after this share, or all nodes would plan the same jobs.
-        own_share = None if share is None else share.own_from(self._burst_slot_us, until_us)
+        # In a burst, help others only after the own shards, or all nodes would plan the same jobs.
+        assigned_shards = (
+            None if own_shards is None else own_shards.own_from(self._burst_slot_us, until_us)
+        )
         self._finisher.on_read()
-        due = await read_share(own_share)
-        if not due and own_share != share:
-            due = await read_share(share)
+        due = await read_shards(assigned_shards)
+        if not due and assigned_shards != own_shards:
+            due = await read_shards(own_shards)
         self._burst_slot_us = due[-1].next_slot_us if len(due) >= size else NEVER_US
         self.read_until_us = until_us if due else 0
 
@@ -74,14 +80,14 @@ class DueJobReader:
         if self._finisher.outdated(due):
             await self._finisher.flush()
             self._finisher.on_read()
-            due = await read_share(share)
+            due = await read_shards(own_shards)
 
         now_s = self._clock.monotonic()
         is_burst = len(due) >= size
         if not is_burst or now_s < self._next_overtaking_s:
             return due
         self._next_overtaking_s = now_s + self._overtaking_period_s
-        overtaking = await self._overtaking_jobs(due, until_us, size, share, labels)
+        overtaking = await self._overtaking_jobs(due, until_us, size, own_shards, labels)
         jobs_by_id = {job.id: job for job in (*overtaking, *due)}
         return list(jobs_by_id.values())
 
@@ -90,11 +96,11 @@ class DueJobReader:
         burst: list[DueJob],
         until_us: int,
         size: int,
-        share: Share | None,
+        own_shards: OwnShards | None,
         labels: Collection[str] | None,
     ) -> list[DueJob]:
         """Return the due jobs that go ahead of a burst. A job may appear more than once."""
-        read = partial(self._store.due, until_us, size, share, labels=labels)
+        read = partial(self._store.due, until_us, size, own_shards, labels=labels)
         jobs: list[DueJob] = []
 
         # Jobs of the projects that haven't caused the burst.

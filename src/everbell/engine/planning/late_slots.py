@@ -107,7 +107,7 @@ async def with_repairs(
     }
     if not repaired_ids:
         return due
-    active = await newest(repaired_ids, is_unfinished.only_with_place(), BLOCKING_RUNS_READ)
+    active = await newest(repaired_ids, is_unfinished.only_with_permit(), BLOCKING_RUNS_READ)
     successes = await newest(repaired_ids, RunFilter(states=("succeeded",), future=None), 1)
 
     def waits(job: DueJob) -> bool:
@@ -146,7 +146,7 @@ async def with_stranded_runs(store: Store, due: list[DueJob], now_us: int) -> li
     busy = [job for job in due if job.active and job.next_slot_us < now_us]
     if not busy:
         return due
-    where = RunFilter(job_ids=tuple(job.id for job in busy), future=None).only_with_place()
+    where = RunFilter(job_ids=tuple(job.id for job in busy), future=None).only_with_permit()
     runs = await store.list_runs(where, len(busy) + QUEUE_MAX)
     stranded = Counter(
         run.key.job_id for run in runs if run.state == "queued" and run.due_us <= now_us

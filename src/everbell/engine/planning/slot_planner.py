@@ -1,7 +1,7 @@
 """Plans what happens to the slots of due jobs: step 2 of the run loop. It uses no database.
 
 The rules are in ``domain/ledger/planner.py``. This module gives them what only the node knows:
-whether it can run a job, whether it has room, and whether the job's active runs are certain.
+whether it can run a job, whether it has capacity, and whether the job's active runs are certain.
 A ``SlotPlan`` has the ``Decision`` for one job, if one can be made now.
 """
 
@@ -147,9 +147,9 @@ class SlotPlanner:
         run_on = entry.job.definition.run_on
         if run_on and not matches(run_on, self._labels):
             return Wait.MACHINE
-        if entry.job.id in self._catalog.foreign:  # this node lacks the job's function
+        if entry.job.id in self._catalog.unsupported:  # this node lacks the job's function
             return Wait.FUNCTION
-        wait = self._inflight.ready.why_crowded(entry.lane)
+        wait = self._inflight.ready.backlog_cause(entry.lane)
         if wait is not None:
             return wait
         return Wait.NODE_QUEUE if is_full and self._is_worker else None

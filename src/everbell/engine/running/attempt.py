@@ -233,7 +233,7 @@ class AttemptRunner:
     def _admit_next_step(self, attempt: Attempt, job: Job) -> bool:
         """Exchange the permit if the next step needs another one.
 
-        Return False if the limits have no room for that step, so that the run has to wait.
+        Return False if the limits have no capacity for that step, so that the run has to wait.
         """
         local = attempt.local
         steps = self._catalog.steps(attempt.run, job, is_checked=local.is_checked)
@@ -279,13 +279,13 @@ class AttemptRunner:
         return attempt.stop_reason != "fenced" and self._events.may_start()
 
     async def must_wait(self, run: Run, job: Job) -> bool:
-        """Return whether a hold, or another run in its place, makes this retry wait.
+        """Return whether a hold, or another run that has its permit, makes this retry wait.
 
         The node claimed the retry without checking either.
         """
         holds = await until_available(self._clock, run, self._store.list_holds)()
-        check_place = until_available(self._clock, run, must_queue_again)
-        must_wait = bool(holding(run, job, holds)) or await check_place(self._store, run, job)
+        check_permit = until_available(self._clock, run, must_queue_again)
+        must_wait = bool(holding(run, job, holds)) or await check_permit(self._store, run, job)
         await self._yield_to_loop()
         return must_wait
 
@@ -311,8 +311,8 @@ class AttemptRunner:
                 state="failed", error=f"this node has no executor for {tag!r}", retryable=False
             )
         permit = attempt.permit
-        if permit is not None and permit.ticket is not None:
-            work = replace(work, ticket=permit.ticket)
+        if permit is not None and permit.request_permit is not None:
+            work = replace(work, request_permit=permit.request_permit)
         attempt.deadline_s = self._clock.monotonic() + timeout_s + self._overrun_s
         try:
             outcome = await executor.run(work, attempt.cancel, sink)

@@ -1,7 +1,7 @@
 """Notes which limits keep this node from starting runs, so that any process can name them.
 
 A *lane* has the runs of one project that call the same destination or function. A lane is *blocked*
-while a limit has no room for its next run. A ``Wait`` names that limit, such as the number of
+while a limit has no capacity for its next run. A ``Wait`` names that limit, such as the number of
 workers or the node's maximum memory.
 
 A lane's ``number`` is a hash of what its runs call, or ``ALERTS`` for messages to people. Two
@@ -27,7 +27,7 @@ CHECK_S = 0.5
 """Time between checks. A run counts as late after a second, so a check has seen its limit then."""
 REMEMBER_S = 2.0
 """A limit counts for this long after a check has seen it. While a backlog is worked off, the limit
-has room for a moment again and again, and it is still what the runs wait for."""
+has capacity for a moment again and again, and it is still what the runs wait for."""
 STORED_MAX = 200
 """The most blocked lanes that a node stores, because each change writes all its rows again."""
 _WIDEST_LANES = (
@@ -126,7 +126,7 @@ class BlockedLanes:
             if wait := overload or capacity.waits_for(widest_lane):
                 blocked[widest_lane] = wait
                 continue
-            # The node has room, but a project may have used up its own share.
+            # The node has capacity, but a project may have used up its own share.
             for project_id in busy_projects:
                 project_lane = widest_lane._replace(project_id=project_id)
                 if wait := capacity.waits_for(project_lane):

@@ -6,9 +6,10 @@ here, and ``return_given_up`` writes to the database later. To *drop* a claim on
 this node's memory. A *token* tells the claims of one run apart: a takeover gets a larger token.
 ``lost_claims.py`` finds the claims that this node doesn't know of.
 
-A claim is in one *phase*: ``waiting`` until it is due, ``ready`` until the node's limits have room
-for it, then ``running``. It is ``ending`` until its result is stored, or ``returning`` until it is
-back in the queue, and then ``gone``. A running claim is *preparing* until its action starts.
+A claim is in one *phase*: ``waiting`` until it is due, ``ready`` until the node's limits have
+capacity for it, then ``running``. It is ``ending`` until its result is stored, or ``returning``
+until it is back in the queue, and then ``gone``. A running claim is *preparing* until its action
+starts.
 
 ``InFlight`` has the claims in memory, each as a ``LocalRun``. The ``Finisher`` writes results to
 the database in the background. The ``Catalog`` caches jobs.
@@ -240,9 +241,9 @@ class Claims:
         ``lingers``: the work of the ``previous`` attempt still runs, such as a thread past its
         timeout.
 
-        A retry has its place wherever it waits (``stores.places``). It usually waits here, which
+        A retry has its permit wherever it waits (``stores.permits``). It usually waits here, which
         saves two writes. It waits in the database's queue if too many retries wait here, or if it
-        needs room beside its lingering work.
+        needs capacity beside its lingering work.
         """
         inflight = self._inflight
         is_cancelled = retry.cancel_requested or previous.cancel_requested
@@ -290,7 +291,7 @@ class Claims:
         await self.return_given_up()
 
     async def return_late(self) -> None:
-        """Return runs that wait too long for a limit: another node may have room for them."""
+        """Return runs that wait too long for a limit: another node may have capacity for them."""
         # During an outage, runs wait for the database and not for a limit, so they stay here.
         if self._inflight.count("ready") and self._events.may_start():
             await self.return_backlog()
@@ -302,7 +303,7 @@ class Claims:
         if not late:
             return
         for local in late:
-            wait = ready.why_crowded(local.lane) or Wait.NODE
+            wait = ready.backlog_cause(local.lane) or Wait.NODE
             reason = local.run.reason or wait.reason
             local.run = replace(local.run, reason=reason, waited_for=wait.code)
         returning = self._inflight.give_up([local.run for local in late])

@@ -1,8 +1,9 @@
 """All runs that this node has claimed: one table, each run with its phase.
 
-The usual phases are ``waiting`` until the run is due, ``ready`` until the node's limits have room
-for it, ``running``, and ``ending`` until its result is stored. ``lanes.py`` has all phases, and the
-order in which ready runs start. The run loop and ``claims.py`` move runs between the phases.
+The usual phases are ``waiting`` until the run is due, ``ready`` until the node's limits have
+capacity for it, ``running``, and ``ending`` until its result is stored. ``lanes.py`` has all
+phases, and the order in which ready runs start. The run loop and ``claims.py`` move runs between
+the phases.
 """
 
 from __future__ import annotations
@@ -130,7 +131,7 @@ class InFlight:
         *,
         on_due: Callable[[list[LocalRun]], None],
         on_unverified: Callable[[], None],
-        on_room: Callable[[], None] = lambda: None,
+        on_capacity: Callable[[], None] = lambda: None,
     ) -> None:
         self._clock = clock
         self._on_due = on_due
@@ -142,7 +143,7 @@ class InFlight:
         )
         # Attempts whose task hasn't ended, even if their claim has left the table.
         self.running: dict[RunKey, Attempt] = {}
-        self.ready = WorkerQueue(clock, admission, on_room)
+        self.ready = WorkerQueue(clock, admission, on_capacity)
         self.waiting_retries = 0
         self._polled = Moment(0, 0)
         # Runs by their due time, and a heap of these times: thousands of runs can have the same.
@@ -324,7 +325,7 @@ class InFlight:
             self.move(attempt.local, "gone")
 
     def wait_for_admission(self, local: LocalRun, steps: Steps) -> None:
-        """Queue a due run, or one whose next step didn't begin, until its limits have room."""
+        """Queue a due run, or one whose next step didn't begin, until its limits have capacity."""
         local.steps = steps
         self.move(local, "ready")
         self.ready.add(local)

@@ -32,23 +32,23 @@ class Intake(Service):
         clock: Clock,
         queue: ReadyQueue,
         *,
-        room: Callable[[], int],
+        offers_wanted: Callable[[], int],
         claim_offered: Callable[[Sequence[RunKey]], Awaitable[None]],
     ) -> None:
         super().__init__(clock)
         self._queue = queue
-        self._room = room
+        self._offers_wanted = offers_wanted
         self._claim_offered = claim_offered
 
     async def step(self) -> float:
         """Take one batch of offers."""
-        offers_wanted = self._room()
+        offers_wanted = self._offers_wanted()
         if offers_wanted <= 0:
             return FULL_S
         offers = await self._queue.take(offers_wanted, TAKE_S)
         if offers:
             keys = [key for offer in offers for key in offer.keys]
-            if self._room() > 0:
+            if self._offers_wanted() > 0:
                 # Confirm only after the claim: what a dying node took is offered to another one.
                 await self._claim_offered(keys)
             else:

@@ -3,8 +3,8 @@
 A *lane* has the runs of one project that call the same destination or function. A *check* is an
 optional action that runs first: if it finds nothing to do, the run is skipped. ``Steps`` is the
 tuple of what a run still has to do: (check, action), or only (action,). A run is *admitted* when
-all limits have room for its next step. The *permit* is the room that this step has taken. A
-``Wait`` names a limit that has no room.
+all limits have capacity for its next step. The step then holds a ``Permit``. A ``Wait`` names a
+limit that is full.
 
 There are two queues. The *database's queue* has the runs that no node has claimed. The *local
 queue*, ``WorkerQueue``, has the due runs that this node has claimed and not yet admitted.
@@ -37,7 +37,7 @@ BACKLOG_US = 10_000_000
 PREFETCH_DIVISOR = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
 SHORTEST_TIMER_S = 0.001
-"""Timers count whole milliseconds, so a shorter one would fire before the limit has room."""
+"""Timers count whole milliseconds, so a shorter one would fire before the limit has capacity."""
 _BREAKER_CODE = Wait.BREAKER.code
 _UNLIMITED = 1 << 30
 _FIRST_DUE = attrgetter("run.due_us", "run.key")
@@ -100,24 +100,24 @@ class _Head(NamedTuple):
 class WorkerQueue:
     """The order in which due runs are admitted: lanes take turns, and each starts its oldest run.
 
-    ``on_room`` is called when time has made room under a limit.
+    ``on_capacity`` is called when time has freed capacity under a limit.
 
-    A lane is *crowded* if its runs have waited here so long that they went back to the database:
+    A lane is backlogged if its runs have waited here so long that they went back to the database:
 
-    1. ``find_backlog`` adds the lane to ``crowded``, with the steps of its first run. With these
+    1. ``find_backlog`` adds the lane to ``backlogged``, with the steps of its first run. With these
        steps, the lane's limits can be checked even when none of its runs is left here.
-    2. While it is crowded, the node queues its new slots instead of claiming them
-       (``why_crowded``), reports its limit (``blocked``), and prefetches less (``room``).
-    3. ``clear_crowded`` removes the lane when the database has no more runs for it.
+    2. While it is backlogged, the node queues its new slots instead of claiming them
+       (``backlog_cause``), reports its limit (``blocked``), and prefetches less (``capacity``).
+    3. ``clear_backlog`` removes the lane when the database has no more runs for it.
     """
 
     def __init__(
-        self, clock: Clock, admission: Admission, on_room: Callable[[], None] = lambda: None
+        self, clock: Clock, admission: Admission, on_capacity: Callable[[], None] = lambda: None
     ) -> None:
         self.admission = admission
-        self.crowded: dict[Lane, Steps] = {}
+        self.backlogged: dict[Lane, Steps] = {}
         self._clock = clock
-        self._on_room = on_room
+        self._on_capacity = on_capacity
         self._backlog_before_us = clock.now_us() - BACKLOG_US
         # May contain runs that were dropped since; they are ignored.
         self._lanes: OrderedDict[Lane, deque[LocalRun]] = OrderedDict()
@@ -140,7 +140,7 @@ class WorkerQueue:
 
     def clear(self) -> None:
         """Forget all runs."""
-        self.crowded.clear()
+        self.backlogged.clear()
         self._lanes.clear()
         self._heads.clear()
 
@@ -176,7 +176,7 @@ class WorkerQueue:
     def _ask_limits(self, steps: Steps, now_s: float) -> Wait | None:
         """Return the limit that a run has to wait for; None = it may start.
 
-        If the run only waits for time to pass, set the timer that calls ``on_room`` then.
+        If the run only waits for time to pass, set the timer that calls ``on_capacity`` then.
         """
         refusal = self.admission.refusal(steps, now_s)
         if refusal is None:
@@ -186,7 +186,7 @@ class WorkerQueue:
         return refusal.wait
 
     def _set_timer(self, now_s: float, after_s: float) -> None:
-        """Call ``on_room`` after this many seconds, unless the timer fires by then anyway."""
+        """Call ``on_capacity`` after this many seconds, unless the timer fires by then anyway."""
         if now_s + after_s >= self._timer_at_s:
             return
         if self._timer is not None:
@@ -198,12 +198,12 @@ class WorkerQueue:
     def _on_timer(self) -> None:
         self._timer = None
         self._timer_at_s = math.inf
-        self._on_room()
+        self._on_capacity()
 
     # What waits -------------------------------------------------------------------------------
 
     def blocked(self) -> dict[Lane, Wait]:
-        """Return the limit of each lane whose runs wait, here or because it is crowded."""
+        """Return the limit of each lane whose runs wait, here or because it is backlogged."""
         now_s = self._clock.monotonic()
         return {
             lane: wait
@@ -217,12 +217,12 @@ class WorkerQueue:
         return sum(len(self._lanes.get(lane, ())) for lane in lanes)
 
     def _waiting_steps(self) -> dict[Lane, Steps]:
-        """Return the steps of the first run of each lane that has runs here, or is crowded."""
-        return self.crowded | {lane: runs[0].steps for lane, runs in self._lanes.items() if runs}
+        """Return the steps of the first run of each lane that has runs here, or is backlogged."""
+        return self.backlogged | {lane: runs[0].steps for lane, runs in self._lanes.items() if runs}
 
     # The database's queue ---------------------------------------------------------------------
 
-    def room(self, queue_space: int = _UNLIMITED) -> Capacity:
+    def capacity(self, queue_space: int = _UNLIMITED) -> Capacity:
         """Return the capacity for runs that would start soon: what is free, and a little more.
 
         The node claims runs from the database's queue with this copy of its capacity.
@@ -240,16 +240,16 @@ class WorkerQueue:
         return capacity
 
     def _add_prefetch(self, capacity: Capacity, queue_space: int) -> None:
-        """Add room for a few runs more than can start now."""
+        """Add capacity for a few runs more than can start now."""
         # Half of the space is for runs that need a worker, half for those that need a connection.
         prefetch_max = max(queue_space // 2, 0)
-        # A kind with a crowded lane gets no prefetch: the extra runs would only wait here, and then
-        # go back to the database.
-        has_crowded_worker_lane = any(lane.needs_worker for lane in self.crowded)
-        has_crowded_connection_lane = any(not lane.needs_worker for lane in self.crowded)
-        if not has_crowded_worker_lane:
+        # A kind with a backlogged lane gets no prefetch: the extra runs would only wait here, and
+        # then go back to the database.
+        has_worker_backlog = any(lane.needs_worker for lane in self.backlogged)
+        has_connection_backlog = any(not lane.needs_worker for lane in self.backlogged)
+        if not has_worker_backlog:
             capacity.free_workers += min(capacity.workers // PREFETCH_DIVISOR, prefetch_max)
-        if not has_crowded_connection_lane:
+        if not has_connection_backlog:
             capacity.free_connections += min(capacity.connections // PREFETCH_DIVISOR, prefetch_max)
 
     def _ration_waiting_lanes(self, capacity: Capacity, now_s: float) -> None:
@@ -263,7 +263,7 @@ class WorkerQueue:
                 capacity.ration(lane, startable)
 
     def _subtract_local_runs(self, capacity: Capacity) -> None:
-        """Subtract the runs in the local queue that fit. The rest leave the room to other lanes."""
+        """Subtract the runs in the local queue that fit. The rest leave capacity to other lanes."""
         for lane, runs in self._lanes.items():
             fitting_count = capacity.fitting(lane, len(runs))
             capacity.take(lane, fitting_count)
@@ -271,7 +271,7 @@ class WorkerQueue:
     # Crowded lanes ----------------------------------------------------------------------------
 
     def find_backlog(self, now_us: int) -> list[LocalRun]:
-        """Return the runs that another node should start, and mark their lanes as ``crowded``.
+        """Return the runs that another node should start, and mark their lanes as ``backlogged``.
 
         Call this regularly. A run whose check is done stays on this node. If it went back, the
         next claim would repeat the check. Each repeat might use the request that the rate limit
@@ -293,7 +293,7 @@ class WorkerQueue:
             is_stuck = now_us - head.since_us >= STUCK_US
             late_in_lane = list(runs if is_stuck else takewhile(has_waited_long, runs))
             if late_in_lane:
-                self.crowded[lane] = runs[0].steps
+                self.backlogged[lane] = runs[0].steps
                 late += (local for local in late_in_lane if not local.is_checked)
         self._heads = heads
         staying = self._taking_turns() if late else set()
@@ -311,25 +311,25 @@ class WorkerQueue:
             return set()
         return {self._heads[lane].local for lane in lanes if lane in self._heads}
 
-    def why_crowded(self, lane: Lane) -> Wait | None:
+    def backlog_cause(self, lane: Lane) -> Wait | None:
         """Return why the runs of a lane are left to other nodes; None = they aren't.
 
-        If no limit blocks a crowded lane right now, return the general cause ``Wait.NODE``: the
+        If no limit blocks a backlogged lane right now, return the general cause ``Wait.NODE``: the
         runs wait for "a node that has room".
         """
-        if lane not in self.crowded:
+        if lane not in self.backlogged:
             return None
-        return self._ask_limits(self.crowded[lane], self._clock.monotonic()) or Wait.NODE
+        return self._ask_limits(self.backlogged[lane], self._clock.monotonic()) or Wait.NODE
 
-    def clear_crowded(self, room: Capacity, served: set[Lane]) -> None:
-        """Stop treating lanes as crowded if the database has no more runs for them.
+    def clear_backlog(self, capacity: Capacity, served: set[Lane]) -> None:
+        """Stop treating lanes as backlogged if the database has no more runs for them.
 
-        The node has searched the database's queue with ``room``, and got runs of the lanes in
-        ``served``. Any other lane that had room is no longer crowded.
+        The node has searched the database's queue with ``capacity``, and got runs of the lanes in
+        ``served``. Any other lane that had capacity is no longer backlogged.
         """
-        for lane in list(self.crowded):
-            if lane not in served and room.waits_for(lane) is None:
-                del self.crowded[lane]
+        for lane in list(self.backlogged):
+            if lane not in served and capacity.waits_for(lane) is None:
+                del self.backlogged[lane]
 
 
 def _skip_to_startable(runs: deque[LocalRun], running: Container[RunKey]) -> LocalRun | None:

@@ -1,7 +1,7 @@
 """Keeps the database's list of this node's lingering work up to date.
 
 Work is *lingering* if it still runs although its run has ended, such as a thread past its timeout.
-While it is listed, it keeps its run's place under the job's limits. The run loop adds it with
+While it is listed, it keeps its run's permit under the job's limits. The run loop adds it with
 ``keep``, and this service removes it when it has ended.
 """
 
@@ -41,7 +41,7 @@ class LingeringWork(Service):
         self._events = events
 
     async def keep(self, attempt: Attempt, job: Job) -> None:
-        """Store that an attempt's thread still runs. Do so before its result frees its place."""
+        """Store that an attempt's thread still runs. Do so before its result frees its permit."""
         run = attempt.run
         work = Lingering(
             key=run.key,

@@ -44,8 +44,8 @@ class PacedRetries:
         due_us = decision.next_due_us
         if url is None or due_us is None:
             return decision
-        # A retry keeps its place in its job and its shared limits, so a delay would block others.
-        if job.definition.limits or await self._is_place_wanted(run, job):
+        # A retry keeps its permit in its job and its shared limits, so a delay would block others.
+        if job.definition.limits or await self._is_permit_wanted(run, job):
             return decision
         # The retries that are left need time too, at least as much as this one.
         retry = job.definition.retry or self._default_retry
@@ -66,8 +66,8 @@ class PacedRetries:
             return None
         return action.url
 
-    async def _is_place_wanted(self, run: Run, job: Job) -> bool:
-        """Return whether another due run of the job waits for a place. Waits for the database."""
+    async def _is_permit_wanted(self, run: Run, job: Job) -> bool:
+        """Return whether another due run of the job waits for a permit. Waits for the database."""
         if job.definition.active_limit is None:
             return False
         # Rounded up to a second, because only equal filters share a query.
@@ -75,7 +75,7 @@ class PacedRetries:
         where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=soon_us)
         list_runs = until_available(self._clock, run, self._store.list_runs)
         queued = await list_runs(where, RUNS_OF_JOB_MAX)
-        # A queued retry has its own place.
+        # A queued retry has its own permit.
         return any(other.attempt == 1 and other.due_us <= soon_us for other in queued)
 
     def _longest_delay_s(self, job: Job, due_us: int) -> float:

@@ -1,4 +1,4 @@
-"""Claims runs from the queue in the database, as far as this node has room for them.
+"""Claims runs from the queue in the database, as far as this node has capacity for them.
 
 The run loop calls ``take`` in each iteration. With Redis, other nodes also offer the runs that
 they queue, and ``take_offered`` claims those. A ``Capacity`` says how many runs of each lane fit.
@@ -34,17 +34,17 @@ OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
 NEVER_US = 1 << 62
 """A time that is later than any real time."""
-TRAVERSAL_PAUSE_FACTOR = 4
-"""After a traversal, the node only polls for this many times as long as that took. So a queue
+SCAN_PAUSE_FACTOR = 4
+"""After a full scan, the node only polls for this many times as long as that took. So a queue
 that stays blocked takes about a fifth of the node's time at most, besides the usual polls."""
-TRAVERSAL_PAUSE_MAX_S = 5.0
-"""The limit of that pause: a traversal may also have taken long because the database was slow."""
+SCAN_PAUSE_MAX_S = 5.0
+"""The limit of that pause: a full scan may also have taken long because the database was slow."""
 
 
-class _TraversalPace:
+class _ScanPace:
     """Decides whether a search that hasn't reached the end of the queue continues at once.
 
-    A *traversal* is the searches that read the whole queue once (``Store.is_queue_searched``).
+    A full scan of the queue can take several searches (``Store.is_queue_searched``).
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -56,8 +56,8 @@ class _TraversalPace:
         """Note the end of a search; return whether the next one follows without a pause."""
         now_s = self._clock.monotonic()
         if is_complete and self._continued_since_s is not None:
-            pause_s = TRAVERSAL_PAUSE_FACTOR * (now_s - self._continued_since_s)
-            self._paused_until_s = now_s + min(pause_s, TRAVERSAL_PAUSE_MAX_S)
+            pause_s = SCAN_PAUSE_FACTOR * (now_s - self._continued_since_s)
+            self._paused_until_s = now_s + min(pause_s, SCAN_PAUSE_MAX_S)
             self._continued_since_s = None
         if is_complete or now_s < self._paused_until_s:
             return False
@@ -98,7 +98,7 @@ class QueuedRuns:
         self._left_out: set[Lane] = set()
         """Lanes that have filled whole batches, and get no runs in the next one."""
         self._left_out_at_us = 0
-        self._pace = _TraversalPace(clock)
+        self._pace = _ScanPace(clock)
 
     def request_full_search(self) -> None:
         """Make the next search include all due runs, even those that no other node has offered."""
@@ -118,14 +118,14 @@ class QueuedRuns:
 
     def offers_wanted(self) -> int:
         """Return how many offers of queued runs to take."""
-        room = self._inflight.ready.room(self.space())
-        return max(room.free_workers, min(room.free_connections, OFFERS_MAX), 0)
+        capacity = self._inflight.ready.capacity(self.space())
+        return max(capacity.free_workers, min(capacity.free_connections, OFFERS_MAX), 0)
 
-    def _room(self) -> Capacity:
-        room = self._inflight.ready.room(self.space())
-        room.without_jobs = frozenset(self._catalog.left_to_others())
-        room.without_attempts = self._other_machines.left_to_them()
-        return room
+    def _capacity(self) -> Capacity:
+        capacity = self._inflight.ready.capacity(self.space())
+        capacity.without_jobs = frozenset(self._catalog.left_to_others())
+        capacity.without_attempts = self._other_machines.left_to_them()
+        return capacity
 
     async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:
         """Claim due runs from the queue, and return them.
@@ -134,16 +134,16 @@ class QueuedRuns:
         their offers seem lost. It claims all due runs after ``request_full_search``, or once the
         time of ``expect_run`` has passed.
         """
-        room = self._room()
+        capacity = self._capacity()
         for lane in self._left_out:
-            room.ration(lane, 0)
+            capacity.ration(lane, 0)
         takes_all = self.is_requested or self._expected_us <= now_us
         self.is_requested = False  # now, so that a request during the claim isn't lost
         due_by_us = now_us
         if receives_offers and not takes_all:
             due_by_us -= self._sweep_us
         try:
-            taken = await self._claim(node_id, due_by_us, room)
+            taken = await self._claim(node_id, due_by_us, capacity)
         except BaseException:
             if takes_all:
                 self.is_requested = True
@@ -154,18 +154,18 @@ class QueuedRuns:
         lanes = set(map(self._catalog.lane, taken))
         is_whole_batch = len(taken) == self._batch_size
         # Read the lanes that this search left out before ``_rotate_lanes`` chooses the next ones.
-        self.has_more = self._must_continue_traversal() or is_whole_batch or bool(self._left_out)
+        self.has_more = self._must_continue_scan() or is_whole_batch or bool(self._left_out)
         self._rotate_lanes(lanes, now_us, is_whole_batch=is_whole_batch)
         if takes_all and (self.has_more or not self._store.is_queue_searched):
             # The remaining runs may never be offered, so the next search must include them too.
             self.is_requested = True
-        elif takes_all and self._inflight.ready.crowded:
-            # This search was complete. So a lane that had room and got no run has none left in the
-            # database, and is no longer crowded.
-            self._inflight.ready.clear_crowded(room, lanes)
+        elif takes_all and self._inflight.ready.backlogged:
+            # This search was complete. So a lane that had capacity and got no run has none left in
+            # the database, and is no longer backlogged.
+            self._inflight.ready.clear_backlog(capacity, lanes)
         return taken
 
-    def _must_continue_traversal(self) -> bool:
+    def _must_continue_scan(self) -> bool:
         return self._pace.must_continue(is_complete=self._store.is_queue_searched)
 
     def _rotate_lanes(self, served: set[Lane], now_us: int, *, is_whole_batch: bool) -> None:
@@ -184,13 +184,13 @@ class QueuedRuns:
 
     async def take_alerts(self, node_id: str, now_us: int) -> list[Run]:
         """Claim only messages to people."""
-        room = self._room()
-        # Messages have their own places, and need neither a worker nor a connection. Every other
-        # run needs one of the two, so it doesn't fit into this room.
-        room.free_workers = 0
-        room.free_connections = 0
-        alerts = await self._claim(node_id, now_us, room)
-        self.has_more = self._must_continue_traversal()
+        capacity = self._capacity()
+        # Messages have their own permits, and need neither a worker nor a connection. Every other
+        # run needs one of the two, so it doesn't fit into this capacity.
+        capacity.free_workers = 0
+        capacity.free_connections = 0
+        alerts = await self._claim(node_id, now_us, capacity)
+        self.has_more = self._must_continue_scan()
         return alerts
 
     async def take_offered(self, node_id: str, now_us: int, keys: Sequence[RunKey]) -> list[Run]:
@@ -200,14 +200,14 @@ class QueuedRuns:
         """
         latest_us = max((key.slot_us for key in keys), default=now_us)
         at_us = max(now_us, min(latest_us, now_us + EARLY_OFFER_US))
-        return await self._claim(node_id, at_us, self._room(), keys)
+        return await self._claim(node_id, at_us, self._capacity(), keys)
 
     async def _claim(
-        self, node_id: str, at_us: int, room: Capacity, keys: Sequence[RunKey] | None = None
+        self, node_id: str, at_us: int, capacity: Capacity, keys: Sequence[RunKey] | None = None
     ) -> list[Run]:
         limit = self._batch_size if keys is None else len(keys)
         runs = await self._store.take_queued(
-            node_id, at_us, limit, keys, room=room, labels=self._labels
+            node_id, at_us, limit, keys, capacity=capacity, labels=self._labels
         )
         await self._catalog.load_claimed(runs)
         return runs

@@ -3,9 +3,9 @@
 A chunk is one request. It collects runs until it is full or ``callbacks.batch_window`` has passed.
 All of its runs get its outcome.
 
-A ``Ticket`` lets one request pass the rate limit and circuit breaker of its destination, so the
-runs that share a ticket should go into one chunk. Such a run is *absent* while it still waits for
-the database, and hasn't reached this executor.
+A ``RequestPermit`` lets one request pass the rate limit and circuit breaker of its destination, so
+the runs that share a request permit should go into one chunk. Such a run is *absent* while it still
+waits for the database, and hasn't reached this executor.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Chunk:
             timed_out=lambda: self.timed_out,
             keep_bytes=BATCH_KEEP,
             holds=lambda: all(member.is_still_owned() for member in self.members),
-            ticket=first.ticket,
+            request_permit=first.request_permit,
             runs_once=first.runs_once,
             timeout_s=first.timeout_s,
             tls=None if tls is None else ProjectTls(first.project_uuid, tls),
@@ -190,8 +190,8 @@ class Batcher:
             chunk.task = asyncio.ensure_future(self._drive(key, chunk))
             chunk.task.add_done_callback(partial(self._on_ended, key, chunk))
         chunk.add(member)
-        if work.ticket is not None:
-            work.ticket.absent.discard(work.run.key)
+        if work.request_permit is not None:
+            work.request_permit.absent.discard(work.run.key)
         if len(chunk.members) >= max_runs:
             self._close(key, chunk)
         return chunk
@@ -233,14 +233,16 @@ class Batcher:
                     return
 
     async def _wait_for_absent_runs(self, request: Request) -> None:
-        """Wait for the runs that share the request's ticket, because it allows only one request."""
-        if request.ticket is None:
+        """Wait for the runs that share the request's permit, because it allows only one request."""
+        if request.request_permit is None:
             return
-        request.ticket.close()
+        request.request_permit.close()
         is_still_owned = request.holds
         # The runs that are here keep most of their timeout. Later ones follow in a second request.
         until_s = self._clock.monotonic() + request.timeout_s / 4
-        while request.ticket.absent and is_still_owned() and self._clock.monotonic() < until_s:
+        while (
+            request.request_permit.absent and is_still_owned() and self._clock.monotonic() < until_s
+        ):
             await self._clock.sleep(ABSENT_POLL_S)
 
     def _sign(self, chunk: Chunk) -> Signed:
@@ -271,7 +273,7 @@ def _key(work: AttemptRequest, shared: Shared) -> Key:
         work.old_webhook_secret,
         # All runs store the response, and each hides only its own secrets in it.
         work.secrets,
-        work.ticket,
+        work.request_permit,
     )
 
 

@@ -23,7 +23,7 @@ from everbell.domain.job import US
 from everbell.domain.jobs.action_rules import is_plain_v4
 from everbell.domain.reasons import RESENT_NOTE
 from everbell.domain.run import Outcome
-from everbell.domain.runs.destinations import Ticket
+from everbell.domain.runs.destinations import RequestPermit
 from everbell.executors.deadline import Deadline, interrupted
 from everbell.executors.http.addresses import AddressPolicy
 from everbell.executors.http.connections import SENDING, Connector, ProxyConnector, Sending
@@ -71,7 +71,7 @@ class Signed(Struct, frozen=True):
 
 
 class Request(Struct):
-    """One request. ``holds``, ``ticket``, ``runs_once``, ``timeout_s``: as in ``AttemptRequest``.
+    """One request. The fields that ``AttemptRequest`` has too mean the same as there.
 
     ``timed_out`` returns, after a cancellation, whether the reason was a timeout. ``keep_bytes`` of
     the response are stored.
@@ -87,7 +87,7 @@ class Request(Struct):
     timed_out: Callable[[], bool]
     keep_bytes: int
     holds: Callable[[], bool]
-    ticket: Ticket | None
+    request_permit: RequestPermit | None
     runs_once: bool
     timeout_s: float
     tls: ProjectTls | None = None
@@ -147,9 +147,9 @@ class Exchange:
                 return Outcome(state="failed", error=f"can't load tls.client: {error.strerror}")
         if not request.holds():
             raise LeaseInDoubt
-        ticket = request.ticket
-        if ticket is not None:
-            ticket.on_sent(self._clock.monotonic())
+        request_permit = request.request_permit
+        if request_permit is not None:
+            request_permit.on_sent(self._clock.monotonic())
         sending = Sending(request.holds, request.timeout_s)
         request.sending = sending
         context_token = SENDING.set(sending)
@@ -232,8 +232,8 @@ class Exchange:
         return Outcome(state="failed", error=outcome.error + advice)
 
     def _count_result(self, request: Request, *, has_failed: bool) -> None:
-        if request.ticket is not None:
-            request.ticket.on_result(self._clock.monotonic(), has_failed=has_failed)
+        if request.request_permit is not None:
+            request.request_permit.on_result(self._clock.monotonic(), has_failed=has_failed)
 
     def _outcome(self, request: Request, response: aiohttp.ClientResponse) -> Outcome:
         status = response.status

@@ -89,7 +89,7 @@ class HttpExecutor:
             timed_out=lambda: deadline.timed_out,
             keep_bytes=BODY_LIMIT,
             holds=work.holds,
-            ticket=work.ticket,
+            request_permit=work.request_permit,
             runs_once=work.runs_once,
             is_alert=work.is_alert,
             timeout_s=work.timeout_s,

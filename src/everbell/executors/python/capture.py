@@ -46,8 +46,8 @@ class Capture:
         "_limit",
         "_lock",
         "_loop",
-        "_room",
         "_scheduled",
+        "_semaphore",
         "_sink",
         "_waiting",
         "is_over",
@@ -62,7 +62,7 @@ class Capture:
         self._limit = limit
         self._lock: threading.Lock | None = None
         self._buffer: BoundedSink | None = None
-        self._room = threading.Semaphore(WAITING_MAX) if limit is None else None
+        self._semaphore = threading.Semaphore(WAITING_MAX) if limit is None else None
         self._waiting: list[tuple[str, bytes]] = []
         self._scheduled = False
         self.is_over = False
@@ -83,8 +83,8 @@ class Capture:
             return
         if self._lock is None or self._buffer is None:
             # A thread of an async function (asyncio.to_thread), or there is no limit.
-            if self._room is not None:
-                self._room.acquire(timeout=WAIT_S)
+            if self._semaphore is not None:
+                self._semaphore.acquire(timeout=WAIT_S)
             self._waiting.append((stream, data))
             self._later(self._store_waiting)
             return
@@ -115,8 +115,8 @@ class Capture:
     def _store_waiting(self) -> None:
         pieces = self._waiting.copy()
         del self._waiting[: len(pieces)]  # a thread may have added more meanwhile
-        if pieces and self._room is not None:
-            self._room.release(len(pieces))
+        if pieces and self._semaphore is not None:
+            self._semaphore.release(len(pieces))
         self._pass_on(pieces)
 
     def _drain(self) -> None:

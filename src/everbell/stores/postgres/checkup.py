@@ -48,16 +48,18 @@ async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
     before = clock.now_us()
     at_us = int(await con.fetchval("SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint"))
     now = clock.now_us()
-    strays = await ownership.find_strays(con, own_names())
-    if strays:
+    misowned = await ownership.find_misowned(con, own_names())
+    if misowned:
         await require_rights(con, where)  # its error has the repair, unlike that of a query below
     known = Checkup(
         schema=schema_version,
         newest=newest,
         server=f"PostgreSQL {con.get_server_version().major} at {where}",
         clock_offset_s=(at_us - (before + now) / 2) / US,
-        wrong_owner=Names(count=len(strays), names=tuple(stray.name for stray in strays[:NAMES])),
-        owner_repair=ownership.repair_hint(strays),
+        wrong_owner=Names(
+            count=len(misowned), names=tuple(owned_object.name for owned_object in misowned[:NAMES])
+        ),
+        owner_repair=ownership.repair_hint(misowned),
         oldest_format=await read_oldest_format(con, where) if schema_version > newest else None,
     )
     if not known.has_usable_tables:

@@ -2,9 +2,9 @@
 
 A job's *cursor* is the column ``next_slot_us``: its first slot that hasn't been decided.
 
-A node's *share* is the jobs in its shards. Other jobs count as due ``Share.behind_us`` later, so
-that their own node gets them first. A job that is bound to machines (``run_on``) is in the share of
-each node with that label, whatever its shard.
+Jobs outside a node's own shards count as due ``OwnShards.behind_us`` later, so that their own
+node gets them first. A job that is bound to machines (``run_on``) counts as an own job
+of each node with that label, whatever its shard.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from collections.abc import Collection
 from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.ledger.decision import DueJob, with_releases
 from everbell.ports.cluster import NO_END_US
-from everbell.ports.store import Share
-from everbell.stores import conditions, places, rows
+from everbell.ports.store import OwnShards
+from everbell.stores import conditions, permits, rows
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.postgres import lookups
 from everbell.stores.postgres.transaction import PostgresSql
@@ -24,23 +24,23 @@ from everbell.stores.sql import named
 _IS_PLANNABLE = conditions.is_plannable(POSTGRES)
 _MATCHES_LABELS = "(run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))"
 """Whether a job may run on the node. ``labels`` NULL = any job may."""
-_IS_IN_SHARE = f"(run_on <> '' OR get_bit(:shards::bytea, (id % {SHARDS})::int) = 1)"
-"""Whether a job is in the node's share; ``shards`` is from ``_mask``."""
+_IS_OF_OWN_SHARD = f"(run_on <> '' OR get_bit(:shards::bytea, (id % {SHARDS})::int) = 1)"
+"""Whether a job is one of the node's own; ``shards`` is from ``_mask``."""
 
 
 def _due_query(jobs: str) -> str:
     """Return the query for the due jobs among ``jobs``, which have the alias ``j``."""
     return f"""
         SELECT id, version, project_id, next_slot_us,
-            {places.taken_of_job(POSTGRES, "j.id")},
-            {places.first_attempts_of_job(POSTGRES, "j.id", ":until")},
+            {permits.taken_of_job(POSTGRES, "j.id")},
+            {permits.first_attempts_of_job(POSTGRES, "j.id", ":until")},
             -- When any hold was last released.
             (SELECT max(until_us) FROM releases)
         FROM {jobs}
         WHERE {_IS_PLANNABLE}
         AND next_slot_us > :after AND next_slot_us <= :until
         -- The jobs of other nodes only if they are overdue.
-        AND (next_slot_us <= :others_until OR {_IS_IN_SHARE})
+        AND (next_slot_us <= :others_until OR {_IS_OF_OWN_SHARD})
         AND project_id <> ALL (:without::bigint[])
         AND {_MATCHES_LABELS}
         ORDER BY next_slot_us, id LIMIT :limit
@@ -59,12 +59,12 @@ _FIRST_CURSOR = f"""
     SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {_MATCHES_LABELS}
     ORDER BY next_slot_us LIMIT 1
 """
-# The first job is due `behind` after its cursor, whatever its shard. Only a job in the share can be
+# The first job is due `behind` after its cursor, whatever its shard. Only an own job can be
 # due earlier, so later jobs aren't searched.
-_FIRST_FOR_SHARE = f"""
+_FIRST_OF_OWN_SHARDS = f"""
     SELECT coalesce((
         SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {_MATCHES_LABELS}
-        AND next_slot_us < first.next_slot_us + :behind AND {_IS_IN_SHARE}
+        AND next_slot_us < first.next_slot_us + :behind AND {_IS_OF_OWN_SHARD}
         ORDER BY next_slot_us LIMIT 1
     ), first.next_slot_us + :behind)
     FROM ({_FIRST_CURSOR}) AS first
@@ -80,7 +80,7 @@ async def due(
     sql: PostgresSql,
     until_us: int,
     limit: int,
-    share: Share | None = None,
+    own_shards: OwnShards | None = None,
     *,
     without: Collection[int] = (),
     among: Collection[int] | None = None,
@@ -92,8 +92,8 @@ async def due(
         _DUE if among is None else _DUE_AMONG,
         until=until_us,
         after=-rows.MAX_ID if after_us is None else after_us,
-        others_until=until_us if share is None else until_us - share.behind_us,
-        shards=None if share is None else _mask(share),
+        others_until=until_us if own_shards is None else until_us - own_shards.behind_us,
+        shards=None if own_shards is None else _mask(own_shards),
         without=list(without),
         labels=None if labels is None else list(labels),
         among=list(among or ()),
@@ -111,33 +111,33 @@ async def due(
 
 async def next_due_us(
     sql: PostgresSql,
-    share: Share | None = None,
+    own_shards: OwnShards | None = None,
     *,
     queued: bool = True,
     labels: Collection[str] | None = None,
     queued_until_us: int = NO_END_US,
 ) -> int | None:
     """See RunStore.next_due_us."""
-    statement = _FIRST_CURSOR if share is None else _FIRST_FOR_SHARE
+    statement = _FIRST_CURSOR if own_shards is None else _FIRST_OF_OWN_SHARDS
     if queued:
         statement = f"SELECT least(({statement}), ({_FIRST_QUEUED}))"
     query = named(
         statement,
         labels=None if labels is None else list(labels),
-        behind=None if share is None else share.behind_us,
-        shards=None if share is None else _mask(share),
+        behind=None if own_shards is None else own_shards.behind_us,
+        shards=None if own_shards is None else _mask(own_shards),
         until=queued_until_us,
     )
     next_us: int | None = await sql.value(*query)
     return next_us
 
 
-def _mask(share: Share) -> bytes:
-    """Return one bit per shard: 1 = it belongs to the share.
+def _mask(own_shards: OwnShards) -> bytes:
+    """Return one bit per shard: 1 = it is the node's own.
 
     Unlike a list, that costs each row the same, whatever the number of shards.
     """
     mask = bytearray(SHARDS // 8)
-    for shard in share.shards:
+    for shard in own_shards.shards:
         mask[shard // 8] |= 1 << shard % 8
     return bytes(mask)

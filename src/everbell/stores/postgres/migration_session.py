@@ -1,6 +1,6 @@
 """What the source and the target of a migration share.
 
-Here, a *migration* is `everbell migrate`, which moves all data to another database. A ``Move`` record
+Here, a *migration* is `everbell migrate`, which moves all data to another database. A ``Move``
 in ``meta`` says how far the move has come. A *digest* is the number of a table's
 rows and a sum of their hashes, which shows whether both databases have the same rows.
 """

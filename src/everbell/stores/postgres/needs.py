@@ -98,4 +98,4 @@ async def needing_jobs(
 async def slot_runs(sql: PostgresSql, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
     """See NeedsStore.slot_runs."""
     run_rows = await sql.rows(_SLOT_RUNS, *arrays.columns(wanted, 2))
-    return needs.by_place(run_rows, len(wanted))
+    return needs.by_position(run_rows, len(wanted))

@@ -1,7 +1,7 @@
 """Keeps all tables, views, sequences and functions with one owner, whichever role migrates.
 
 Nodes log in as that owner, or with rights that it has granted. So they can't use a table that an
-administrator's login has created for itself. A *stray* is such an object with the wrong owner.
+administrator's login has created for itself.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ IS_OWN_RELATION = """(
 )"""
 """Whether a row of ``pg_class`` has one of the names in ``$1``, or is a partition of such a row."""
 # Indexes, and the sequences of identity columns, always have the owner of their table.
-_STRAYS = f"""
+_MISOWNED = f"""
 WITH objects AS (
     SELECT CASE relkind WHEN 'S' THEN 'SEQUENCE' WHEN 'v' THEN 'VIEW' ELSE 'TABLE' END AS kind,
         quote_ident(relname) AS name, '' AS arguments, relowner AS owner
@@ -74,7 +74,7 @@ class Owner(Record, frozen=True):
     is_inherited: bool
 
 
-class Stray(Record, frozen=True):
+class MisownedObject(Record, frozen=True):
     """An object with the wrong ``owner``, and the ``statement`` that gives it to the right one."""
 
     name: str
@@ -90,12 +90,12 @@ async def read_owner(con: Any) -> Owner | None:
     return None if row is None else Owner(**row)
 
 
-async def find_strays(con: Any, own_names: Collection[str]) -> list[Stray]:
+async def find_misowned(con: Any, own_names: Collection[str]) -> list[MisownedObject]:
     """Return the objects with the wrong owner.
 
     Only ``own_names`` and their partitions count: what an operator has added keeps its owner.
     """
-    return [Stray(**row) for row in await con.fetch(_STRAYS, list(own_names))]
+    return [MisownedObject(**row) for row in await con.fetch(_MISOWNED, list(own_names))]
 
 
 async def hand_over(con: Any, own_names: Collection[str]) -> None:
@@ -103,9 +103,9 @@ async def hand_over(con: Any, own_names: Collection[str]) -> None:
     owner = await read_owner(con)
     if owner is None or not owner.is_reachable:
         return
-    for stray in await find_strays(con, own_names):
-        if stray.can_change:
-            await con.execute(stray.statement)
+    for owned_object in await find_misowned(con, own_names):
+        if owned_object.can_change:
+            await con.execute(owned_object.statement)
 
 
 async def act_as_owner(con: Any) -> None:
@@ -124,11 +124,11 @@ def can_upgrade(owner: Owner) -> bool:
     return owner.is_reachable or (owner.is_inherited and not owner.can_log_in)
 
 
-def repair_hint(strays: Sequence[Stray]) -> str:
+def repair_hint(misowned: Sequence[MisownedObject]) -> str:
     """Return the statements that give all objects to the owner, and who can run them."""
-    if not strays:
+    if not misowned:
         return ""
-    owners = {stray.owner for stray in strays}
+    owners = {owned_object.owner for owned_object in misowned}
     # A role that was able to migrate is a superuser, or a member of the owner's role.
     role = owners.pop() if len(owners) == 1 else "a superuser"
-    return f"as {role}: " + "; ".join(stray.statement for stray in strays)
+    return f"as {role}: " + "; ".join(owned_object.statement for owned_object in misowned)

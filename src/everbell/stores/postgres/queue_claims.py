@@ -17,7 +17,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, LINE_RANGE, Lane
-from everbell.stores import places, selection
+from everbell.stores import permits, selection
 from everbell.stores.conditions import MAX_ACTIVE, TAKEABLE
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.postgres import arrays, lookups, queue
@@ -76,7 +76,7 @@ _WITH_KEYS = f"""
 """
 """The candidates among the runs with certain keys."""
 
-_QUEUED_RETRIES = places.queued_retries_of_job(POSTGRES, "jobs.id")
+_QUEUED_RETRIES = permits.queued_retries_of_job(POSTGRES, "jobs.id")
 _UNBLOCKED = f"""
     SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
         jobs.lane_hash * {LINE_RANGE} + jobs.line AS lane_of_job,
@@ -175,11 +175,11 @@ async def take_queued(
     limit: int,
     keys: Sequence[RunKey] | None = None,
     *,
-    room: Capacity | None = None,
+    capacity: Capacity | None = None,
     labels: Collection[str] | None = None,
 ) -> list[Run]:
     """See RunStore.take_queued."""
-    return await QueueClaimer(session, now_us, keys, room, labels).take(node, limit)
+    return await QueueClaimer(session, now_us, keys, capacity, labels).take(node, limit)
 
 
 class QueueClaimer:
@@ -190,12 +190,12 @@ class QueueClaimer:
         session: Session,
         now_us: int,
         keys: Sequence[RunKey] | None,
-        room: Capacity | None,
+        capacity: Capacity | None,
         labels: Collection[str] | None,
     ) -> None:
         self._session = session
         self._keys = keys
-        self._room = selection.room_or_unlimited(room)
+        self._capacity = selection.capacity_or_unlimited(capacity)
         self._labels = None if labels is None else list(labels)
         self._now_us = now_us
 
@@ -213,7 +213,7 @@ class QueueClaimer:
                     raise
                 break  # the earlier claims are stored, so the node must receive them
             for run in runs:
-                self._room.take(chosen[run.key])
+                self._capacity.take(chosen[run.key])
             claimed += runs
             if len(runs) == len(chosen):
                 break
@@ -221,12 +221,12 @@ class QueueClaimer:
             # are usually held for a moment, by another node that claims runs of the same job.
             misses.update(chosen.keys() - {run.key for run in runs})
             stuck_jobs = {key.job_id for key, count in misses.items() if count > LOCKED_RETRIES}
-            self._room.without_jobs |= stuck_jobs
+            self._capacity.without_jobs |= stuck_jobs
         return claimed
 
     async def _choose(self, sql: PostgresSql, limit: int) -> dict[RunKey, Lane]:
         """Return runs to claim, in order. They aren't locked, so another node may be faster."""
-        selected = SelectedRuns(self._room, self._now_us)
+        selected = SelectedRuns(self._capacity, self._now_us)
         first_pages = await self._read_first_pages(sql, limit)
         await selected.load(sql, first_pages)
         of_project: dict[int, list[Candidate]] = {}
@@ -236,16 +236,16 @@ class QueueClaimer:
         for project_id, candidates in of_project.items():
             if self._keys is None and len(candidates) == _page_size(limit):
                 candidates.extend(await self._read_later_pages(sql, selected, candidates, limit))
-            # A run takes its room only at its project's turn, because `filter` is lazy.
+            # A run takes its capacity only at its project's turn, because `filter` is lazy.
             startable = filter(selected.take, candidates)
             queues.append(ProjectQueue(project_id, candidates[0].due_us, startable))
-        chosen = islice(round_robin(queues, selected.room), limit)
+        chosen = islice(round_robin(queues, selected.capacity), limit)
         return {RunKey(*candidate.key): candidate.lane for candidate in chosen}
 
     async def _read_first_pages(self, sql: PostgresSql, limit: int) -> list[Candidate]:
         """Return a page of each project, or all candidates among the requested keys."""
         if self._keys is None:
-            left_out = list(self._room.without_jobs)
+            left_out = list(self._capacity.without_jobs)
             return await self._read(sql, _FIRST_PAGES, left_out=left_out, page=_page_size(limit))
         slots, jobs, triggers = arrays.keys(dict.fromkeys(self._keys))
         return await self._read(sql, _WITH_KEYS, slots=slots, jobs=jobs, triggers=triggers)
@@ -267,7 +267,7 @@ class QueueClaimer:
                 break
             full_lanes = trial.full_lanes(project_id)
             # Alerts can start even if nothing else of the project can.
-            only_alerts = trial.room.is_full(project_id)
+            only_alerts = trial.capacity.is_full(project_id)
             reads_by_lane = only_alerts or (full_lanes and _has_long_lanes(page))
             query = _PAGE_OF_LANES if reads_by_lane else _PAGE_OF_QUEUE
             await trial.load_full(sql)

@@ -186,13 +186,13 @@ async def _not_allowed(con: Any, what: str, where: str) -> StoreUnavailable:
     role = await con.fetchval("SELECT quote_ident(current_user)")
     message = f"the role {role} may not use {what} of {where}"
     owner = await ownership.read_owner(con)
-    strays = await ownership.find_strays(con, own_names())
+    misowned = await ownership.find_misowned(con, own_names())
     grants = _GRANTS.format(role)
-    if owner is None or not strays:
+    if owner is None or not misowned:
         grantor = "the owner" if owner is None else owner.name
         return StoreUnavailable(message, hint=f"as {grantor}: {grants}")
     # The owner can't grant rights to objects that belong to another role.
-    hint = ownership.repair_hint(strays)
+    hint = ownership.repair_hint(misowned)
     if not owner.is_inherited:
         hint += f"; {grants}"
     return StoreUnavailable(message, hint=hint)
@@ -235,10 +235,10 @@ async def _upgrade(con: Any, where: str, version: int) -> None:
     owner = await ownership.read_owner(con)
     if owner is not None and owner.has_tables and not ownership.can_upgrade(owner):
         raise await _not_owner(con, where)
-    # A *stray* is one of Everbell's tables or other objects that has the wrong owner. If this role
-    # can't change a stray, the database may refuse any of the migrations.
-    strays = await ownership.find_strays(con, own_names())
-    may_be_refused = not all(stray.can_change for stray in strays)
+    # If this role can't change a table or other object that has the wrong owner, the database may
+    # refuse any of the migrations.
+    misowned = await ownership.find_misowned(con, own_names())
+    may_be_refused = not all(owned_object.can_change for owned_object in misowned)
     # If a migration may be refused, run all in one transaction, because no release can start on
     # half of an upgrade. Otherwise commit each one, so that running nodes wait less.
     try:
@@ -249,8 +249,8 @@ async def _upgrade(con: Any, where: str, version: int) -> None:
     except asyncpg.InsufficientPrivilegeError as error:
         if not may_be_refused:
             raise await _not_owner(con, where) from error
-        message = f"{where} can't be upgraded, because {strays[0].name} has the wrong owner"
-        raise StoreUnavailable(message, hint=ownership.repair_hint(strays)) from error
+        message = f"{where} can't be upgraded, because {misowned[0].name} has the wrong owner"
+        raise StoreUnavailable(message, hint=ownership.repair_hint(misowned)) from error
 
 
 async def _migrate(con: Any, where: str, number: int, sql: str) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from everbell.domain.ledger.decision import Decision, claimed
 from everbell.ports.store import Decided
-from everbell.stores import places, rows
+from everbell.stores import permits, rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.failed_work import failed_work_of, failures_json
 from everbell.stores.rqlite import batches
@@ -87,7 +87,7 @@ _JUDGE = f"""
                     WHERE r.slot_us = c.slot AND r.job_id = c.job AND r.trigger_id = ''
                 )
             ) c
-            WHERE c.max_active < number + {places.runs_with_place(SQLITE, "c.job")}
+            WHERE c.max_active < number + {permits.runs_with_permit(SQLITE, "c.job")}
         ),
         -- The decisions with a range that contains a row.
         overlapping AS (

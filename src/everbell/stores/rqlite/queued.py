@@ -5,7 +5,8 @@ runs since. So the batch claims them first, and then guards check that this was 
 statement that begins with ``GUARD`` rolls the whole batch back if its condition is true.
 
 Rules that must be the same as on SQLite are imported as fragments of SQL: ``conditions`` and
-``MATCHES_LABELS`` say which runs this node may claim, and ``places`` counts the runs under a limit.
+``MATCHES_LABELS`` say which runs this node may claim, and ``permits`` counts the runs under a
+limit.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from everbell.domain.run import Run
-from everbell.stores import conditions, places, rows
+from everbell.stores import conditions, permits, rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, USE_TOKENS, Item
@@ -70,17 +71,17 @@ _FAIL_ABOVE_JOB_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN jobs j ON j.id = c.job
         WHERE j.max_active + {_ACTIVE_TESTS} < CASE
-            WHEN is_retry THEN {places.executing_of_job(SQLITE, "j.id", ":now")}
-            ELSE {places.taken_of_job(SQLITE, "j.id")}
+            WHEN is_retry THEN {permits.executing_of_job(SQLITE, "j.id", ":now")}
+            ELSE {permits.taken_of_job(SQLITE, "j.id")}
         END
     )
 """
 _FAIL_ABOVE_SHARED_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN job_limits l ON l.job_id = c.job
-        WHERE {places.MAXIMUM} < CASE
-            WHEN is_retry THEN {places.executing_of_limit(SQLITE, ":now")}
-            ELSE {places.taken_of_limit(SQLITE)}
+        WHERE {permits.MAXIMUM} < CASE
+            WHEN is_retry THEN {permits.executing_of_limit(SQLITE, ":now")}
+            ELSE {permits.taken_of_limit(SQLITE)}
         END
     )
 """

@@ -92,7 +92,7 @@ class Recording:
 
     def __init__(self) -> None:
         self.steps: list[_Step] = []
-        self._place = 0
+        self._position = 0
 
     @property
     def connection(self) -> Recording:
@@ -105,7 +105,7 @@ class Recording:
 
     def rewind(self) -> None:
         """Start again, with the known results."""
-        self._place = 0
+        self._position = 0
 
     def has_writes(self) -> bool:
         """Return whether the operation has written so far."""
@@ -145,11 +145,11 @@ class Recording:
             # would include the writes of other operations.
             total = sum(map(self._changes, self._writes()))
             return Rows([(total,)])
-        if self._place == len(self.steps):
+        if self._position == len(self.steps):
             self.steps.append(_Step(sql, values))
-        step = self.steps[self._place]
+        step = self.steps[self._position]
         assert step.sql == sql, "the operation depends on more than its arguments and reads"
-        self._place += 1
+        self._position += 1
         if step.error:
             raise apsw.ConstraintError(step.error)
         if step.is_write and " RETURNING " not in sql:
@@ -171,7 +171,7 @@ class Recording:
         return self._changes(last_write)
 
     def _writes(self) -> Iterator[_Step]:
-        return (step for step in self.steps[: self._place] if step.is_write)
+        return (step for step in self.steps[: self._position] if step.is_write)
 
     def _changes(self, step: _Step) -> int:
         result = self._result(step)
@@ -202,10 +202,10 @@ def _guard_of_read(step: _Step, result: Result) -> Statement:
     # The guard runs the query again, turns all its rows into one text, and compares that text.
     # Each member of the cluster evaluates the guard, and its statistics may give the rows another
     # order. So both sides sort them: Python by code points, SQLite by UTF-8, which is the same.
-    names = [f"c{place}" for place in range(len(result.columns))]
+    names = [f"c{position}" for position in range(len(result.columns))]
     text = " || ',' || ".join(f"quote({name})" for name in names)
     sql, *values = step.statement
-    parameter_numbers = [int(place) for place in re.findall(r"\?(\d+)", sql)]
+    parameter_numbers = [int(position) for position in re.findall(r"\?(\d+)", sql)]
     row_texts = [",".join(map(_quoted, row)) for row in result.rows()]
     expected = ";".join(sorted(row_texts))
     # An ORDER BY inside group_concat needs SQLite 3.44. It keeps the order of a subquery too.

@@ -80,7 +80,7 @@ class RqliteStore(SqlStore):
         self._has_members = has_members
         self._uncounted = Replay(client)
         self._strong = Replay(client, level="strong")
-        self._traversal = queue.Traversal(positions={})
+        self._full_scan = queue.FullScan(positions={})
 
     @classmethod
     async def open(
@@ -136,24 +136,24 @@ class RqliteStore(SqlStore):
         limit: int,
         keys: Sequence[RunKey] | None = None,
         *,
-        room: Capacity | None = None,
+        capacity: Capacity | None = None,
         labels: Collection[str] | None = None,
     ) -> list[Run]:
         """See RunStore."""
 
-        def choose(sql: apsw.Cursor) -> tuple[list[Key], queue.Traversal]:
-            selector = queue.RunSelector(sql, now_us, room, self._traversal, labels)
+        def choose(sql: apsw.Cursor) -> tuple[list[Key], queue.FullScan]:
+            selector = queue.RunSelector(sql, now_us, capacity, self._full_scan, labels)
             chosen = selector.startable(limit, keys)
-            return chosen, selector.traversal
+            return chosen, selector.full_scan
 
         for _ in range(TRIES):
-            chosen, traversal = await self._reader.call(choose)
+            chosen, full_scan = await self._reader.call(choose)
             try:
                 with translated(self._client.where):
                     runs = await queued.take_queued(self._client, node, now_us, chosen, labels)
             except Changed:
                 continue  # other nodes were faster
-            self._traversal = traversal
+            self._full_scan = full_scan
             return runs
         message = f"other nodes kept claiming the same runs ({self._client.where})"
         raise StoreUnavailable(message, hint="try again")
@@ -161,7 +161,7 @@ class RqliteStore(SqlStore):
     @property
     def is_queue_searched(self) -> bool:
         """See RunStore."""
-        return not self._traversal.unfinished
+        return not self._full_scan.unfinished
 
     async def mark_running(
         self,

@@ -109,9 +109,9 @@ def still_claimed(sql: apsw.Cursor, claims: Sequence[tuple[RunKey, int]]) -> lis
     claims_json = rows.json_list(
         (key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims
     )
-    places = msgspec.json.decode(sql.execute(_STILL_CLAIMED, (claims_json,)).get, type=list[int])
+    positions = msgspec.json.decode(sql.execute(_STILL_CLAIMED, (claims_json,)).get, type=list[int])
     keys = [key for key, _ in claims]
-    return [keys[place] for place in places]
+    return [keys[position] for position in positions]
 
 
 def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:

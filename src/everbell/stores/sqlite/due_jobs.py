@@ -2,9 +2,9 @@
 
 A job's *cursor* is the column ``next_slot_us``: its first slot that hasn't been decided.
 
-A node's *share* is the jobs in its shards. Other jobs count as due ``Share.behind_us`` later, so
-that their own node gets them first. A job that is bound to machines (``run_on``) is in the share of
-each node with that label, whatever its shard.
+Jobs outside a node's own shards count as due ``OwnShards.behind_us`` later, so that their own
+node gets them first. A job that is bound to machines (``run_on``) counts as an own job
+of each node with that label, whatever its shard.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ import apsw
 from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.ledger.decision import DueJob, with_releases
 from everbell.ports.cluster import NO_END_US
-from everbell.ports.store import Share
-from everbell.stores import conditions, places, rows
+from everbell.ports.store import OwnShards
+from everbell.stores import conditions, permits, rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.sql import named
 from everbell.stores.sqlite.shared import execute, many_rows
@@ -37,23 +37,23 @@ MATCHES_LABELS = (
     "(run_on = '' OR :labels IS NULL OR run_on IN (SELECT value FROM json_each(:labels)))"
 )
 """Whether a job may run on the node. ``labels`` is a JSON list; NULL = any job may."""
-_IS_IN_SHARE = f"(run_on <> '' OR substr(:shards, id % {SHARDS} + 1, 1) = x'01')"
-"""Whether a job is in the node's share; ``shards`` is from ``_mask``."""
+_IS_OF_OWN_SHARD = f"(run_on <> '' OR substr(:shards, id % {SHARDS} + 1, 1) = x'01')"
+"""Whether a job is one of the node's own; ``shards`` is from ``_mask``."""
 
 
 def _due_query(condition: str) -> str:
     """Return the query for the due jobs that also meet ``condition``."""
     return f"""
         SELECT id, version, project_id, next_slot_us,
-            {places.taken_of_job(SQLITE, "jobs.id")},
-            {places.first_attempts_of_job(SQLITE, "jobs.id", ":until")},
+            {permits.taken_of_job(SQLITE, "jobs.id")},
+            {permits.first_attempts_of_job(SQLITE, "jobs.id", ":until")},
             -- When any hold was last released.
             (SELECT max(until_us) FROM releases)
         FROM jobs
         WHERE {_IS_PLANNABLE}
         AND next_slot_us > :after AND next_slot_us <= :until
         -- The jobs of other nodes only if they are overdue.
-        AND (next_slot_us <= :others_until OR {_IS_IN_SHARE})
+        AND (next_slot_us <= :others_until OR {_IS_OF_OWN_SHARD})
         AND (:without IS NULL OR project_id NOT IN (SELECT value FROM json_each(:without)))
         AND {MATCHES_LABELS}
         AND {condition}
@@ -75,9 +75,9 @@ _FIRST_CURSOR = f"""
     SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {MATCHES_LABELS}
     ORDER BY next_slot_us LIMIT 1
 """
-_FIRST_CURSOR_IN_SHARE = f"""
+_FIRST_CURSOR_OF_OWN_SHARDS = f"""
     SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {MATCHES_LABELS}
-    AND next_slot_us < :before AND {_IS_IN_SHARE}
+    AND next_slot_us < :before AND {_IS_OF_OWN_SHARD}
     ORDER BY next_slot_us LIMIT 1
 """
 _QUEUED = f"""
@@ -97,7 +97,7 @@ _STANDINGS = f"""
     SELECT id, CASE
         WHEN quarantined <> '' OR NOT {MATCHES_LABELS} THEN 'closed'
         -- A retry may continue under a hold, and after a stop.
-        WHEN EXISTS (SELECT 1 FROM runs WHERE job_id = jobs.id AND {places.IS_QUEUED_RETRY})
+        WHEN EXISTS (SELECT 1 FROM runs WHERE job_id = jobs.id AND {permits.IS_QUEUED_RETRY})
             THEN 'open'
         WHEN NOT ({conditions.MAY_START}) THEN 'closed'
         WHEN NOT enabled OR parked <> '' THEN 'stopped'
@@ -121,7 +121,7 @@ def due(
     sql: apsw.Cursor,
     until_us: int,
     limit: int,
-    share: Share | None = None,
+    own_shards: OwnShards | None = None,
     *,
     without: Collection[int] = (),
     among: Collection[int] | None = None,
@@ -133,8 +133,8 @@ def due(
         _DUE if among is None else _DUE_AMONG,
         until=until_us,
         after=-rows.MAX_ID if after_us is None else after_us,
-        others_until=until_us if share is None else until_us - share.behind_us,
-        shards=None if share is None else _mask(share),
+        others_until=until_us if own_shards is None else until_us - own_shards.behind_us,
+        shards=None if own_shards is None else _mask(own_shards),
         without=optional_json(without or None),
         labels=optional_json(labels),
         among=optional_json(among),
@@ -154,7 +154,7 @@ def due(
 
 def next_due_us(
     sql: apsw.Cursor,
-    share: Share | None = None,
+    own_shards: OwnShards | None = None,
     *,
     queued: bool = True,
     labels: Collection[str] | None = None,
@@ -162,20 +162,24 @@ def next_due_us(
 ) -> int | None:
     """See RunStore.next_due_us."""
     labels_json = optional_json(labels)
-    times_us = [_next_slot_us(sql, share, labels_json)]
+    times_us = [_next_slot_us(sql, own_shards, labels_json)]
     if queued:
         times_us.append(_next_queued_us(sql, labels_json, queued_until_us))
     return min((at_us for at_us in times_us if at_us is not None), default=None)
 
 
-def _next_slot_us(sql: apsw.Cursor, share: Share | None, labels_json: str | None) -> int | None:
+def _next_slot_us(
+    sql: apsw.Cursor, own_shards: OwnShards | None, labels_json: str | None
+) -> int | None:
     """Return when the first job is due for this node; None = no job has a next slot."""
     first_us: int | None = execute(sql, *named(_FIRST_CURSOR, labels=labels_json)).get
-    if first_us is None or share is None:
+    if first_us is None or own_shards is None:
         return first_us
-    # By then, that job is due whatever its shard. Only a job in the share can be due earlier.
-    latest_us = first_us + share.behind_us
-    query = named(_FIRST_CURSOR_IN_SHARE, labels=labels_json, before=latest_us, shards=_mask(share))
+    # By then, that job is due whatever its shard. Only an own job can be due earlier.
+    latest_us = first_us + own_shards.behind_us
+    query = named(
+        _FIRST_CURSOR_OF_OWN_SHARDS, labels=labels_json, before=latest_us, shards=_mask(own_shards)
+    )
     own_us: int | None = execute(sql, *query).get
     return latest_us if own_us is None else own_us
 
@@ -221,9 +225,9 @@ def optional_json(values: Collection[Any] | None) -> str | None:
     return None if values is None else rows.json_list(values)
 
 
-def _mask(share: Share) -> bytes:
-    """Return one byte per shard: 1 if the shard belongs to the share, otherwise 0."""
+def _mask(own_shards: OwnShards) -> bytes:
+    """Return one byte per shard: 1 if the shard is the node's own, otherwise 0."""
     mask = bytearray(SHARDS)
-    for shard in share.shards:
+    for shard in own_shards.shards:
         mask[shard] = 1
     return bytes(mask)

@@ -95,4 +95,4 @@ def needing_jobs(
 
 def slot_runs(sql: apsw.Cursor, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
     """See NeedsStore.slot_runs."""
-    return needs.by_place(sql.execute(_SLOT_RUNS, (rows.json_list(wanted),)), len(wanted))
+    return needs.by_position(sql.execute(_SLOT_RUNS, (rows.json_list(wanted),)), len(wanted))

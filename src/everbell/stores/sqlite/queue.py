@@ -3,7 +3,7 @@
 A project's *queue* is its queued runs that are due, oldest first. After its first page, it is read
 in *parts* of about ``SCAN_MAX`` runs, because other writes wait meanwhile. One call reads at most
 two parts of a queue: the first one, and the one after the position where the previous call stopped.
-A *traversal* is the calls that it takes to reach the end of every queue in this way.
+So a full scan of all queues can take several calls.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import apsw
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS
-from everbell.stores import conditions, places, rows, selection, waiting
+from everbell.stores import conditions, permits, rows, selection, waiting
 from everbell.stores.dialect import SQLITE
 from everbell.stores.selection import BEGIN, ORDER, Candidate, Key, Position, SelectedRuns
 from everbell.stores.sql import named
@@ -32,7 +32,7 @@ _NO_LANE = -1
 _IS_TAKEABLE = f"{conditions.TAKEABLE} AND {MATCHES_LABELS}"
 # The index of the queue doesn't have the attempt. Most jobs have no retry, which is cheaper to see.
 _IS_RETRY = f"""(
-    EXISTS (SELECT 1 FROM runs WHERE job_id = scanned.job_id AND {places.IS_QUEUED_RETRY})
+    EXISTS (SELECT 1 FROM runs WHERE job_id = scanned.job_id AND {permits.IS_QUEUED_RETRY})
     AND 1 < (
         SELECT attempt FROM runs
         WHERE ({rows.KEY}) = (scanned.slot_us, scanned.job_id, scanned.trigger_id)
@@ -66,20 +66,20 @@ _MAY_FIT = f"""
     AND (
         attempt > 1
         OR coalesce(
-            {conditions.MAX_ACTIVE} > {places.queued_retries_of_job(SQLITE, "jobs.id")}, true
+            {conditions.MAX_ACTIVE} > {permits.queued_retries_of_job(SQLITE, "jobs.id")}, true
         )
     )
 """
 """Whether a run, which is joined with ``jobs``, is worth reading in a later page."""
 
 
-class Traversal(NamedTuple):
+class FullScan(NamedTuple):
     """How far the long queues have been read. A store keeps this between calls."""
 
     positions: dict[int, Position]
     """Where the previous call stopped, for each project with a long queue."""
     unfinished: frozenset[int] = frozenset()
-    """The projects whose queues this traversal hasn't read to their end. Others start again."""
+    """The projects whose queues this full scan hasn't read to their end. Others start again."""
 
 
 def _candidates_query(keys: str, condition: str = "true") -> str:
@@ -168,7 +168,7 @@ _NEXT_PROJECT = """
 class RunSelector:
     """Selects runs within the capacity of jobs, shared limits and the node; use one per call.
 
-    ``traversal``: that of the previous call; ``startable`` replaces it for the next call.
+    ``full_scan``: that of the previous call; ``startable`` replaces it for the next call.
     ``labels``: those of the node; None = it may run any job.
     """
 
@@ -176,33 +176,32 @@ class RunSelector:
         self,
         sql: apsw.Cursor,
         now_us: int,
-        room: Capacity | None,
-        traversal: Traversal,
+        capacity: Capacity | None,
+        full_scan: FullScan,
         labels: Collection[str] | None,
     ) -> None:
         self._sql = sql.connection.cursor()
         self._now_us = now_us
-        self._selection = SelectedRuns(room, now_us)
-        self.traversal = traversal
+        self._selection = SelectedRuns(capacity, now_us)
+        self.full_scan = full_scan
         self._positions: dict[int, Position] = {}
         self._labels_json = optional_json(labels)
 
     def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[Key]:
         """Return the keys of queued runs that can start, in the order of their turns."""
         queues = self._all() if keys is None else self._by_keys(keys)
-        chosen = list(islice(round_robin(queues, self._selection.room), limit))
+        chosen = list(islice(round_robin(queues, self._selection.capacity), limit))
         if keys is None:
             with_more = frozenset(self._positions)
-            unfinished = (
-                self.traversal.unfinished or with_more
-            )  # an empty set begins a new traversal
-            self.traversal = Traversal(self._positions, unfinished & with_more)
+            # An empty set begins a new full scan.
+            unfinished = self.full_scan.unfinished or with_more
+            self.full_scan = FullScan(self._positions, unfinished & with_more)
         return chosen
 
     def _all(self) -> Iterator[ProjectQueue[Key]]:
         for project_id, due_us in sorted(self._first_due_us().items()):
-            if project_id in self.traversal.positions:  # it stays if this call doesn't get that far
-                self._positions[project_id] = self.traversal.positions[project_id]
+            if project_id in self.full_scan.positions:  # it stays if this call doesn't get that far
+                self._positions[project_id] = self.full_scan.positions[project_id]
             yield ProjectQueue(project_id, due_us, self._select(self._queue(project_id)))
 
     def _first_due_us(self) -> dict[int, int]:
@@ -266,7 +265,7 @@ class RunSelector:
     def _query(self, name: _QueryName, project_id: int, after: Position) -> tuple[Any, ...]:
         """Return the arguments for ``execute``, for a query that leaves out the full lanes."""
         lanes = self._selection.full_lanes(project_id)
-        if self._selection.room.is_full(project_id):
+        if self._selection.capacity.is_full(project_id):
             queries = _ONLY_LANES
             lanes = [_NO_LANE if ALERTS in lanes else ALERTS]  # alerts have their own capacity
         else:

@@ -74,7 +74,7 @@ class SqliteStore(SqlStore):
         super().__init__(writer, reader)
         self._readers = [reader]
         self._new_reader = new_reader
-        self._traversal = queue.Traversal(positions={})
+        self._full_scan = queue.FullScan(positions={})
         self._presence = presence
         self._watch: WriteWatch | None = None
         # The rows that this node's heartbeats have changed. `watch_writes` ignores them.
@@ -211,15 +211,15 @@ class SqliteStore(SqlStore):
         limit: int,
         keys: Sequence[RunKey] | None = None,
         *,
-        room: Capacity | None = None,
+        capacity: Capacity | None = None,
         labels: Collection[str] | None = None,
     ) -> list[Run]:
         """See RunStore."""
 
         def take(sql: apsw.Cursor) -> list[Run]:
-            selector = queue.RunSelector(sql, now_us, room, self._traversal, labels)
+            selector = queue.RunSelector(sql, now_us, capacity, self._full_scan, labels)
             chosen = selector.startable(limit, keys)
-            self._traversal = selector.traversal
+            self._full_scan = selector.full_scan
             return claims.take_queued(sql, node, now_us, chosen)
 
         return await self._writer.call(take)
@@ -227,7 +227,7 @@ class SqliteStore(SqlStore):
     @property
     def is_queue_searched(self) -> bool:
         """See RunStore."""
-        return not self._traversal.unfinished
+        return not self._full_scan.unfinished
 
     # --- cluster ---
 

@@ -11,7 +11,7 @@ from everbell.core.health.pauses import note_resumed
 from everbell.core.lookup import node_names, nodes_without_history_until_us
 from everbell.domain.agents.agents import latest_sessions, serves
 from everbell.domain.cluster.cluster_warnings import group_of, notices
-from everbell.domain.cluster.placement import SHARDS, places, ratio
+from everbell.domain.cluster.placement import SHARDS, capacities_of, ratio
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Record
@@ -96,7 +96,7 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
     now_us = services.clock.now_us()
     alive_ids = {node.id for node in nodes if node.state not in _GONE}
     shards, weights = _owned(assignment, loads)
-    able = [place for place in places(nodes, now_us) if place.capacity > 0]
+    able = [place for place in capacities_of(nodes, now_us) if place.capacity > 0]
     load_ratio = ratio(able, loads, assignment.owners) if assignment.owners and able else math.inf
     processes = []
     for node in nodes:

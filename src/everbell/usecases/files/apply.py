@@ -227,7 +227,7 @@ async def _plan(
     # 2. Check the steps together.
     approval = await approve(services, actor, [_as_edit(step) for step in steps])
     if is_applied:
-        await control.record_rises(services, approval.raised_jobs)
+        await control.record_escalations(services, approval.raised_jobs)
     approved = zip(steps, approval.definitions, strict=True)
     steps = [_with_definition(step, definition) for step, definition in approved]
     await services.offload.run(_check_jobs, services, steps)

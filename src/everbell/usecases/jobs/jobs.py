@@ -152,7 +152,7 @@ async def _approve_and_record(
 ) -> list[Definition | None]:
     """Return the definitions to store, after recording whose rights rise. Raises as ``approve``."""
     approval = await approve(services, actor, edits)
-    await control.record_rises(services, approval.raised_jobs)
+    await control.record_escalations(services, approval.raised_jobs)
     return approval.definitions
 
 

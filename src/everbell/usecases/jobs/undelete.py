@@ -32,7 +32,7 @@ async def undelete(
     actor.require("write")
     deleted = await _find(services, actor, key, project)
     approval = await _approve(services, actor, deleted)
-    await control.record_rises(services, approval.raised_jobs)
+    await control.record_escalations(services, approval.raised_jobs)
     approved = cast("Definition", approval.definitions[0])  # only a deletion has none
     draft = Draft(
         definition=approved, project=deleted.project_id, enabled=False, may_have_ended=True

@@ -17,7 +17,7 @@ _RUNS_MAX = 1000
 async def waiting_retry_notes(services: Services, job: Job) -> tuple[str, ...]:
     """Return a note if runs of the job wait for their next attempt. Raises StoreError."""
     now_us = services.clock.now_us()
-    where = RunFilter(job_id=job.id, future=None).only_with_place()
+    where = RunFilter(job_id=job.id, future=None).only_with_permit()
     runs = await services.store.list_runs(where, _RUNS_MAX)
     count = sum(run.attempt > 1 and waits(run, now_us) for run in runs)
     if not count:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
+from everbell.core.batching.store import SHARED_READS
 from everbell.core.projects import read_hint_project
 from everbell.core.waiting import full_limit, has_full_shared_limit, lingering_text
 from everbell.domain.alerts.alerts import is_alert
@@ -42,14 +43,10 @@ SOON_US = 2 * US
 """A run that is due within this time isn't described as waiting for its time."""
 NAMED_MAX = 3
 """How many of the earlier runs that a run waits for are named."""
-PLACES_READ = 10
+PERMITS_READ = 10
 """How many more runs than its ``max_running`` are read of a job, because some may not count."""
 JOBS_MAX = 200
 """For how many jobs of a list the causes are looked up. Each job can take a query."""
-_READ_ONCE = frozenset(
-    {"blocked_lanes", "current_nodes", "list_holds", "list_limits", "list_lingering", "list_nodes"}
-)
-"""The reads of the store whose answers serve the runs of all jobs."""
 
 
 class Explanation(NamedTuple):
@@ -85,9 +82,9 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
         code = next_attempt_code(run) if run.attempt > 1 else Delay.START_TIME
         return Explanation(await _start_text(store, run, job), put_off, code=code)
     obstacle = await _obstacle(store, run, job, now_us)
-    needs_place = run.state == "queued" and obstacle.wait in (Wait.OVERLAP, Wait.SHARED_LIMIT)
-    # If a node has claimed the run since the caller read it, the run itself has that place.
-    if needs_place and await _has_left_queue(store, run.key):
+    needs_permit = run.state == "queued" and obstacle.wait in (Wait.OVERLAP, Wait.SHARED_LIMIT)
+    # If a node has claimed the run since the caller read it, the run itself has that permit.
+    if needs_permit and await _has_left_queue(store, run.key):
         obstacle = Explanation("")
     return _with_time_of_retry(run, _or_stored(run, job, obstacle, now_us))
 
@@ -103,7 +100,7 @@ async def _unreadable_input_text(store: Store, run: Run) -> str:
 
 
 class _ReadOnce:
-    """Wraps a store, and repeats the first answers of the reads in ``_READ_ONCE``."""
+    """Wraps a store, and repeats the first answers of the reads in ``SHARED_READS``."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -111,7 +108,7 @@ class _ReadOnce:
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._store, name)
-        if name not in _READ_ONCE:
+        if name not in SHARED_READS:
             return method
 
         async def read(*arguments: Any) -> Any:
@@ -127,7 +124,7 @@ class DueRuns:
     """Explains many runs that are due and haven't started; use one object per request."""
 
     def __init__(self, services: Services) -> None:
-        self._store = cast("Store", _ReadOnce(services.store))
+        self._store: Store = _ReadOnce(services.store)
         self._now_us = services.clock.now_us()
         self._causes: dict[tuple[Any, ...], Explanation] = {}
 
@@ -302,14 +299,14 @@ def _may_be_test(run: Run, job: Job) -> bool:
 
 
 async def _runs_in_the_way(store: Store, run: Run, job: Job, now_us: int) -> list[str]:
-    """Return the ids of the runs that have the job's places, if none is left for this run."""
+    """Return the ids of the runs that have the job's permits, if none is left for this run."""
     limit = job.definition.active_limit
     if limit is None:
         return []
     if _may_be_test(run, job) and not await store.read_input(run.key):
         return []  # a test message doesn't wait for the alert's other messages
-    where = RunFilter(job_id=job.id, future=None).only_with_place()
-    others = await store.list_runs(where, limit + PLACES_READ)
+    where = RunFilter(job_id=job.id, future=None).only_with_permit()
+    others = await store.list_runs(where, limit + PERMITS_READ)
     if run.attempt > 1:
         others = [other for other in others if other.state in ACTIVE and other.due_us <= now_us]
     # A slot that is claimed ahead of its time may have ended before anyone has read this.

@@ -8,7 +8,7 @@ from everbell.domain.job import LIMIT_NAME, Job
 from everbell.domain.ledger.marks import STATES
 from everbell.domain.records import Limit, Project
 from everbell.domain.run import Run
-from everbell.domain.runs.run_rules import has_place
+from everbell.domain.runs.run_rules import has_permit
 from everbell.ports.observer import Change
 from everbell.ports.store import Page, RunFilter
 from everbell.usecases.audit import audited_store
@@ -40,7 +40,7 @@ async def get(
 
 
 async def open_runs(services: Services, actor: Actor) -> list[tuple[Run, Job]]:
-    """Return the runs that have a place or are due, of jobs that have limits, oldest first.
+    """Return the runs that have a permit or are due, of jobs that have limits, oldest first.
 
     Only the newest ``OPEN_MAX`` unfinished runs are searched.
     """
@@ -51,7 +51,7 @@ async def open_runs(services: Services, actor: Actor) -> list[tuple[Run, Job]]:
     runs = await services.store.list_runs(where, OPEN_MAX)
     stored = await services.store.get_jobs(list({run.key.job_id for run in runs}))
     limited = {job.id: job for job in stored if job.definition.limits}
-    due = (run for run in reversed(runs) if has_place(run) or run.due_us <= now_us)
+    due = (run for run in reversed(runs) if has_permit(run) or run.due_us <= now_us)
     return [(run, limited[run.key.job_id]) for run in due if run.key.job_id in limited]
 
 

@@ -1,7 +1,8 @@
 """Decides whether an actor may make a change, with all that it does to chains.
 
 A change can raise the rights that a job takes, and those of the jobs before it in a chain. That is
-a *rise*. Users who then lose control of a job must lose its URL too, and their runs' input.
+a privilege escalation. Users who then lose control of a job must lose its URL too, and their runs'
+input.
 
 For example, Ann lacks the scope ``exec``, and has created a callback with a start URL. An
 administrator lets a command follow that callback. Ann could now feed the command through the URL,
@@ -53,15 +54,15 @@ class Approval(Record, frozen=True):
 
     ``definitions``: one for each edit, in order; None for a deletion. Each has the rights of its
     author, and a new URL if users lose control of its job.
-    ``raised_jobs``: the jobs of which users lose control. Pass them to ``control.record_rises``
-    before you store the change.
+    ``raised_jobs``: the jobs of which users lose control. Pass them to
+    ``control.record_escalations`` before you store the change.
     """
 
     definitions: list[Definition | None]
     raised_jobs: list[Job]
 
 
-class _Rise(Record, frozen=True):
+class _Escalation(Record, frozen=True):
     """The rights that a stored job takes before and after a change."""
 
     job: Job
@@ -107,22 +108,22 @@ class _ProjectChange:
     async def approve(self, requested: Sequence[Edit]) -> Approval:
         """Check the edits of this project. Raises ForbiddenError, ConflictError."""
         edits = await self._authorize(requested)
-        rises = await self._find_rises(edits)
-        exposed = [rise for rise in rises if self._exposes_url(rise)]
-        for rise in exposed:
-            if not rise.is_edited:  # only a job that is stored anyway can get a new URL
-                raise _exposed_url_error(rise.job)
-        for rise in rises:
-            await _refuse_runs_with_input(self._services, rise.job)
+        escalations = await self._find_escalations(edits)
+        exposed = [escalation for escalation in escalations if self._exposes_url(escalation)]
+        for escalation in exposed:
+            if not escalation.is_edited:  # only a job that is stored anyway can get a new URL
+                raise _exposed_url_error(escalation.job)
+        for escalation in escalations:
+            await _refuse_runs_with_input(self._services, escalation.job)
 
-        exposed_ids = {rise.job.id for rise in exposed}
+        exposed_ids = {escalation.job.id for escalation in exposed}
         definitions: list[Definition | None] = []
         for stored, new in edits:
             if stored is not None and new is not None and stored.id in exposed_ids:
                 definitions.append(with_new_url(new, stored.definition))
             else:
                 definitions.append(new)
-        return Approval(definitions, [rise.job for rise in rises])
+        return Approval(definitions, [escalation.job for escalation in escalations])
 
     # 1. The actor's rights over the edited jobs --------------------------------------------------
 
@@ -157,7 +158,7 @@ class _ProjectChange:
 
     # 2. What other users lose --------------------------------------------------------------------
 
-    async def _find_rises(self, edits: Sequence[Edit]) -> list[_Rise]:
+    async def _find_escalations(self, edits: Sequence[Edit]) -> list[_Escalation]:
         """Return the jobs that some user can control now, but not after the edits.
 
         Raises ForbiddenError if the actor lacks the rights of a job that it changes indirectly, and
@@ -178,21 +179,21 @@ class _ProjectChange:
                 self._refuse_alert(new, Rights.ORDINARY, await chains_after.present_rights(new))
 
         new_by_id = {stored.id: new for stored, new in all_edits if stored is not None}
-        rises = []
+        escalations = []
         for job in await _leading_to(self._store, self._project_id, [*causes, *edits_of_copies]):
             new = new_by_id.get(job.id, job.definition)
             if new is None:  # the job is deleted
                 continue
             await self._check_present_chain(job.definition, new, chains_after)
-            rise = _Rise(
+            escalation = _Escalation(
                 job,
                 is_edited=job.id in new_by_id,
                 before=await self._chains_before.rights(job.definition),
                 after=await chains_after.rights(new),
             )
-            if self._does_user_lose(rise, "write", "run"):
-                rises.append(rise)
-        return rises
+            if self._does_user_lose(escalation, "write", "run"):
+                escalations.append(escalation)
+        return escalations
 
     async def _read_limited_users(self) -> list[User]:
         """Return the limited users; one whose ``exec`` has no effect counts without it too."""
@@ -228,17 +229,19 @@ class _ProjectChange:
                 hint="start the command after the job itself: `--then COMMAND:failure`",
             )
 
-    def _does_user_lose(self, rise: _Rise, *scopes: Scope) -> bool:
+    def _does_user_lose(self, escalation: _Escalation, *scopes: Scope) -> bool:
         """Return whether a user with one of the scopes loses control of a job."""
         return any(
-            rise.before <= user.rights < rise.after and user.has(*scopes)
+            escalation.before <= user.rights < escalation.after and user.has(*scopes)
             for user in self._limited_users
         )
 
-    def _exposes_url(self, rise: _Rise) -> bool:
+    def _exposes_url(self, escalation: _Escalation) -> bool:
         """Return whether a user who loses control of a job may know its URL."""
-        has_url = bool(kind_of_url(rise.job.definition))
-        return has_url and self._does_user_lose(rise, "write")  # only that scope shows the URL
+        has_url = bool(kind_of_url(escalation.job.definition))
+        return has_url and self._does_user_lose(
+            escalation, "write"
+        )  # only that scope shows the URL
 
 
 def _without_old_link_rights(edit: Edit) -> Edit:

@@ -90,7 +90,7 @@ async def require_for_retry(store: Store, actor: Actor, job: Job, run: Run) -> N
         await require(store, actor, [job])
 
 
-async def record_rises(services: Services, jobs: Sequence[Job]) -> None:
+async def record_escalations(services: Services, jobs: Sequence[Job]) -> None:
     """Store that users lose control of these jobs now. Raises StoreError."""
     for job in jobs:
         now_us = services.clock.now_us()

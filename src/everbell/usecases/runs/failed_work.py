@@ -25,7 +25,7 @@ from everbell.domain.runs.owed import EARLIER, SCHEDULED, OwedSlot, includes_slo
 from everbell.domain.runs.work import FailedCount, FailedWork, Obstacle, listing_of, obstacles
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
-from everbell.ports.work import Place, WorkFilter
+from everbell.ports.work import WorkFilter, WorkPosition
 from everbell.shapes.failed_work import ExpiredWorkOut, FailedCountOut
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health.job_health import CURRENT_S
@@ -275,7 +275,7 @@ async def scan(
         added += await audited.add_failures([(run.key, listings[run.key]) for run in runs])
     if len(page) < PAGE:
         return Handled(added, None)
-    return Handled(added, cursor._replace(after=Place(0, page[-1].key)))
+    return Handled(added, cursor._replace(after=WorkPosition(0, page[-1].key)))
 
 
 async def _page(
@@ -288,7 +288,7 @@ async def _page(
     page = fitting(listed[:limit], lambda work: work.input_bytes, max_bytes)
     if len(page) == len(listed):
         return page, None
-    return page, cursor._replace(after=Place(page[-1].failed_us, page[-1].key))
+    return page, cursor._replace(after=WorkPosition(page[-1].failed_us, page[-1].key))
 
 
 async def _choose(

@@ -34,7 +34,7 @@ async def stop_runs(
     copies = await jobs.copies(services, job) if job.definition.on_each else ()
     keys: list[RunKey] = []
     for job_or_copy in (job, *copies):
-        where = RunFilter(job_id=job_or_copy.id, to_us=until_us, future=None).only_with_place()
+        where = RunFilter(job_id=job_or_copy.id, to_us=until_us, future=None).only_with_permit()
         before = None
         while page := await services.store.list_runs(where, PAGE, before):
             keys += [run.key for run in page]

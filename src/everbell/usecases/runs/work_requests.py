@@ -19,7 +19,7 @@ from everbell.domain.runs.owed import EarlierSlots, OwedSlot, SlotGroup, merged_
 from everbell.domain.runs.work import FailedWork, Obstacle
 from everbell.ports.observer import Change
 from everbell.ports.store import Store
-from everbell.ports.work import Place, WorkFilter
+from everbell.ports.work import WorkFilter, WorkPosition
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
@@ -39,7 +39,7 @@ class Cursor(NamedTuple):
     """How far a pass over the list has come. It ignores what has failed after ``until_us``."""
 
     until_us: int
-    after: Place | None = None
+    after: WorkPosition | None = None
     slots_from: Position | None = None
     """Set once the pass has finished the listed work, and continues with owed slots."""
 
@@ -48,8 +48,8 @@ class Cursor(NamedTuple):
         """The cursor as callers send it back."""
         if self.slots_from is not None:
             return f"{self.until_us}_s{self.slots_from.job_id}_{self.slots_from.slot_us}"
-        place = "" if self.after is None else f"_{self.after.failed_us}_{self.after.key.id}"
-        return f"{self.until_us}{place}"
+        position = "" if self.after is None else f"_{self.after.failed_us}_{self.after.key.id}"
+        return f"{self.until_us}{position}"
 
     @classmethod
     def parse(cls, text: str | None, now_us: int) -> Cursor:
@@ -61,7 +61,7 @@ class Cursor(NamedTuple):
             hint = "send `next` from the last response"
             raise ValidationError.of(FieldProblem("/cursor", "can't be read", hint=hint))
         until_us, failed_us, run_id, job_id, slot_us = match.groups()
-        after = Place(int(failed_us), RunKey.parse(run_id)) if failed_us else None
+        after = WorkPosition(int(failed_us), RunKey.parse(run_id)) if failed_us else None
         slots_from = Position(int(job_id), int(slot_us)) if job_id else None
         return cls(int(until_us), after, slots_from)
 
@@ -128,10 +128,10 @@ async def work_filter(services: Services, actor: Actor, selection: WorkSelection
         where = replace(where, job_ids=tuple({*job_ids, *copy_ids}))
     if run_ids is not None:
         keys = [RunKey.parse(run_id) for run_id in run_ids]
-        for place, key in enumerate(keys):
+        for index, key in enumerate(keys):
             with suppress(NotFoundError):  # the first run may have left the history before a retry
                 run = await services.store.get_run(key)
-                keys[place] = await work_key(services.store, run)
+                keys[index] = await work_key(services.store, run)
         where = replace(where, keys=tuple(keys))
     return where
 

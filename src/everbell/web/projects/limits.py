@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Job
 from everbell.domain.run import Run
-from everbell.domain.runs.run_rules import has_place
+from everbell.domain.runs.run_rules import has_permit
 from everbell.usecases.projects import limits
 from everbell.web.lists import project_field, project_of, show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
@@ -22,7 +22,7 @@ async def list_limits(visit: Visit) -> Response:
     if listed_limits:
         for run, job in await limits.open_runs(visit.services, visit.actor):
             for name in job.definition.limits:
-                is_waiting = not has_place(run)
+                is_waiting = not has_permit(run)
                 runs.setdefault((job.project_id, name, is_waiting), []).append((run, job))
     owners = (limit.project_id for limit in listed_limits)
     return await show_list(visit, "limits.html", total, owners, limits=listed_limits, runs=runs)

@@ -18,9 +18,9 @@ from everbell.domain.cluster.placement import (
     UNEVEN,
     UNKNOWN_S,
     NodeCapacity,
+    capacities_of,
     capacity,
     place,
-    places,
     ratio,
     shard_of,
     spread,
@@ -137,16 +137,16 @@ def test_noise_changes_no_capacity() -> None:
 def test_a_killed_node_makes_room_for_its_successor_before_its_lease_is_over() -> None:
     old = node(id="old", started_us=NOW - 60 * US, heartbeat_us=NOW - 3 * US)
     new = node(id="new", started_us=NOW - US)
-    assert [(it.id, it.capacity > 0) for it in places([new, old], NOW)] == [
+    assert [(it.id, it.capacity > 0) for it in capacities_of([new, old], NOW)] == [
         ("new", True),
         ("old", False),
     ]
     twin = msgspec.structs.replace(old, heartbeat_us=NOW)
-    assert all(it.capacity > 0 for it in places([new, twin], NOW))
+    assert all(it.capacity > 0 for it in capacities_of([new, twin], NOW))
 
 
 def test_a_node_whose_lease_is_over_has_no_capacity() -> None:
-    assert places([node(lease_until_us=NOW - 1)], NOW)[0].capacity == 0
+    assert capacities_of([node(lease_until_us=NOW - 1)], NOW)[0].capacity == 0
 
 
 def test_no_shard_has_an_owner_without_capacity() -> None:
@@ -335,7 +335,7 @@ def test_nodes_of_one_host_share_what_they_measured_and_a_new_one_believes_the_o
     new = node(id="c", name="c", machine_cpu=0.0, started_us=NOW - US // 2, heartbeat_us=NOW)
     far = node(id="d", name="d", host="far", machine_cpu=0.0)
     dead = node(id="e", name="e", state="dead", machine_cpu=0.0)
-    found = {it.id: it.capacity for it in places([old, other, new, far, dead], NOW)}
+    found = {it.id: it.capacity for it in capacities_of([old, other, new, far, dead], NOW)}
     assert found["a"] == found["b"] == found["c"] == capacity(node(machine_cpu=92.0))
     assert found["d"] == capacity(node(machine_cpu=0.0))
     assert found["e"] == 0
@@ -347,9 +347,9 @@ def test_nodes_that_all_just_started_are_equal_whatever_they_measured() -> None:
         node(id=name, name=name, machine_cpu=cpu, **young)
         for name, cpu in (("a", 0.0), ("b", 50.0), ("c", 100.0))
     ]
-    assert {it.capacity for it in places(nodes, NOW)} == {capacity(node(machine_cpu=0.0))}
+    assert {it.capacity for it in capacities_of(nodes, NOW)} == {capacity(node(machine_cpu=0.0))}
     short = node(machine_cpu=100.0, memory_free_bytes=1, **young)
-    assert places([short], NOW)[0].capacity < capacity(node())
+    assert capacities_of([short], NOW)[0].capacity < capacity(node())
 
 
 def test_jobs_that_are_new_are_on_all_nodes_although_these_came_one_after_the_other() -> None:

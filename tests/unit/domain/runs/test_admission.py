@@ -73,7 +73,10 @@ def test_no_limit_is_exceeded_and_all_is_given_back(events):
         assert sum(step.connection is not None for step in taken) <= 4
         assert sum(step.needs_thread for step in taken) <= 1
         assert max(Counter(step.lane.project_id for step in taken).values(), default=0) <= 4
-        assert len({permit.ticket for permit in permits if permit.step.origin == "http://a"}) <= 3
+        assert (
+            len({permit.request_permit for permit in permits if permit.step.origin == "http://a"})
+            <= 3
+        )
     for permit in permits:
         admission.release(permit)
     capacity = admission.capacity
@@ -155,8 +158,8 @@ def limited(**limits):
 
 
 def send(admission, permit, now_s, *, has_failed):
-    permit.ticket.on_sent(now_s)
-    permit.ticket.on_result(now_s, has_failed=has_failed)
+    permit.request_permit.on_sent(now_s)
+    permit.request_permit.on_result(now_s, has_failed=has_failed)
     admission.release(permit)
 
 
@@ -189,22 +192,22 @@ def test_a_token_is_reserved_until_its_request_is_sent_or_given_up():
     assert admission.refusal(to("a"), 0.25) == Refusal(wait=Wait.RATE, ask_again_s=0.25)
     admission.release(unused)
     assert len(fill(admission, to("a"), 0.25)) == 1
-    assert waiting.ticket.absent == {waiting.key}
+    assert waiting.request_permit.absent == {waiting.key}
 
 
-def test_runs_share_a_ticket_only_with_their_own_batch_until_it_is_full_or_sent():
+def test_runs_share_a_request_permit_only_with_their_own_batch_until_it_is_full_or_sent():
     admission, _ = limited(rate=2, burst=2, batch_max=3)
     batched = steps(HttpAction(url="http://a/", batch=True))
     assert admission.startable_soon(batched, 0.0) == 3 * (2 + 2 * SOON_S)
-    tickets = Counter(permit.ticket for permit in fill(admission, batched))
-    assert list(tickets.values()) == [3, 3]
+    request_permits = Counter(permit.request_permit for permit in fill(admission, batched))
+    assert list(request_permits.values()) == [3, 3]
 
     admission, _ = limited(rate=1, burst=1, batch_max=3)
     first = admission.admit(RunKey(0, 1), batched[0], 0.0)
     assert admission.refusal(batched, 0.0) is None
     for other in ({"url": "http://a/other"}, {"url": "http://a/", "success": ("204",)}):
         assert admission.refusal(steps(HttpAction(**other, batch=True)), 0.0).wait is Wait.RATE
-    first.ticket.on_sent(0.0)
+    first.request_permit.on_sent(0.0)
     assert admission.refusal(batched, 0.0).wait is Wait.RATE
 
 

@@ -122,13 +122,13 @@ def test_offers_that_wait_are_bounded():
     virtually(story())
 
 
-def intake(queue: Queue, room: int) -> tuple[Intake, list[RunKey]]:
+def intake(queue: Queue, capacity: int) -> tuple[Intake, list[RunKey]]:
     claimed: list[RunKey] = []
 
     async def claim(keys):
         claimed.extend(keys)
 
-    one = Intake(SimClock(BASE_US), queue, room=lambda: room, claim_offered=claim)
+    one = Intake(SimClock(BASE_US), queue, offers_wanted=lambda: capacity, claim_offered=claim)
     one.start(failed)
     return one, claimed
 
@@ -152,7 +152,7 @@ def test_what_comes_when_there_is_no_room_any_more_is_offered_to_others():
         queue = Queue()
         one, claimed = intake(queue, 7)
         rooms = [7, 0]
-        one._room = lambda: rooms.pop(0) if len(rooms) > 1 else rooms[0]
+        one._offers_wanted = lambda: rooms.pop(0) if len(rooms) > 1 else rooms[0]
         queue.offered = [tuple(KEYS)]
         await passes(3)
         assert (claimed, queue.offered, queue.done_ids) == ([], [tuple(KEYS)], ["1"])

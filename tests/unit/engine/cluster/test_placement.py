@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.cluster.placement import SHARDS, places
+from everbell.domain.cluster.placement import SHARDS, capacities_of
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import Claim, Decision
 from everbell.domain.records import AGENT_ROLES, Node
@@ -17,7 +17,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.engine.base.loads import Loads
 from everbell.engine.cluster.assigner import REPORT_S, STEADY_S
 from everbell.engine.cluster.placement import Placement
-from everbell.ports.cluster import ShardAssignment, Share
+from everbell.ports.cluster import OwnShards, ShardAssignment
 from everbell.ports.store import Finish
 from support import small_cluster
 from support.engine_bench import passes
@@ -84,7 +84,7 @@ class Cluster:
             loads=self.loads[node_id],
             node_id=lambda: node_id,
             is_scheduler=True,
-            on_share=Mock(),
+            on_shards=Mock(),
             behind_us=750_000,
             handover_s=2.0,
             on_nodes_seen=self.seen.append,
@@ -119,7 +119,7 @@ class Cluster:
     def owned(self) -> dict[str, int]:
         found = {}
         for node_id, one in self.placements.items():
-            found[node_id] = SHARDS if one.share is None else len(one.share.shards)
+            found[node_id] = SHARDS if one.own_shards is None else len(one.own_shards.shards)
         return found
 
 
@@ -132,7 +132,7 @@ async def test_a_node_that_is_alone_takes_everything_and_writes_nothing(cluster:
     one = await cluster.start("a")
     cluster.loads["a"].decided([decision(5, 60.0)])
     await cluster.steps(30)
-    assert one.share is None
+    assert one.own_shards is None
     assert await cluster.store.get_assignment() == ShardAssignment()
     assert await cluster.store.shard_loads() == {}
 
@@ -145,9 +145,9 @@ async def test_three_nodes_share_evenly_and_their_shards_are_disjoint(cluster: C
     assert all(count in {341, 342} for count in cluster.owned().values())
     shards: Counter[int] = Counter()
     for one in cluster.placements.values():
-        assert one.share is not None
-        assert one.share.behind_us == 750_000
-        shards.update(one.share.shards)
+        assert one.own_shards is not None
+        assert one.own_shards.behind_us == 750_000
+        shards.update(one.own_shards.shards)
     assert set(shards.values()) == {1}
 
 
@@ -213,15 +213,15 @@ async def test_a_node_decides_shards_that_it_lost_until_the_last_handover_ends(
     a = await cluster.start("a")
     await cluster.start("b")
     await cluster.steps(5)
-    set_share, had = a._on_share, a.share
+    set_shards, had = a._on_shards, a.own_shards
     for node_id in "cd":
         await cluster.start(node_id)
         await cluster.steps(1)
-        set_share.assert_called_with(had)
+        set_shards.assert_called_with(had)
     cluster.loads["a"].decided([decision(shard, 1.0) for shard in had.shards])
     await cluster.steps(2)
-    set_share.assert_called_with(a.share)
-    assert len(a.share.shards) == len(cluster.loads["a"]) == SHARDS // 4
+    set_shards.assert_called_with(a.own_shards)
+    assert len(a.own_shards.shards) == len(cluster.loads["a"]) == SHARDS // 4
 
 
 async def test_all_nodes_serve_the_shards_of_a_dead_node_until_they_are_reassigned(
@@ -235,8 +235,8 @@ async def test_all_nodes_serve_the_shards_of_a_dead_node_until_they_are_reassign
     await cluster.kill("a")
     c = cluster.placements["c"]
     await c.step()  # the younger one looks first: it can't deal
-    assert c.share is not None
-    assert lost <= set(c.share.shards)
+    assert c.own_shards is not None
+    assert lost <= set(c.own_shards.shards)
     await cluster.steps(2)
     assert cluster.owned() == {"b": 512, "c": 512}
     moved = (await cluster.store.get_assignment()).owners
@@ -249,7 +249,7 @@ async def test_the_last_one_left_takes_everything(cluster: Cluster) -> None:
     await cluster.steps(3)
     await cluster.kill("a")
     await cluster.steps(1)
-    assert cluster.placements["b"].share is None
+    assert cluster.placements["b"].own_shards is None
 
 
 async def test_a_restarted_node_gets_its_shards_back(cluster: Cluster) -> None:
@@ -284,7 +284,7 @@ async def test_nodes_that_take_nothing_own_nothing_and_get_it_back(
     owners = (await cluster.store.get_assignment()).owners
     assert Counter(owners) == {"a": 512, "c": 512}
     if how != "worker":
-        assert cluster.placements["b"].share == Share(shards=(), behind_us=750_000)
+        assert cluster.placements["b"].own_shards == OwnShards(shards=(), behind_us=750_000)
     await cluster.beat("b", state="up", roles=("scheduler",))
     await cluster.steps(3)
     assert cluster.owned()["b"] == 341
@@ -347,8 +347,8 @@ async def test_of_two_that_deal_at_once_one_wins_and_both_follow(cluster: Cluste
     assert await a.step() < 1.0
     cluster.store.set_assignment = stored  # type: ignore[method-assign]
     await cluster.steps(2)
-    assert a.share is not None
-    assert b.share is not None
+    assert a.own_shards is not None
+    assert b.own_shards is not None
     assert sum(cluster.owned().values()) == SHARDS
 
 
@@ -367,7 +367,7 @@ def test_an_agent_on_the_machine_of_a_node_does_not_change_its_capacity():
         node = replace(node, memory_total_bytes=100, memory_free_bytes=20)
         agent = replace(node, id="z", name=node.host, roles=AGENT_ROLES, memory_free_bytes=0)
         now_us = small.clock.now_us()
-        assert places([node, agent], now_us)[0] == places([node], now_us)[0]
+        assert capacities_of([node, agent], now_us)[0] == capacities_of([node], now_us)[0]
 
     small_cluster.run_on_small_cluster(tell)
 

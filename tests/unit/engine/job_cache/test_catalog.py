@@ -95,7 +95,7 @@ async def test_nothing_is_left_of_a_deleted_project(monkeypatch):
     catalog, store = await catalog_of(3)
     await catalog.load(versions(1, 2))
     catalog.reject(catalog.latest(1), "can't be planned")
-    catalog.foreign.update((2, 3))
+    catalog.unsupported.update((2, 3))
     for job_id in (1, 2, 3):
         await store.delete_job(job_id)
     await store.delete_project(1)

@@ -48,10 +48,10 @@ async def test_a_result_that_is_stored_while_due_jobs_are_read_does_not_skip_a_s
 
 @pytest.mark.parametrize("room", [{"overlap": "allow"}, {"max_running": 100}])
 @on_small_cluster()
-async def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots(small, room):
+async def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots(small, capacity):
     slow_down(small, finish_s=0.2)
     small.script["a", "work"] = [(it / 10 + 0.05, DONE) for it in range(90)] + [(0, DONE)]
-    job = await small.job("a", schedule="@every 2s", anchor_us=BASE_US, **room)
+    job = await small.job("a", schedule="@every 2s", anchor_us=BASE_US, **capacity)
     for _ in range(90):
         await small.start(job)
     await passes(11)

@@ -91,7 +91,7 @@ def test_dropped_runs_do_not_start_and_take_no_room():
     gone, kept = add(one, 1, A), add(one, 2, A)
     gone.phase = "gone"
     one.forget_dropped()
-    assert one.room().taken(1) == 1
+    assert one.capacity().taken(1) == 1
     assert start_next(one) is kept
     assert start_next(one) is None
 
@@ -110,9 +110,9 @@ def test_runs_of_a_lane_in_which_none_starts_should_start_elsewhere():
     start_next(one)
     assert one.find_backlog(STUCK_US) == []
     assert one.find_backlog(2 * STUCK_US - 1) == []
-    assert one.why_crowded(A) is None
+    assert one.backlog_cause(A) is None
     assert numbers(one.find_backlog(2 * STUCK_US)) == [1, 2]
-    assert one.why_crowded(A) is Wait.WORKERS
+    assert one.backlog_cause(A) is Wait.WORKERS
 
 
 def test_so_should_runs_that_wait_long_although_others_of_their_lane_start():
@@ -128,8 +128,8 @@ def test_so_should_runs_that_wait_long_although_others_of_their_lane_start():
 def test_the_room_for_queued_runs_counts_what_waits_and_a_few_runs_ahead():
     one = queue(4, 2)
     add(one, 1, A)
-    room = one.room()
-    assert (room.free_connections, room.free_workers, room.taken(1)) == (2, 4, 1)
+    capacity = one.capacity()
+    assert (capacity.free_connections, capacity.free_workers, capacity.taken(1)) == (2, 4, 1)
     assert one.admission.capacity.taken(1) == 0
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.engine.running.queued_runs import TRAVERSAL_PAUSE_FACTOR
+from everbell.engine.running.queued_runs import SCAN_PAUSE_FACTOR
 from support.engine_bench import passes
 from support.small_cluster import on_small_cluster, run_on_small_cluster
 
-CALLS_IN_TRAVERSAL = 50
+CALLS_IN_SCAN = 50
 CALL_S = 0.005
-TRAVERSAL_S = CALLS_IN_TRAVERSAL * CALL_S
+SCAN_S = CALLS_IN_SCAN * CALL_S
 
 
 def lengthen_queue(small) -> list[int]:
@@ -22,7 +22,7 @@ def lengthen_queue(small) -> list[int]:
     async def take_part(*arguments, **named):
         await passes(CALL_S)
         calls.append(len(calls) + 1)
-        small.store.is_queue_searched = len(calls) % CALLS_IN_TRAVERSAL == 0
+        small.store.is_queue_searched = len(calls) % CALLS_IN_SCAN == 0
         return await take_queued(*arguments, **named) if small.store.is_queue_searched else []
 
     proxy.take_queued = take_part
@@ -34,7 +34,7 @@ async def test_a_search_continues_at_once_until_it_reaches_the_end(small):
     job = await small.job("a")
     lengthen_queue(small)
     await small.start(job)
-    await passes(2 * TRAVERSAL_S)
+    await passes(2 * SCAN_S)
     assert small.calls == [("a", "work", 1)]
 
 
@@ -49,4 +49,4 @@ def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time():
         await passes(30)
         return len(calls) * CALL_S / 30
 
-    assert run_on_small_cluster(tell) == pytest.approx(1 / (1 + TRAVERSAL_PAUSE_FACTOR), abs=0.1)
+    assert run_on_small_cluster(tell) == pytest.approx(1 / (1 + SCAN_PAUSE_FACTOR), abs=0.1)

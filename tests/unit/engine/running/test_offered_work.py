@@ -119,7 +119,7 @@ def test_a_claim_in_progress_is_not_treated_as_lost():
     """The list of claims holds one whose answer is on its way: it would start twice."""
 
     class Late(FakeStore):
-        async def take_queued(self, node, now_us, limit, keys=None, *, room=None, labels=None):
+        async def take_queued(self, node, now_us, limit, keys=None, *, capacity=None, labels=None):
             self.claims = [make_run(node=node)]
             await passes(3)
             return self.claims

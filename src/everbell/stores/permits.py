@@ -1,15 +1,16 @@
-"""Counts the places that runs have under ``max_running`` and under shared limits.
+"""Counts the permits that runs have under ``max_running`` and under shared limits.
 
-A run has a *place* from its first claim until it ends, also between two attempts. Such a *waiting
+A run has a permit from its first claim until it ends, also between two attempts. Such a *waiting
 retry* is either claimed by a node or queued, and both mean the same. Lingering work
-(``stores.waiting``) has a place too.
+(``stores.waiting``) has a permit too.
 
-A run that hasn't had an attempt needs a free place. A retry has its place already, so only work
+A run that hasn't had an attempt needs a free permit. A retry has its permit already, so only work
 that really runs can be in its way, as after a limit was lowered. That is why each count exists in
-two forms. PostgreSQL's ``has_place_in_job`` and ``has_place_in_limits`` have the same rule.
+two forms. The SQL calls a permit a place: PostgreSQL's ``has_place_in_job`` and
+``has_place_in_limits`` have the same rule.
 
-So more runs can have a place than a limit allows. A claimed retry then returns to the queue when it
-is due, instead of starting (``core.waiting.must_queue_again``).
+So more runs can have a permit than a limit allows. A claimed retry then returns to the queue when
+it is due, instead of starting (``core.waiting.must_queue_again``).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ IS_QUEUED_RETRY = "state = 'queued' AND attempt > 1"
 """The condition of the index ``runs_retrying``."""
 SOON_US = 1_000_000
 """A claimed retry that is due within this time counts as executing. Its node may be checking its
-place just now, by a clock that is a little ahead."""
+permit just now, by a clock that is a little ahead."""
 
 
 def _is_executing(now: str) -> str:
@@ -48,7 +49,7 @@ def queued_retries_of_job(dialect: Dialect, job: str) -> str:
 
 
 def first_attempts_of_job(dialect: Dialect, job: str, until: str) -> str:
-    """Return the expression for how many runs of a job are queued without a place, up to a slot.
+    """Return the expression for how many runs of a job are queued without a permit, up to a slot.
 
     Followers whose delay lasts beyond that time don't count (``run_rules.is_delayed_follower``).
     """
@@ -60,18 +61,18 @@ def first_attempts_of_job(dialect: Dialect, job: str, until: str) -> str:
     return f"({queued} - {retries})"
 
 
-def runs_with_place(dialect: Dialect, job: str) -> str:
-    """Return the expression for how many runs of a job have a place; without lingering work."""
+def runs_with_permit(dialect: Dialect, job: str) -> str:
+    """Return the expression for how many runs of a job have a permit; without lingering work."""
     return f"({_runs_of_job(dialect, job, _IS_ACTIVE)} + {queued_retries_of_job(dialect, job)})"
 
 
 def taken_of_job(dialect: Dialect, job: str) -> str:
-    """Return the expression for how many places of a job are taken."""
-    return f"({runs_with_place(dialect, job)} + {waiting.OF_JOB.format(job)})"
+    """Return the expression for how many permits of a job are taken."""
+    return f"({runs_with_permit(dialect, job)} + {waiting.OF_JOB.format(job)})"
 
 
 def executing_of_job(dialect: Dialect, job: str, now: str) -> str:
-    """Return the expression for how many places of a job count against a retry."""
+    """Return the expression for how many permits of a job count against a retry."""
     return f"({_runs_of_job(dialect, job, _is_executing(now))} + {waiting.OF_JOB.format(job)})"
 
 
@@ -116,7 +117,7 @@ def active_of_limit(dialect: Dialect, condition: str = _IS_ACTIVE) -> str:
 
 
 def taken_of_limit(dialect: Dialect) -> str:
-    """Return the expression for how many places of the limit are taken."""
+    """Return the expression for how many permits of the limit are taken."""
     # This visits each job of the limit, so it is skipped in the usual case, without retries.
     retries = _sum_over_jobs(dialect, _KEEPS_LIMIT)
     retries_if_any = f"CASE WHEN {_IS_ANY_RETRY_QUEUED} THEN {retries} ELSE 0 END"
@@ -124,12 +125,12 @@ def taken_of_limit(dialect: Dialect) -> str:
 
 
 def executing_of_limit(dialect: Dialect, now: str) -> str:
-    """Return the expression for how many places of the limit count against a retry."""
+    """Return the expression for how many permits of the limit count against a retry."""
     return f"({active_of_limit(dialect, _is_executing(now))} + {waiting.OF_LIMIT})"
 
 
 def full_limits(dialect: Dialect) -> str:
-    """Return the query for all limits without a free place.
+    """Return the query for all limits without a free permit.
 
     It reads no run that waits for its first attempt.
     """
@@ -155,12 +156,12 @@ class LimitName(NamedTuple):
     name: str
 
 
-class Tally:
-    """The places of jobs and limits during one selection, for first attempts or for retries.
+class PermitCounts:
+    """The permits of jobs and limits during one selection, for first attempts or for retries.
 
     ``taken_of_job`` and ``free_of_limit`` are what the database has shown, and copies share them.
     ``selected_of_job`` and ``selected_of_limit`` count what ``take`` has added. ``full_jobs``: the
-    jobs for which ``has_place`` has found no place.
+    jobs for which ``has_permit`` has found no permit.
     """
 
     def __init__(self) -> None:
@@ -170,7 +171,7 @@ class Tally:
         self.selected_of_job: dict[int, int] = {}
         self.selected_of_limit: dict[LimitName, int] = {}
 
-    def copy(self) -> Tally:
+    def copy(self) -> PermitCounts:
         """Return a copy to take from without changing this one."""
         trial = copy(self)
         trial.full_jobs = self.full_jobs.copy()
@@ -178,7 +179,7 @@ class Tally:
         trial.selected_of_limit = self.selected_of_limit.copy()
         return trial
 
-    def has_place(self, job_id: int, max_active: int | None, limits: Iterable[LimitName]) -> bool:
+    def has_permit(self, job_id: int, max_active: int | None, limits: Iterable[LimitName]) -> bool:
         """Return whether a job and its limits allow another run."""
         selected = self.selected_of_job.get(job_id, 0)
         if max_active is not None and self.taken_of_job[job_id] + selected >= max_active:
@@ -193,7 +194,7 @@ class Tally:
             self.selected_of_limit[limit] = self.selected_of_limit.get(limit, 0) + 1
 
     def full_limits(self, project_id: int) -> set[str]:
-        """Return the names of a project's limits that are known to have no place."""
+        """Return the names of a project's limits that are known to have no permit."""
         own_limits = (limit for limit in self.free_of_limit if limit.project_id == project_id)
         return {limit.name for limit in own_limits if self._is_full(limit)}
 

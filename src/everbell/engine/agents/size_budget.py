@@ -1,7 +1,8 @@
 """How much a sync carries. A proxy may refuse requests for their size, or for the text in them.
 
 A *sync* is the request in which an agent reports its runs. A *piece* is a part of a run's output.
-The agent's loop asks ``Sizing`` for the ``Room`` of each sync, and its attempts fill that room.
+The agent's loop asks ``Sizing`` for the ``SizeBudget`` of each sync, and its attempts fill that
+budget.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from typing import NamedTuple
 from everbell.ports.agents import MAX_PIECES, Sync
 
 MOST_BYTES = 400_000
-"""The full room of a sync. After encoding, this many bytes stay below ``MAX_SYNC_BYTES``."""
+"""The full budget of a sync. After encoding, this many bytes stay below ``MAX_SYNC_BYTES``."""
 SLOW_BYTES = 8000
-"""The least room after failures that aren't refusals, such as timeouts on a slow line."""
+"""The least budget after failures that aren't refusals, such as timeouts on a slow line."""
 LEAST_BYTES = 1000
 """A sync of this size has only one piece or result, so that a refusal shows which it was."""
 PIECE_BYTES = 40
@@ -23,7 +24,7 @@ SHRUNK_S = 600.0
 """After this time, the full size is tried again."""
 
 
-class Room:
+class SizeBudget:
     """What still fits into a sync."""
 
     def __init__(self, size: int) -> None:
@@ -40,7 +41,7 @@ class Room:
         return self._size - self._free
 
     def take_piece(self, size: int) -> int:
-        """Reserve room for output; return how many of its bytes fit."""
+        """Reserve budget for output; return how many of its bytes fit."""
         fitting = min(size, self._free - PIECE_BYTES)
         if not self._items_left or fitting <= 0:
             return 0
@@ -49,7 +50,7 @@ class Room:
         return fitting
 
     def take_result(self, size: int) -> bool:
-        """Reserve room for a result, and return False if there is none.
+        """Reserve budget for a result, and return False if there is none.
 
         A result that is the only item of a sync fits, whatever its size.
         """
@@ -79,17 +80,17 @@ class Sizing:
         self._size = MOST_BYTES
         self._shrunk_until_s = -math.inf
         self._suspect: _Suspect | None = None
-        self._room = Room(0)
+        self._budget = SizeBudget(0)
 
-    def room(self, now_s: float) -> Room:
-        """Return the room for the next sync."""
+    def budget(self, now_s: float) -> SizeBudget:
+        """Return the budget for the next sync."""
         size = self._size if now_s < self._shrunk_until_s else MOST_BYTES
-        self._room = Room(0 if self._suspect else size)
-        return self._room
+        self._budget = SizeBudget(0 if self._suspect else size)
+        return self._budget
 
     def on_failed(self, message: Sync, *, is_refused: bool) -> bool:
         """Note that a sync has failed; return whether its content may be the reason."""
-        used = self._room.used
+        used = self._budget.used
         harmless_bytes = 0 if is_refused else SLOW_BYTES
         is_suspect = used > harmless_bytes
         self._suspect = _Suspect(message, used, is_refused) if is_suspect else None
