@@ -75,6 +75,7 @@ docs: setup ## regenerate the reference pages under docs/, and the generated par
 	$(BIN)/python scripts/gen_openapi.py
 	$(BIN)/python scripts/gen_docs.py
 	$(BIN)/python scripts/gen_records.py
+	$(BIN)/python scripts/gen_responses.py
 	$(BIN)/python scripts/gen_client.py
 	$(BIN)/python scripts/gen_js_types.py
 

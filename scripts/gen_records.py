@@ -4,11 +4,12 @@
 """
 
 import json
-import subprocess
 import sys
 import textwrap
 from pathlib import Path
 from typing import Any, get_args
+
+from generated_file import formatted, write_or_check
 
 from everbell.domain.cluster.formats import later_fields
 from everbell.domain.job import Action
@@ -246,24 +247,13 @@ def generated(schemas: dict[str, Any]) -> str:
     kinds = tuple(schemas[name]["properties"]["kind"]["enum"][0] for name in actions)
     parts = [HEAD, FINAL, *(class_of(name, schemas[name]) for name in wanted)]
     parts.append(f"KNOWN_ACTIONS = {' | '.join(actions)}\nACTION_KINDS = {kinds}\n")
-    source = "\n".join(parts)
-    ruff = str(Path(sys.executable).with_name("ruff"))
-    command = [ruff, "format", "--quiet", "--stdin-filename", str(TARGET), "-"]
-    done = subprocess.run(command, input=source, capture_output=True, text=True, check=True)
-    return done.stdout
+    return formatted("\n".join(parts), TARGET)
 
 
 def main() -> int:
     """Write the module, or compare it."""
     spec = json.loads((ROOT / "docs" / "reference" / "openapi.json").read_text())
-    source = generated(spec["components"]["schemas"])
-    if TARGET.exists() and TARGET.read_text() == source:
-        return 0
-    if "--check" in sys.argv[1:]:
-        print("src/everbell/client/records.py is out of date; run scripts/gen_records.py")
-        return 1
-    TARGET.write_text(source)
-    return 0
+    return write_or_check(TARGET, generated(spec["components"]["schemas"]))
 
 
 if __name__ == "__main__":

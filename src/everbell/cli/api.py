@@ -35,6 +35,7 @@ from everbell.config.secrets import django_hint, load_secrets, permission_note, 
 from everbell.domain.errors import ConfigError
 
 if TYPE_CHECKING:
+    from everbell.cli.responses import Call, EachPage, Pages
     from everbell.client.in_process import App
 
 TIMEOUT_S = 30.0
@@ -46,6 +47,19 @@ KEY_HINT = (
     "set EVERBELL_API_KEY and EVERBELL_API_SECRET; `everbell credential create` on the server's "
     "machine creates them"
 )
+
+
+# These decorators change nothing at run time. They give a method one signature per operation.
+def _typed_call(method: Callable[..., Any]) -> Call:
+    return method
+
+
+def _typed_pages(method: Callable[..., Any]) -> Pages:
+    return method
+
+
+def _typed_each_page(method: Callable[..., Any]) -> EachPage:
+    return method
 
 
 class Api:
@@ -65,6 +79,7 @@ class Api:
         options = wire.Options(address, own_headers, TIMEOUT_S, 0)
         self._core = Core(options, transport)
 
+    @_typed_call
     def call(
         self,
         operation: str,
@@ -94,6 +109,7 @@ class Api:
             raise AnswerUnreadable(message, hint="check --server") from None
         return answer
 
+    @_typed_pages
     def pages(
         self,
         operation: str,
@@ -107,6 +123,7 @@ class Api:
         items = [item for page in pages for item in page["data"]]
         return {**(pages[-1] if pages else {}), "data": items}
 
+    @_typed_each_page
     def each_page(
         self,
         operation: str,

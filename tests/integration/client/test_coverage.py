@@ -494,7 +494,9 @@ def test_the_final_states_are_the_domains() -> None:
     assert frozenset(FINAL) == records.FINAL_STATES
 
 
-@pytest.mark.parametrize("script", ["gen_records.py", "gen_client.py", "gen_js_types.py"])
+@pytest.mark.parametrize(
+    "script", ["gen_records.py", "gen_responses.py", "gen_client.py", "gen_js_types.py"]
+)
 def test_generated_modules_are_current(script: str) -> None:
     done = subprocess.run(
         [sys.executable, str(ROOT / "scripts" / script), "--check"],
