@@ -5,6 +5,7 @@
 
 import json
 import keyword
+import re
 import sys
 from collections import defaultdict
 from pathlib import Path
@@ -133,13 +134,26 @@ def data_schemas(description: Schema) -> dict[str, Schema | None]:
     return schemas
 
 
+def signatures(parameters: str, result: str) -> list[str]:
+    """Return one signature, or two if the response has a list exactly when the body is one."""
+    one_or_many = re.fullmatch(r"Response\[list\[(\w+)\] \| \1\]", result)
+    if one_or_many is None:
+        return [f"({parameters}) -> {result}"]
+    item = one_or_many[1]
+    return [
+        f"({parameters.replace('Any = ...', body)}) -> Response[{data}]"
+        for body, data in (("Mapping[str, Any]", item), ("list[Any]", f"list[{item}]"))
+    ]
+
+
 def protocol(name: str, method: str, parameters: str, operations: dict[str, list[str]]) -> str:
     """Return the overloads of a method of ``Api``. ``operations`` are grouped by their result."""
     lines = [f"class {name}(Protocol):", f'    """The type of ``Api.{method}``."""', ""]
     for result, names in operations.items():
-        lines.append("    @overload")
         signature = f"self, operation: Literal{names!r}, {parameters}"
-        lines.append(f"    def __call__({signature}) -> {result}: ...")
+        for overload in signatures(signature, result):
+            lines.append("    @overload")
+            lines.append(f"    def __call__{overload}: ...")
     return "\n".join(lines) + "\n"
 
 
@@ -151,7 +165,7 @@ def generated(description: Schema) -> str:
     for operation, schema in data_schemas(description).items():
         data = "None" if schema is None else classes.type_of(schema)
         calls[f"Response[{data}]"].append(operation)
-    lists = {result: names for result, names in calls.items() if "[list[" in result}
+    lists = {result: names for result, names in calls.items() if result.endswith("]]")}
     streams = {f"Generator[{result}]": names for result, names in lists.items()}
     protocols = [
         protocol("Call", "call", CALL_PARAMETERS, calls),

@@ -50,6 +50,7 @@ KEY_HINT = (
 
 
 # These decorators change nothing at run time. They give a method one signature per operation.
+# The methods that pass an operation on take it as Any, because no signature accepts a plain string.
 def _typed_call(method: Callable[..., Any]) -> Call:
     return method
 
@@ -112,7 +113,7 @@ class Api:
     @_typed_pages
     def pages(
         self,
-        operation: str,
+        operation: Any,
         query: Mapping[str, Any],
         limit: int = sys.maxsize,
         *,
@@ -126,7 +127,7 @@ class Api:
     @_typed_each_page
     def each_page(
         self,
-        operation: str,
+        operation: Any,
         query: Mapping[str, Any],
         limit: int = sys.maxsize,
         *,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import difflib
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,6 +16,7 @@ from everbell.domain.projects.hints import DEFAULT_PROJECT, hint_project, projec
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import CredentialJson, JobJson, ProjectJson
 
 
 def connect(
@@ -63,14 +64,14 @@ def refuse_ambiguous_project(api: Api, context: click.Context) -> None:
 # --- finding things by name ----------------------------------------------------------------------
 
 
-def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
+def get_job(api: Api, key: str, project: str | None) -> JobJson:
     """Return a job.
 
     Raises NotFoundError with similar names, UsageError if several projects have the name.
     """
     named = api.call("jobs_list", query={"name": key, "project": project, "limit": 2})["data"]
     if len(named) == 1:
-        return dict(named[0])
+        return named[0]
     if len(named) > 1:
         flags = " or".join(project_flag(job["project"]) for job in named)
         raise UsageError(f"several projects have a job named `{key}`", hint=f"add{flags}")
@@ -78,7 +79,7 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
 
     if "/" not in key:
         try:
-            return dict(api.call("jobs_get", key, query={"project": project})["data"])
+            return api.call("jobs_get", key, query={"project": project})["data"]
         except NotFound as error:
             if any(problem.code == JOB_DELETED for problem in error.fields):
                 raise NotFoundError(error.message, hint=error.hint) from None
@@ -91,7 +92,7 @@ def get_job(api: Api, key: str, project: str | None) -> dict[str, Any]:
     raise NotFoundError(f"no job `{key}`{where}", hint=hint, suggestions=tuple(similar_names))
 
 
-def job_in_hint(api: Api, job: dict[str, Any]) -> str:
+def job_in_hint(api: Api, job: JobJson) -> str:
     """Return the arguments that name a job or an alert in an advised command."""
     from everbell.client.errors import ClientError
 
@@ -103,17 +104,17 @@ def job_in_hint(api: Api, job: dict[str, Any]) -> str:
     return quote(job["name"]) + project_flag(project)
 
 
-def get_project(api: Api, key: str) -> dict[str, Any]:
+def get_project(api: Api, key: str) -> ProjectJson:
     """Return a project. Raises NotFound."""
     if key.isdigit():
         # The API reads digits as an id. Earlier versions allowed them as a name, too.
         for project in api.pages("projects_list", {})["data"]:
             if project["name"] == key:
-                return dict(project)
-    return dict(api.call("projects_get", key)["data"])
+                return project
+    return api.call("projects_get", key)["data"]
 
 
-def get_credential(api: Api, key: str) -> dict[str, Any]:
+def get_credential(api: Api, key: str) -> CredentialJson:
     """Return a credential, which can be given by its API key, too.
 
     Raises NotFound, and UsageError if several that are not revoked have the name.
@@ -129,8 +130,8 @@ def get_credential(api: Api, key: str) -> dict[str, Any]:
         message = f"{len(named)} credentials are named `{key}`"
         raise UsageError(message, hint=f"use the API key instead: {api_keys}")
     if named:
-        return dict(named[0])
-    return dict(api.call("credentials_get", key)["data"])
+        return named[0]
+    return api.call("credentials_get", key)["data"]
 
 
 def note_if_no_node(api: Api) -> None:

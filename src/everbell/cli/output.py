@@ -50,7 +50,7 @@ def wants_document() -> bool:
     return state().form in {"json", "yaml"}
 
 
-def print_document(body: dict[str, Any]) -> None:
+def print_document(body: Mapping[str, Any]) -> None:
     """Print a response that has no table: its data as YAML if that is chosen, else all as JSON."""
     if state().form == "yaml":
         print_yaml(body["data"])
@@ -59,9 +59,9 @@ def print_document(body: dict[str, Any]) -> None:
 
 
 def print_answer(
-    body: dict[str, Any],
+    body: Mapping[str, Any],
     columns: Sequence[Column],
-    for_people: Callable[[dict[str, Any]], dict[str, Any]] = dict,
+    for_people: Callable[[Any], Mapping[str, Any]] = dict,
     spare: Sequence[str] = (),
 ) -> None:
     """Print an API response (the envelope) in the chosen format.
@@ -105,7 +105,7 @@ def _as_rows(data: Any) -> list[Any]:
     return data if isinstance(data, list) else [data]
 
 
-def note_rest(body: dict[str, Any]) -> None:
+def note_rest(body: Mapping[str, Any]) -> None:
     """Say on stderr that a list has more items than this response."""
     page = body.get("page") or {}
     if page and (page.get("next") or page.get("total", 0) > len(body["data"])):
@@ -134,7 +134,7 @@ def _csv_cell(value: Any) -> str:
     return f"'{text}" if _FORMULA.match(text) and not isinstance(value, int | float) else text
 
 
-def print_record(body: dict[str, Any], columns: Sequence[Column]) -> None:
+def print_record(body: Mapping[str, Any], columns: Sequence[Column]) -> None:
     """Print one object; for people, as a list of names and values."""
     if state().form != "table":
         print_answer(body, columns)

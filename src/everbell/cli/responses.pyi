@@ -1006,9 +1006,18 @@ class Call(Protocol):
         operation: Literal["jobs_create"],
         key: object = None,
         *,
-        body: Any = ...,
+        body: Mapping[str, Any],
         query: Mapping[str, Any] | None = None,
-    ) -> Response[list[JobJson] | JobJson]: ...
+    ) -> Response[JobJson]: ...
+    @overload
+    def __call__(
+        self,
+        operation: Literal["jobs_create"],
+        key: object = None,
+        *,
+        body: list[Any],
+        query: Mapping[str, Any] | None = None,
+    ) -> Response[list[JobJson]]: ...
     @overload
     def __call__(
         self,
@@ -1466,15 +1475,6 @@ class Pages(Protocol):
     @overload
     def __call__(
         self,
-        operation: Literal["jobs_create"],
-        query: Mapping[str, Any],
-        limit: int = ...,
-        *,
-        key: object = None,
-    ) -> Response[list[JobJson] | JobJson]: ...
-    @overload
-    def __call__(
-        self,
         operation: Literal["jobs_list"],
         query: Mapping[str, Any],
         limit: int = ...,
@@ -1665,15 +1665,6 @@ class EachPage(Protocol):
         *,
         key: object = None,
     ) -> Generator[Response[list[PersonJson]]]: ...
-    @overload
-    def __call__(
-        self,
-        operation: Literal["jobs_create"],
-        query: Mapping[str, Any],
-        limit: int = ...,
-        *,
-        key: object = None,
-    ) -> Generator[Response[list[JobJson] | JobJson]]: ...
     @overload
     def __call__(
         self,
