@@ -11,7 +11,7 @@ import pytest
 
 from everbell.cli.importing import importing
 from everbell.cli.importing.moving import move
-from everbell.cli.server import service, service_uninstall
+from everbell.cli.server import service_host, service_unit
 from support import releases
 from support.cli import everbell
 from support.fake_machine import MOVE, SPOOL, fake_machine
@@ -64,11 +64,15 @@ def run(node, *words):
 @pytest.fixture
 def as_service(tmp_path, cron_root, monkeypatch):
     """Make `node` below the temporary directory the service of a machine without systemd."""
-    kind = service.NODE._replace(user="no-such-user", home=tmp_path / "node", unit=cron_root / "u")
-    monkeypatch.setattr(service_uninstall, "NODE", kind)
-    monkeypatch.setattr(service_uninstall, "TMP_UNIT", cron_root / "tmp.service")
-    monkeypatch.setattr(service, "SYSTEMD", cron_root / "systemd")
-    monkeypatch.setattr(service, "LINK", cron_root / "link")
+    service = service_unit.NODE._replace(
+        user="no-such-user",
+        home=tmp_path / "node",
+        unit=cron_root / "u",
+        tmp_unit=cron_root / "tmp.service",
+    )
+    monkeypatch.setattr(service_unit, "NODE", service)
+    monkeypatch.setattr(service_host, "SYSTEMD", cron_root / "systemd")
+    monkeypatch.setattr(service_host, "LINK", cron_root / "link")
 
 
 @pytest.mark.usefixtures("as_service")

@@ -1,8 +1,8 @@
 """The part of ``everbell doctor`` about the crontabs and timers that this machine has moved.
 
 An *original* is a crontab or timer that a move has switched off and replaced with jobs. A *drift*
-is a later change of it, such as a line that is active again. A drift is *settled* once a person has
-accepted it or dealt with its job. The *watcher* is the job that runs ``check_for_alerts``.
+is a later change of it, such as a line that is active again. The *watcher* is the job that runs
+``check_for_alerts``.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from everbell.cli.importing.moving import drift, news, places, record
+from everbell.cli.importing.moving import drift, locations, news, record
 from everbell.cli.importing.moving.drift import Drift
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.messages import plain
@@ -52,8 +52,8 @@ def check_for_alerts(moved: Sequence[Original]) -> list[Finding]:
     findings += search.errors
     stored = drift.read_jobs(_jobs_to_read(search.drifts))
     problems = {finding.found for finding in findings}
-    # Drifts count by job. The text of their finding would also change when one job is settled.
-    for change in _unsettled(search.drifts, stored):
+    # Drifts count by job. The text of their finding would also change when one job is resolved.
+    for change in _unresolved(search.drifts, stored):
         problems.add(f"{change.job.uuid} {change.change}")
     news.report_again_if_new(moved, problems)
     findings += _drift_findings(search.drifts, stored)
@@ -78,19 +78,19 @@ def _search_drifts(
     return search
 
 
-def _unsettled(drifts: Sequence[Drift], stored: drift.Stored) -> list[Drift]:
-    return [change for change in drifts if not change.is_settled(stored)]
+def _unresolved(drifts: Sequence[Drift], stored: drift.Stored) -> list[Drift]:
+    return [change for change in drifts if not change.is_resolved(stored)]
 
 
 def _jobs_to_read(drifts: Sequence[Drift]) -> list[tuple[Original, str]]:
-    """Return the jobs of the drifts that this machine's record alone doesn't settle."""
-    return [(change.original, change.job.uuid) for change in _unsettled(drifts, stored={})]
+    """Return the jobs of the drifts that this machine's record alone doesn't resolve."""
+    return [(change.original, change.job.uuid) for change in _unresolved(drifts, stored={})]
 
 
-def _exclude_options(drifts: Sequence[Drift], unsettled: Sequence[Drift]) -> str:
+def _exclude_options(drifts: Sequence[Drift], unresolved: Sequence[Drift]) -> str:
     """Return the options that keep another move from originals that a person wants active."""
     back = {change.original.name: change.original for change in drifts if change.change == "back"}
-    accepted_names = back.keys() - {change.original.name for change in unsettled}
+    accepted_names = back.keys() - {change.original.name for change in unresolved}
     options = ""
     for name in sorted(accepted_names):
         source = back[name].path or Path(back[name].timer).name
@@ -99,11 +99,11 @@ def _exclude_options(drifts: Sequence[Drift], unsettled: Sequence[Drift]) -> str
 
 
 def _drift_findings(drifts: Sequence[Drift], stored: drift.Stored) -> Iterator[Finding]:
-    """Yield one finding for all jobs of an original that have the same unsettled drift."""
-    unsettled = _unsettled(drifts, stored)
-    options = _exclude_options(drifts, unsettled)
+    """Yield one finding for all jobs of an original that have the same unresolved drift."""
+    unresolved = _unresolved(drifts, stored)
+    options = _exclude_options(drifts, unresolved)
     groups: dict[tuple[str, ...], list[Drift]] = {}
-    for change in unsettled:
+    for change in unresolved:
         groups.setdefault((change.original.name, change.change, change.why), []).append(change)
     # The last line becomes the cause in `status`, and work that runs twice is the worst.
     for group in sorted(groups.values(), key=lambda group: group[0].change == "back"):
@@ -139,7 +139,7 @@ def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, s
         case "unclear":
             text = f"{original.path} has identical moved lines; it is unclear which are those of"
             again = f"then run `{original.command}{options}`"
-            return f"{text} {jobs}", f"{places.UNCLEAR_HINT}; {again}"
+            return f"{text} {jobs}", f"{locations.UNCLEAR_HINT}; {again}"
         case "differs":
             text = f"{jobs} may differ from what cron did with {original.name}: {change.why}"
             return text, f"correct the job, or run `{_ACCEPT} {job}`"

@@ -20,6 +20,7 @@ from everbell.compat.crontab.moved import TAG
 from everbell.domain.job import Definition, Misfire
 
 if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson, NodeJson
     from everbell.usecases.importing.crontab_jobs import Fitted, Remark
 
 misfire_option = click.option(
@@ -47,7 +48,7 @@ def line_jobs(
     crontabs: Sequence[Crontab],
     file: str,
     choices: Choices,
-    nodes: Sequence[Any],
+    nodes: Sequence[NodeJson],
     host: str,
     run_on: str | None = None,
     *,
@@ -59,18 +60,20 @@ def line_jobs(
     choices = replace(choices, homes=homes, login=login)
     bodies = [body for crontab in crontabs for body in job_bodies(crontab, choices)]
     account = "" if choices.as_node else choices.user or login
-    importing.place(nodes, bodies, host, run_on, account, "crontab")
+    importing.assign_machine_and_user(nodes, bodies, host, run_on, account, "crontab")
     return bodies
 
 
-def places_of(crontabs: Sequence[Crontab]) -> list[str]:
+def origins_of(crontabs: Sequence[Crontab]) -> list[str]:
     """Return the file and line of each job."""
     return [
         f"{crontab.source.name}:{entry.line}" for crontab in crontabs for entry in crontab.entries
     ]
 
 
-def fit_lines(bodies: Sequence[Any], stored: Sequence[Any], owner: Owner, **options: Any) -> Fitted:
+def fit_lines(
+    bodies: Sequence[Any], stored: Sequence[JobJson], owner: Owner, **options: Any
+) -> Fitted:
     """Fit the lines to the stored jobs, and print the remarks. Raises ConflictError."""
     fitted = fit_quietly(bodies, stored, owner, **options)
     say_remarks(*fitted.remarks)
@@ -78,7 +81,7 @@ def fit_lines(bodies: Sequence[Any], stored: Sequence[Any], owner: Owner, **opti
 
 
 def fit_quietly(
-    bodies: Sequence[Any], stored: Sequence[Any], owner: Owner, **options: Any
+    bodies: Sequence[Any], stored: Sequence[JobJson], owner: Owner, **options: Any
 ) -> Fitted:
     """Fit the lines to the stored jobs. Raises ConflictError."""
     from everbell.usecases.importing.crontab_jobs import fit  # --help can do without it
@@ -87,7 +90,7 @@ def fit_quietly(
     return fit(bodies, jobs, owner, **options)
 
 
-def jobs_of_marked_lines(stored: Sequence[Any], owner: Owner) -> set[str]:
+def jobs_of_commented_lines(stored: Sequence[JobJson], owner: Owner) -> set[str]:
     """Return the names of a crontab's moved jobs whose line is still a comment."""
     names = {
         job["uuid"]: job["name"]
@@ -173,8 +176,8 @@ def _say_findings(crontab: Crontab, equal_findings: Sequence[Finding]) -> None:
     """Print the first of equal findings, with the line numbers of all."""
     first = equal_findings[0]
     numbers = ",".join(str(notice.line) for notice in equal_findings)
-    place = f"{crontab.source.name}:{numbers}: " if first.line else ""
-    say(f"{first.level}: {place}{first.message}")
+    origin = f"{crontab.source.name}:{numbers}: " if first.line else ""
+    say(f"{first.level}: {origin}{first.message}")
     if first.text:
         for line in caret_lines(first.text, first.column - 1):
             say_verbatim(f"  {line}")

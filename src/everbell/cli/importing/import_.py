@@ -7,7 +7,7 @@ import functools
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
@@ -35,6 +35,9 @@ from everbell.config.passwords import without_password
 from everbell.core.importing import local_zone
 from everbell.domain.job import Definition
 from everbell.telemetry.clock import SystemClock
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import PlanJson, Response
 
 BATCH_SIZE = 500
 """How many Scheduler0 jobs are sent in one request."""
@@ -195,16 +198,16 @@ def crontab(
         is_here=not is_elsewhere,
         prune=prune,
         has_delivery=delivery is not None,
-        reserved=crontab_steps.jobs_of_marked_lines(stored, owner),
+        reserved=crontab_steps.jobs_of_commented_lines(stored, owner),
         without_zone=without_zone,
     )
     moved_jobs = crontab_steps.moved_jobs(api, owner, project, fitted.bodies) if prune else []
     request = body | {"jobs": [*fitted.bodies, *moved_jobs], "owner": str(owner), "prune": prune}
     request["take_over"] = fitted.take_over
-    places = crontab_steps.places_of(tables)
+    origins = crontab_steps.origins_of(tables)
     if not dry_run:
-        confirm_removals(api, request, places, yes=yes)
-    answer = send(api, request, places)
+        confirm_removals(api, request, origins, yes=yes)
+    answer = send(api, request, origins)
     importing.note_delayed_slots(answer, fitted.bodies)
     crontab_steps.add_alerts(api, fitted.alerts, body)
     _show_import(answer, request["jobs"][: len(bodies)], tables, skipped, "" if no_notes else file)
@@ -278,7 +281,7 @@ def _watch(
 
 
 def _show_import(
-    answer: dict[str, Any],
+    answer: Response[PlanJson],
     bodies: Sequence[dict[str, Any]],
     tables: Sequence[Crontab],
     skipped: Sequence[str],
@@ -417,10 +420,9 @@ def _make_projects(
 
 def _apply_valid(
     api: Api, bodies: Sequence[dict[str, Any]], uuids: Mapping[str, str], *, dry_run: bool
-) -> dict[str, Any]:
+) -> PlanJson:
     """Apply jobs in parts, and report those that are not valid. Return the steps and counts."""
-    total: dict[str, Any] = {"applied": not dry_run, "steps": []}
-    total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
+    parts = []
     waiting = list(bodies)
     while waiting:
         batch = waiting[:BATCH_SIZE]
@@ -436,10 +438,9 @@ def _apply_valid(
                 note(f"not imported: `{batch[index]['name']}`: {why}")
                 del waiting[index]
             continue
-        for name in total.keys() - {"applied"}:
-            total[name] += data[name]
+        parts.append(data)
         del waiting[:BATCH_SIZE]
-    return total
+    return importing.total_of(parts, dry_run=dry_run)
 
 
 def _problems_by_job(error: Invalid) -> dict[int, str]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 import click
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from everbell.cli.hold_notes import held_text
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.moving import drift, notices, originals, record, rewritten, sources
 from everbell.cli.importing.moving import move as moves
-from everbell.cli.importing.moving.plan import MovePlan
+from everbell.cli.importing.moving.plan import MovePlan, Planner
 from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.importing.moving.watcher import Watcher
 from everbell.cli.messages import (
@@ -40,6 +40,9 @@ from everbell.core.importing import local_zone
 from everbell.domain.errors import ConflictError
 from everbell.telemetry.clock import SystemClock
 
+if TYPE_CHECKING:
+    from everbell.cli.responses import HoldJson, NodeJson, PlanJson, Response
+
 COLUMNS = [(field.upper(), field) for field in ("change", "job", "user", "schedule", "source")]
 _LAYOUT = Layout(
     {
@@ -52,6 +55,24 @@ _LAYOUT = Layout(
         "Move with cron's rules": "everbell import machine --move --overlap allow --misfire skip",
     },
 )
+
+
+class _Options(NamedTuple):
+    move: bool
+    include: tuple[str, ...]
+    exclude: tuple[str, ...]
+    project: str | None
+    overlap: str | None
+    misfire: str | None
+    dialect: KnownCron | None
+    dry_run: bool
+    skip_bad: bool
+    accept: tuple[str, ...]
+    yes: bool
+
+    @property
+    def is_moving(self) -> bool:
+        return self.move and not self.dry_run
 
 
 @click.command("machine", cls=Command, layout=_LAYOUT)
@@ -77,30 +98,30 @@ _LAYOUT = Layout(
     help="Import nothing; accept what `doctor` reports about this moved job, file or timer.",
 )
 @yes_option
-def machine(**options: Any) -> int | None:
+def machine(**values: Any) -> int | None:
     """Import all users' crontabs, /etc/crontab, /etc/cron.d and the enabled timers.
 
     Files and timers of packages are left out. Without --move, nothing changes outside Everbell.
     `everbell service uninstall` restores what --move switched off.
     """
+    options = _Options(**values)
     if os.geteuid() != 0:
         hint = "use sudo; `crontab -l | everbell import crontab -` imports your own"
         raise UsageError("only root can read all crontabs and timers", hint=hint)
-    if options["accept"]:
-        if options["move"] or options["dry_run"]:
+    if options.accept:
+        if options.move or options.dry_run:
             raise UsageError("--accept can't be combined with --move or --dry-run")
         with record.locked():
-            drift.accept(options["accept"])
+            drift.accept(options.accept)
         return None
     host, _ = importing.machine(None, watch=False)
-    api = connect(state(), changes=not options["dry_run"])
-    options["project"] = importing.target_project(api, options["project"])
-    is_moving = options["move"] and not options["dry_run"]
-    with _moving() if is_moving else contextlib.nullcontext():
+    api = connect(state(), changes=not options.dry_run)
+    options = options._replace(project=importing.target_project(api, options.project))
+    with _moving() if options.is_moving else contextlib.nullcontext():
         if interrupted := record.unfinished(record.load()):
             say(f"warning: {plain(interrupted.message)}")
-            if is_moving:
-                _finish_earlier(api, host, yes=options["yes"])
+            if options.is_moving:
+                _finish_earlier(api, host, yes=options.yes)
             else:
                 say(f"  hint: {interrupted.hint}")
         return _import(api, host, options)
@@ -120,12 +141,11 @@ def _moving() -> Iterator[None]:
                 say(f"warning: {plain(interrupted.message)}\n  hint: {interrupted.hint}")
 
 
-def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
+def _import(api: Api, host: str, options: _Options) -> int | None:
     zone = local_zone()
-    dry_run = options["dry_run"]
-    importing.check_zone(zone, is_moving=options["move"] and not dry_run)
-    cron = options["dialect"] or installed_cron()
-    inventory = Sources(options["include"], options["exclude"], zone, SystemClock().now_us(), cron)
+    importing.check_zone(zone, is_moving=options.is_moving)
+    cron = options.dialect or installed_cron()
+    inventory = Sources(options.include, options.exclude, zone, SystemClock().now_us(), cron)
     crontabs = [table.crontab for table in inventory.tables]
     # The other findings follow the plan, where they can name their jobs.
     errors = [replace(crontab, findings=crontab.errors) for crontab in crontabs]
@@ -139,55 +159,99 @@ def _import(api: Api, host: str, options: Mapping[str, Any]) -> int | None:
     bad |= {
         f"{crontab.source.name}:{error.line}" for crontab in crontabs for error in crontab.errors
     }
-    if bad and not options["skip_bad"]:
+    if bad and not options.skip_bad:
         say(f"error: can't import {plain(', '.join(sorted(bad)))}; nothing is imported")
         say("hint: fix that, or add --skip-bad to leave it where it is and import the rest")
         return EXIT_USAGE
     inventory.stays |= dict.fromkeys(sorted(bad), "can't be imported")
-    policies = Choices(overlap=options["overlap"], misfire=options["misfire"])
-    plan = MovePlan(api, inventory, timers, host, options["project"], policies)
-    if options["move"]:
-        rewritten.refuse_stopped_lines(plan, inventory)
-    answer = plan.send(dry_run=True)  # no batch is stored unless all are valid
-    if not (dry_run or options["move"]):
-        answer = plan.send(dry_run=False)
-    if dry_run or not options["move"]:
-        plan.add_alerts(dry_run=dry_run)
-    unmoved = [] if options["move"] else plan.batches  # a move skips delayed slots
-    importing.note_delayed_slots(answer, [body for batch in unmoved for body in batch.bodies])
-    rows = _rows(plan, answer)
-    if state().form == "table":
-        _show(rows, inventory, answer)
-    findings += notices.show(plan, inventory, policies, answer.get("notes", ()))
-    _warn_about_holds(api, plan, options["project"] or "default")
-    watcher = Watcher(api, plan.nodes, host, options["project"])
-    has_moved = any(original.is_on(moves.server()) for original in record.load())
-    loose = _announce(api, watcher, options) if rows or has_moved else []
-    is_whole = True
-    is_moving = options["move"] and not dry_run
-    if not rows:
-        say("there is nothing to import")
-        has_changes = has_moved and (loose or watcher.is_missing)
-        # A script that repeats a finished move needs no --yes.
-        if is_moving and has_changes and (options["yes"] or can_ask()):
-            confirm("Make these changes to the earlier move?", yes=options["yes"])
-            watcher.add()
-            _switch_off(loose)
-    elif is_moving:
-        is_whole = _move(api, plan, inventory, host, options, watcher)
-        _switch_off(loose)
-        answer["data"]["applied"] = True
-    elif not dry_run:
-        _say_how_to_switch_off(plan, inventory, options)
+    policies = Choices(overlap=options.overlap, misfire=options.misfire)
+    plan = Planner(api, inventory, timers, host, options.project, policies).result()
+    if options.move:
+        rewritten.refuse_stopped_lines(plan)
+    answer = plan.send(api, dry_run=True)  # no batch is stored unless all are valid
+    if not (options.dry_run or options.move):
+        answer = plan.send(api, dry_run=False)
+    if not options.is_moving:
+        plan.add_alerts(api, dry_run=options.dry_run)
+    preview = _preview(api, plan, answer, options)
+    findings += _print_plan(plan, preview, options)
+    is_whole = _carry_out(api, plan, preview, options)
     if state().form != "table":
         lines = [
             crontab_steps.finding(crontab, finding)
             for crontab in crontabs
             for finding in crontab.findings
         ]
-        answer["data"] |= {"jobs": rows, "stays": inventory.stays, "findings": [*lines, *findings]}
-        print_json(answer)
+        if options.is_moving and preview.rows:
+            answer["data"]["applied"] = True
+        details = {"jobs": preview.rows, "stays": inventory.stays, "findings": [*lines, *findings]}
+        print_json({**answer, "data": {**answer["data"], **details}})
     return None if is_whole else EXIT_FAILED
+
+
+class _Preview(NamedTuple):
+    """What a plan changes, and what a move does besides its jobs."""
+
+    answer: Response[PlanJson]
+    rows: list[dict[str, str]]
+    holds: list[HoldJson]
+    """The holds that will pause the jobs."""
+    watcher: Watcher | None
+    """The job that a move adds; None for a plain import, or if there is nothing to watch."""
+    loose_timers: list[record.Original]
+    """The timers of earlier moves that a move switches off again."""
+
+
+def _preview(api: Api, plan: MovePlan, answer: Response[PlanJson], options: _Options) -> _Preview:
+    rows = _rows(plan, answer)
+    holds = _holds_on(api, plan.project or "default") if plan.batches else []
+    has_moved = any(original.is_on(moves.server()) for original in record.load())
+    is_about_move = options.move or options.dry_run
+    if not (is_about_move and (rows or has_moved)):
+        return _Preview(answer, rows, holds, watcher=None, loose_timers=[])
+    watcher = Watcher(api, plan.nodes, plan.host, plan.project)
+    excluded = {name.removesuffix(".timer") for name in options.exclude}
+    loose_timers = [old for old in moves.loose_timers(api) if Path(old.timer).stem not in excluded]
+    return _Preview(answer, rows, holds, watcher, loose_timers)
+
+
+def _print_plan(plan: MovePlan, preview: _Preview, options: _Options) -> list[dict[str, Any]]:
+    """Print the plan, and return its findings for JSON output."""
+    if not options.move:  # a move skips delayed slots
+        importing.note_delayed_slots(preview.answer, plan.bodies)
+    if state().form == "table":
+        _show(preview.rows, plan.sources, preview.answer)
+    findings = notices.show(plan, preview.answer.get("notes", ()))
+    for hold in preview.holds:
+        say(f"warning: hold {hold['id']} pauses these jobs, so after a move they run nowhere")
+        say(f"  hint: `everbell hold release {hold['id']}` releases {held_text(hold)}")
+    if preview.watcher:
+        preview.watcher.announce()
+    if names := some([timer.name for timer in preview.loose_timers]):
+        say(f"note: a move keeps other units from starting these moved timers: {plain(names)}")
+    if not preview.rows:
+        say("there is nothing to import")
+    elif not (options.move or options.dry_run):
+        _say_how_to_switch_off(plan, options)
+    return findings
+
+
+def _carry_out(api: Api, plan: MovePlan, preview: _Preview, options: _Options) -> bool:
+    """Ask, then move the jobs or update an earlier move. Return False if some weren't moved."""
+    watcher = preview.watcher
+    if not options.is_moving or watcher is None:
+        return True
+    if preview.rows:
+        is_whole = _move(api, plan, options, watcher)
+        _switch_off(preview.loose_timers)
+        return is_whole
+    has_changes = preview.loose_timers or watcher.is_missing
+    # A script that repeats a finished move needs no --yes.
+    if has_changes and (options.yes or can_ask()):
+        confirm("Make these changes to the earlier move?", yes=options.yes)
+        watcher.add()
+        _switch_off(preview.loose_timers)
+    return True
 
 
 def _warn_about_resource_limits() -> None:
@@ -197,26 +261,13 @@ def _warn_about_resource_limits() -> None:
         say("  hint: put `ulimit` in front of a command that depends on one")
 
 
-def _warn_about_holds(api: Api, plan: MovePlan, project: str) -> None:
-    if not plan.batches:
-        return
+def _holds_on(api: Api, project: str) -> list[HoldJson]:
+    holds = []
     for hold in api.call("holds_list")["data"]:
         is_of_project = hold["scope"] == "project" and hold["target"] == project
         if hold["scope"] == "all" or is_of_project:
-            say(f"warning: hold {hold['id']} pauses these jobs, so after a move they run nowhere")
-            say(f"  hint: `everbell hold release {hold['id']}` releases {held_text(hold)}")
-
-
-def _announce(api: Api, watcher: Watcher, options: Mapping[str, Any]) -> list[record.Original]:
-    """Say what a move does besides its jobs, and return the timers that it switches off again."""
-    if not (options["move"] or options["dry_run"]):
-        return []
-    watcher.announce()
-    excluded = {name.removesuffix(".timer") for name in options["exclude"]}
-    loose = [old for old in moves.loose_timers(api) if Path(old.timer).stem not in excluded]
-    if names := some([timer.name for timer in loose]):
-        say(f"note: a move keeps other units from starting these moved timers: {plain(names)}")
-    return loose
+            holds.append(hold)
+    return holds
 
 
 def _switch_off(timers: Sequence[record.Original]) -> None:
@@ -235,30 +286,21 @@ def _finish_earlier(api: Api, host: str, *, yes: bool) -> None:
     moves.finish(api)
 
 
-def _move(
-    api: Api,
-    plan: MovePlan,
-    inventory: Sources,
-    host: str,
-    options: Mapping[str, Any],
-    watcher: Watcher,
-) -> bool:
+def _move(api: Api, plan: MovePlan, options: _Options, watcher: Watcher) -> bool:
     """Move the jobs of a plan; return whether all were moved."""
-    bodies = [body for batch in plan.batches for body in batch.bodies]
-    by_agent = "agent" in _runner(plan.nodes, host, bodies)["roles"]
-    confirm(f"Move {count(len(bodies), 'job')}, and switch the originals off?", yes=options["yes"])
+    bodies = plan.bodies
+    by_agent = "agent" in _runner(plan.nodes, plan.host, bodies)["roles"]
+    confirm(f"Move {count(len(bodies), 'job')}, and switch the originals off?", yes=options.yes)
     move_fields = {"server": moves.server(), "by_agent": by_agent, "command": _command(options)}
-    new_originals = [
-        replace(original, **move_fields) for batch in plan.batches for original in batch.originals
-    ]
+    new_originals = [replace(original, **move_fields) for original in plan.originals]
     paths = {original.path for original in new_originals}
     moves.keep_copies(
-        {table.path: table.data for table in inventory.tables if str(table.path) in paths}
+        {table.path: table.data for table in plan.sources.tables if str(table.path) in paths}
     )
     record.save([*record.load(), *new_originals])
-    plan.send(dry_run=False, moving=True)
-    plan.add_alerts(dry_run=False)
-    moves.note_stored(api, options["project"])
+    plan.send(api, dry_run=False, moving=True)
+    plan.add_alerts(api, dry_run=False)
+    moves.note_stored(api, options.project)
     watcher.add()  # first, so that it also reports a move that is interrupted
     is_whole = moves.finish(api)
     if is_whole:
@@ -285,7 +327,7 @@ def _say_who_would_not_hear(api: Api) -> None:
                 say(f"  hint: {plain(finding['hint'])}")
 
 
-def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[str, Any]:
+def _runner(nodes: Sequence[NodeJson], host: str, bodies: Sequence[Any]) -> NodeJson:
     """Return the node or agent that will run the jobs. Raises ConflictError if none can."""
     if (node := moves.runner_on(host, nodes)) is None:
         message = f"no node or agent is running on {host}, so the jobs would stop"
@@ -311,14 +353,15 @@ def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[s
     return node
 
 
-def _command(options: Mapping[str, Any]) -> str:
+def _command(options: _Options) -> str:
     """Return the command that moves what these options select."""
     words = ["everbell", "import", "machine", "--move"]
-    if options["skip_bad"]:
+    if options.skip_bad:
         words.append("--skip-bad")
-    for option in ("include", "exclude"):
-        words += [f"--{option}={name}" for name in options[option]]
-    values = {name: options[name] for name in ("project", "overlap", "misfire", "dialect")}
+    words += [f"--include={name}" for name in options.include]
+    words += [f"--exclude={name}" for name in options.exclude]
+    names = ("project", "overlap", "misfire", "dialect")
+    values = {name: getattr(options, name) for name in names}
     if config := state().config:
         values["config"] = Path(config).expanduser().absolute()
     values["server"] = state().server
@@ -326,7 +369,7 @@ def _command(options: Mapping[str, Any]) -> str:
     return shlex.join(words)
 
 
-def _rows(plan: MovePlan, answer: Mapping[str, Any]) -> list[dict[str, str]]:
+def _rows(plan: MovePlan, answer: Response[PlanJson]) -> list[dict[str, str]]:
     changes = {step["job"]: step["what"] for step in answer["data"]["steps"]}
     return [
         {
@@ -334,14 +377,14 @@ def _rows(plan: MovePlan, answer: Mapping[str, Any]) -> list[dict[str, str]]:
             "job": body["name"],
             "user": body["action"].get("user") or body["action"].get("env", {}).get("USER", ""),
             "schedule": body["schedule"] or "@reboot",
-            "source": place,
+            "source": origin,
         }
         for batch in plan.batches
-        for body, place in zip(batch.bodies, batch.places, strict=True)
+        for body, origin in zip(batch.bodies, batch.origins, strict=True)
     ]
 
 
-def _show(rows: Sequence[dict[str, str]], inventory: Sources, answer: dict[str, Any]) -> None:
+def _show(rows: Sequence[dict[str, str]], inventory: Sources, answer: Response[PlanJson]) -> None:
     if rows:
         print_answer({"data": rows}, COLUMNS)
     for why in dict.fromkeys(inventory.stays.values()):
@@ -350,10 +393,10 @@ def _show(rows: Sequence[dict[str, str]], inventory: Sources, answer: dict[str, 
     importing.show_changes(answer, fields=True)
 
 
-def _say_how_to_switch_off(plan: MovePlan, inventory: Sources, options: Mapping[str, Any]) -> None:
+def _say_how_to_switch_off(plan: MovePlan, options: _Options) -> None:
     say(f"next: switch the originals off, or they run twice. `{_command(options)}` does it, or:")
-    paths = {original.path for batch in plan.batches for original in batch.originals}
-    for path, _, crontab in inventory.tables:
+    paths = {original.path for original in plan.originals}
+    for path, _, crontab in plan.sources.tables:
         if str(path) not in paths:
             continue
         # `crontab -e` hides the first lines of a file, so their numbers would be wrong there.

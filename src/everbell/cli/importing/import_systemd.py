@@ -7,7 +7,7 @@ import shlex
 import stat
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -29,6 +29,9 @@ from everbell.compat.systemd.units import Directories
 from everbell.config.service import is_sandboxed
 from everbell.core.importing import local_zone
 from everbell.domain.errors import ConflictError
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson, NodeJson
 
 DEFAULT = Path("/etc/systemd/system")
 MAX_TIMERS = 1000
@@ -76,18 +79,18 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
     project = importing.target_project(api, project)
     owner = owner_of(host)
     nodes = api.call("nodes_list")["data"]
-    stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
+    stored = importing.jobs_by_name(api, project)
     fitted = fit_timers(
         imports, stored, nodes, host, options["run_on"], options["prefix"], keeps_users=keeps_users
     )
     if not options["tz"]:
         _keep_zones(fitted, stored)
     bodies = [body for timer_bodies in fitted.values() for body in timer_bodies]
-    places = [timer.name for timer, timer_bodies in fitted.items() for _ in timer_bodies]
+    origins = [timer.name for timer, timer_bodies in fitted.items() for _ in timer_bodies]
     request = {"jobs": bodies, "owner": owner, "prune": False, "plan": options["dry_run"]}
     if project:
         request["project"] = project
-    answer = send(api, request, places)
+    answer = send(api, request, origins)
     importing.note_delayed_slots(answer, bodies)
     warn_about_repeats(bodies, stored, owner)
     if state().form != "table":
@@ -100,7 +103,9 @@ def systemd(timers: tuple[str, ...], project: str | None, **options: Any) -> int
     return None
 
 
-def _keep_zones(fitted: Mapping[Timer, list[dict[str, Any]]], stored: Mapping[str, Any]) -> None:
+def _keep_zones(
+    fitted: Mapping[Timer, list[dict[str, Any]]], stored: Mapping[str, JobJson]
+) -> None:
     """Give bodies the time zones of their stored jobs, in place, unless the timer names one."""
     for timer, bodies in fitted.items():
         calendars = timer.units.load(timer.name).all("OnCalendar")
@@ -131,8 +136,8 @@ def owner_of(host: str) -> str:
 
 def fit_timers(
     imports: Mapping[Timer, Imported],
-    stored: Mapping[str, Any],
-    nodes: Sequence[Any],
+    stored: Mapping[str, JobJson],
+    nodes: Sequence[NodeJson],
     host: str,
     run_on: str | None = None,
     prefix: str | None = None,
@@ -156,7 +161,7 @@ def fit_timers(
         bodies = [body for timer in user_timers for body in imports[timer].bodies]
         checks = [{"action": body["check"]} for body in bodies if "check" in body]
         account = user if keeps_users else ""
-        importing.place(nodes, [*bodies, *checks], host, run_on, account, "timer")
+        importing.assign_machine_and_user(nodes, [*bodies, *checks], host, run_on, account, "timer")
     return {
         timer: [_over_stored(body, stored, owner) for body in imports[timer].bodies]
         for timer in imports
@@ -179,7 +184,7 @@ def _systemctl(units: Directories) -> str:
 
 def _name_jobs(
     imports: Mapping[Timer, Imported],
-    stored: Mapping[str, Any],
+    stored: Mapping[str, JobJson],
     prefix: str | None,
     owner: str,
     recorded_names: Mapping[Timer, Sequence[str]] | None,
@@ -229,7 +234,7 @@ def _name_jobs(
                 note(f"{timer.name} is not enabled, so `{name}` is disabled")
 
 
-def _moved_from(jobs: Mapping[str, Any]) -> dict[str, str]:
+def _moved_from(jobs: Mapping[str, JobJson]) -> dict[str, str]:
     """Return the original of each moved job, by the job's name."""
     originals = {job.uuid: original.name for original in record.load() for job in original.jobs}
     return {name: originals[job["uuid"]] for name, job in jobs.items() if job["uuid"] in originals}
@@ -240,7 +245,7 @@ def _joined(*parts: str | None) -> str:
 
 
 def _prefixed_name(
-    timer: Timer, body: Mapping[str, Any], names: set[str], stored: Mapping[str, Any]
+    timer: Timer, body: Mapping[str, Any], names: set[str], stored: Mapping[str, JobJson]
 ) -> str:
     """Return the name under which an import with a prefix has stored this job; "" if none."""
     for name in sorted(names):
@@ -255,13 +260,13 @@ def _work(job: Mapping[str, Any]) -> str:
     return repr([job["schedule"], *map(job["action"].get, ("argv", "text"))])
 
 
-def _user_of_timer(job: Mapping[str, Any]) -> str:
+def _user_of_timer(job: JobJson) -> str:
     """Return the user whose own timer a job is from; "" for the system's, and for those of 1.0."""
     env = job["action"].get("env", {})
     return str(env.get("LOGNAME", "")) if "XDG_RUNTIME_DIR" in env else ""
 
 
-def _is_of(timer: Timer, job: Mapping[str, Any]) -> bool:
+def _is_of(timer: Timer, job: JobJson) -> bool:
     """Return whether a stored job with a timer's name can be from that timer."""
     if user := _user_of_timer(job):
         return timer.units.account is not None and user == timer.units.user
@@ -362,7 +367,7 @@ def read_timers(
     return imports, findings
 
 
-def _over_stored(body: dict[str, Any], stored: Mapping[str, Any], owner: str) -> dict[str, Any]:
+def _over_stored(body: dict[str, Any], stored: Mapping[str, JobJson], owner: str) -> dict[str, Any]:
     """Return a body with what people added to its job. Raises ConflictError for another's job."""
     from everbell.shapes.job import JobIn
     from everbell.usecases.files.exports import without_defaults
@@ -386,7 +391,7 @@ def _over_stored(body: dict[str, Any], stored: Mapping[str, Any], owner: str) ->
 
 
 def warn_about_repeats(
-    bodies: Sequence[dict[str, Any]], stored: Mapping[str, Any], owner: str
+    bodies: Sequence[dict[str, Any]], stored: Mapping[str, JobJson], owner: str
 ) -> None:
     """Warn about stored jobs that may do the same work as the jobs of these timers."""
     _warn_about_former_parts(bodies, stored, owner)
@@ -394,7 +399,7 @@ def warn_about_repeats(
 
 
 def _warn_about_former_parts(
-    bodies: Sequence[dict[str, Any]], stored: Mapping[str, Any], owner: str
+    bodies: Sequence[dict[str, Any]], stored: Mapping[str, JobJson], owner: str
 ) -> None:
     """Warn about further jobs of a timer that now needs fewer."""
     names = {body["name"] for body in bodies}
@@ -406,7 +411,7 @@ def _warn_about_former_parts(
 
 
 def _warn_about_renamed(
-    bodies: Sequence[dict[str, Any]], stored: Mapping[str, Any], owner: str
+    bodies: Sequence[dict[str, Any]], stored: Mapping[str, JobJson], owner: str
 ) -> None:
     """Warn about jobs of earlier imports that a new job repeats."""
     added = {_work(body): body["name"] for body in bodies if body["name"] not in stored}

@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -28,12 +28,15 @@ from everbell.domain.records import LIVING
 from everbell.domain.times import time_text
 from everbell.telemetry.clock import SystemClock
 
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson, NodeJson, PlanJson, Response
+
 _CHANGE_USER = 1 << 6 | 1 << 7
 """CAP_SETGID and CAP_SETUID, see capabilities(7)."""
 
 
 def show_jobs(
-    answer: dict[str, Any], bodies: Sequence[dict[str, Any]], *, fields: bool = False
+    answer: Response[PlanJson], bodies: Sequence[dict[str, Any]], *, fields: bool = False
 ) -> None:
     """Print one line for each job that was added, changed or removed, and a summary."""
     show_notes(answer)
@@ -56,7 +59,7 @@ def show_jobs(
     show_changes(answer, fields=fields)
 
 
-def show_changes(answer: dict[str, Any], *, fields: bool) -> None:
+def show_changes(answer: Response[PlanJson], *, fields: bool) -> None:
     """Print the summary; with ``fields``, each changed field first."""
     if fields:
         for step in answer["data"]["steps"]:
@@ -86,8 +89,8 @@ def machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
     return host, host != here
 
 
-def place(
-    nodes: Sequence[Any],
+def assign_machine_and_user(
+    nodes: Sequence[NodeJson],
     bodies: Sequence[dict[str, Any]],
     host: str,
     run_on: str | None,
@@ -111,7 +114,7 @@ def place(
         _note_as_node(f"the jobs run as {user}", "as the machine's default user")
 
 
-def bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> None:
+def bind(nodes: Sequence[NodeJson], bodies: Sequence[dict[str, Any]], host: str) -> None:
     """Let the jobs run on this machine only, unless the cluster can't have another one."""
     url = state().load(notes=False).settings.database.url
     bound = binding(nodes, host, is_shared=is_shared(url))
@@ -120,7 +123,7 @@ def bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> N
 
 
 def _keep_user(
-    nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str, user: str, source: str
+    nodes: Sequence[NodeJson], bodies: Sequence[dict[str, Any]], host: str, user: str, source: str
 ) -> None:
     """Let commands run as the crontab's user, with the same rights as under cron.
 
@@ -129,7 +132,7 @@ def _keep_user(
     """
     on_host = [node for node in nodes if node["host"] == host]
     node = min(on_host, key=lambda node: node["state"] not in LIVING, default=None)
-    labels = node["labels"] if node else ()
+    labels: Sequence[str] = node["labels"] if node else ()
     if not commands_user(labels):  # no node here yet
         from everbell.bootstrap.storage import user_labels
 
@@ -156,7 +159,7 @@ def _keep_user(
         say("warning: a node without root's rights can't switch users, so they will fail")
 
 
-def can_run_as(node: Mapping[str, Any], user: str) -> bool | None:
+def can_run_as(node: NodeJson, user: str) -> bool | None:
     """Return whether a node can run commands as a user; None = unknown."""
     if any(f"{USER_LABEL}={name}" in node["labels"] for name in ("root", user)):
         return True
@@ -164,7 +167,7 @@ def can_run_as(node: Mapping[str, Any], user: str) -> bool | None:
     return _process_switches_users(node) if reported is None else reported
 
 
-def _process_switches_users(node: Mapping[str, Any]) -> bool | None:
+def _process_switches_users(node: NodeJson) -> bool | None:
     """Ask Linux about a node of an earlier release, which doesn't report it; None = unknown."""
     if node["state"] not in LIVING or node["host"] != state().host():
         return None
@@ -221,12 +224,28 @@ def request_fields(project: str | None, *, dry_run: bool) -> dict[str, Any]:
     return fields
 
 
-def stored_jobs(api: Api, project: str | None, query: Mapping[str, str] | None = None) -> list[Any]:
+def stored_jobs(
+    api: Api, project: str | None, query: Mapping[str, str] | None = None
+) -> list[JobJson]:
     """Return all jobs of a project; None = of all projects."""
     try:
         return list(api.pages("jobs_list", {"project": project, **(query or {})})["data"])
     except NotFound:
         return []  # the import creates the default project, or reports that there is no such one
+
+
+def jobs_by_name(api: Api, project: str | None) -> dict[str, JobJson]:
+    """Return the jobs of a project; None = the project `default`."""
+    return {job["name"]: job for job in stored_jobs(api, project or "default")}
+
+
+def total_of(parts: Sequence[PlanJson], *, dry_run: bool) -> PlanJson:
+    """Return the steps and counts of several ``jobs_apply`` requests as one result."""
+    total: PlanJson = {"applied": not dry_run}
+    total["steps"] = [step for part in parts for step in part["steps"]]
+    for name in ("added", "changed", "removed", "unchanged"):
+        total[name] = sum(part[name] for part in parts)
+    return total
 
 
 def check_zone(zone: str, *, is_moving: bool) -> None:
@@ -241,7 +260,7 @@ def check_zone(zone: str, *, is_moving: bool) -> None:
     say(f"warning: {message}\n  hint: {hint}")
 
 
-def note_delayed_slots(answer: Mapping[str, Any], bodies: Sequence[Mapping[str, Any]]) -> None:
+def note_delayed_slots(answer: Response[PlanJson], bodies: Sequence[Mapping[str, Any]]) -> None:
     """Name each new job's past slot that is still within its random delay.
 
     The original has another delay than the job, so that slot can run twice or not at all.

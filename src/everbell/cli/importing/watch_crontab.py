@@ -7,7 +7,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -19,6 +19,9 @@ from everbell.compat.crontab.export import command_line
 from everbell.compat.crontab.installed import installed_cron
 from everbell.compat.crontab.names import digest
 from everbell.domain.machines.machines import AT_BOOT
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson
 
 
 def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[str, Any]) -> None:
@@ -35,8 +38,8 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
     pinged = {name for entry in crontab.entries for name in _pinged_jobs(entry, by_url)}
     names = _free_names(entries, owner, pinged)
     bodies = [_body(entry, name) for entry, name in zip(entries, names, strict=True)]
-    places = [f"{crontab.source.name}:{entry.line}" for entry in entries]
-    answer = send(api, {**request, "jobs": bodies, "owner": watch_owner, "prune": False}, places)
+    origins = [f"{crontab.source.name}:{entry.line}" for entry in entries]
+    answer = send(api, {**request, "jobs": bodies, "owner": watch_owner, "prune": False}, origins)
     say(summary(answer["data"]))
     if not answer["data"]["applied"]:
         return
@@ -55,7 +58,7 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
     say("next: install the printed crontab, as with `crontab FILE`, and keep the original")
 
 
-def _jobs(api: Api, project: str | None) -> Sequence[Any]:
+def _jobs(api: Api, project: str | None) -> list[JobJson]:
     jobs = api.pages("jobs_list", {"project": project})["data"]
     return [job for job in jobs if job["project"] == "default" or project]
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from everbell.cli.importing import import_machine
-from everbell.cli.importing.moving import places, record
-from everbell.cli.server import service_uninstall
+from everbell.cli.importing.moving import locations, record
+from everbell.cli.server import service_uninstall_plan, service_unit
 from everbell.compat.crontab.moved import MARK
 from support import releases
 from support.effort import EFFORT
@@ -47,10 +47,10 @@ main(sys.argv[2:])
 def machine(ready, cron_root, tmp_path, monkeypatch):
     """A machine with Debian's cron, whose service is the working directory."""
     monkeypatch.setattr(import_machine, "_runner", lambda *_: {"roles": ["worker"]})
-    kind = service_uninstall.NODE._replace(unit=cron_root / "no.service", home=tmp_path)
-    monkeypatch.setattr(service_uninstall, "NODE", kind)
-    monkeypatch.setattr(service_uninstall, "_stop_steps", lambda *_, **__: [])
-    monkeypatch.setattr(service_uninstall, "_remove_steps", lambda *_, **__: [])
+    service = service_unit.NODE._replace(unit=cron_root / "no.service", home=tmp_path)
+    monkeypatch.setattr(service_unit, "NODE", service)
+    monkeypatch.setattr(service_uninstall_plan, "_stop_steps", lambda *_, **__: [])
+    monkeypatch.setattr(service_uninstall_plan, "_remove_steps", lambda *_, **__: [])
     machine = fake_machine(ready, cron_root, monkeypatch)
     machine.install("debian")
     return machine
@@ -258,7 +258,7 @@ def test_importing_again_without_a_zone_keeps_the_zone(machine, monkeypatch):
 def test_the_variables_decide_whose_line_is_left(machine, line, variables, states):
     file = moved(machine, PAIR)
     file.write_text(variables + line)
-    found = places.locate(str(file), file.read_bytes())
+    found = locations.locate(str(file), file.read_bytes())
     assert [place.state for place in found.values()] == states
     machine(*UNINSTALL)
     assert file.read_text() == variables + line

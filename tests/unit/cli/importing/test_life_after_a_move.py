@@ -10,7 +10,8 @@ import pytest
 
 from everbell.cli.importing import import_machine
 from everbell.cli.importing.moving import record
-from everbell.cli.server import service_uninstall
+from everbell.cli.server import service_uninstall_plan, service_unit
+from everbell.cli.server.service_host import Step, StepKind
 from support.effort import EFFORT
 from support.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
 
@@ -114,12 +115,12 @@ class Life:
     def uninstall(self):
         expected = Counter({*self.outside(), *self.inside()})
         at_the_stop = []
-        stop = service_uninstall.Step("stop", lambda: at_the_stop.append(self.outside()))
+        stop = Step(StepKind.STOP, "stop", lambda: at_the_stop.append(self.outside()))
         home = self.machine.root / "nowhere"
-        kind = service_uninstall.NODE._replace(unit=home, home=type(home)(record.load()[0].server))
-        self.monkeypatch.setattr(service_uninstall, "NODE", kind)
-        self.monkeypatch.setattr(service_uninstall, "_stop_steps", lambda *_, **__: [stop])
-        self.monkeypatch.setattr(service_uninstall, "_remove_steps", lambda *_, **__: [])
+        service = service_unit.NODE._replace(unit=home, home=type(home)(record.load()[0].server))
+        self.monkeypatch.setattr(service_unit, "NODE", service)
+        self.monkeypatch.setattr(service_uninstall_plan, "_stop_steps", lambda *_, **__: [stop])
+        self.monkeypatch.setattr(service_uninstall_plan, "_remove_steps", lambda *_, **__: [])
         self.said = self.machine("service", "uninstall", "--yes")
         assert (self.outside(), self.inside()) == (expected, Counter())
         assert at_the_stop == [expected], "no slot is lost while the node waits for its runs"

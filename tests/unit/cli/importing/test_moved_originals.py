@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from everbell.cli.importing.moving import record
-from everbell.cli.server import service
+from everbell.cli.server import service_unit
 from everbell.compat.crontab.moved import MARK
 from everbell.usecases.jobs import jobs
 from support.fake_machine import MOVE, SPOOL, UNITS, fake_machine
@@ -133,7 +133,7 @@ def test_doctor_offers_the_job_for_an_earlier_move(machine):
 )
 def test_the_plan_says_why_no_job_can_watch(machine, monkeypatch, user, switches, why):
     unit = machine.write("everbell.service", "# The sandbox.")
-    monkeypatch.setattr(service, "NODE", service.NODE._replace(unit=unit))
+    monkeypatch.setattr(service_unit, "NODE", service_unit.NODE._replace(unit=unit))
     machine.node["labels"] = [f"user={user}", f"everbell.switches-users={switches}"]
     machine.timer("report")
     assert re.search(f"no job will notice .*{why}", machine(*MOVE))

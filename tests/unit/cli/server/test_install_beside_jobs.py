@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.cli.server import service
+from everbell.cli.server import service_host, service_install_plan, service_unit
 
 pytestmark = pytest.mark.requires("root")
 PLAN = ("service", "install", "--dry-run")
@@ -11,13 +11,14 @@ JOB = ("job", "create", "invoice", "--every", "1h", "--", "true")
 
 @pytest.fixture(autouse=True)
 def machine_without_service(tmp_path, monkeypatch):
-    kind = service.NODE._replace(user="daemon", home=tmp_path / "home", unit=tmp_path / "e.service")
-    monkeypatch.setattr(service, "NODE", kind)
-    monkeypatch.setattr(service, "HOME", kind.home)
-    monkeypatch.setattr(service, "SYSTEMD", tmp_path)
-    monkeypatch.setattr(service, "LINK", tmp_path / "link")
-    monkeypatch.setattr(service, "run_program", lambda *_, **__: "")
-    monkeypatch.setattr(service, "_succeeds", lambda *_: False)
+    node = service_unit.NODE._replace(
+        user="daemon", home=tmp_path / "home", unit=tmp_path / "e.service"
+    )
+    monkeypatch.setattr(service_unit, "NODE", node)
+    monkeypatch.setattr(service_host, "SYSTEMD", tmp_path)
+    monkeypatch.setattr(service_host, "LINK", tmp_path / "link")
+    monkeypatch.setattr(service_host, "run_program", lambda *_, **__: "")
+    monkeypatch.setattr(service_install_plan, "_is_active", lambda *_: False)
 
 
 def test_it_names_the_file_with_jobs_and_the_guide(ready, tmp_path, pytestconfig):

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from everbell.cli.server import service
+from everbell.cli.server import service_host, service_install_plan, service_unit
 from everbell.config.agent_file import FILE_NAME, AgentFile, read_agent_file, write_agent_file
 from everbell.domain.agents.agents import Token
 from support.fake_machine import Killed
@@ -19,21 +19,20 @@ SERVER = "https://cron.example.com"
 def verbs(cli, tmp_path, monkeypatch):
     """What systemctl was asked to do, on a machine below a temporary directory."""
     asked = []
-    kind = service.NODE._replace(user="daemon", home=tmp_path / "home", unit=tmp_path / "e.service")
+    node = service_unit.NODE._replace(
+        user="daemon",
+        home=tmp_path / "home",
+        unit=tmp_path / "e.service",
+        tmp_unit=tmp_path / "everbell-tmp.service",
+    )
     (tmp_path / "run/systemd/system").mkdir(parents=True)
-    replacements = {
-        "NODE": kind,
-        "HOME": kind.home,
-        "SYSTEMD": tmp_path / "run/systemd/system",
-        "LINK": tmp_path / "link",
-        "TMP_UNIT": tmp_path / service.TMP_UNIT.name,
-        "run_program": lambda *_, **__: "",
-        "_init_steps": lambda _: [],
-        "_succeeds": lambda *_: "start" in asked,
-        "_systemctl": lambda _, verb: asked.append(verb),
-    }
-    for name, value in replacements.items():
-        monkeypatch.setattr(service, name, value)
+    monkeypatch.setattr(service_unit, "NODE", node)
+    monkeypatch.setattr(service_host, "SYSTEMD", tmp_path / "run/systemd/system")
+    monkeypatch.setattr(service_host, "LINK", tmp_path / "link")
+    monkeypatch.setattr(service_host, "run_program", lambda *_, **__: "")
+    monkeypatch.setattr(service_install_plan, "_init_steps", lambda *_: [])
+    monkeypatch.setattr(service_install_plan, "_is_active", lambda _: "start" in asked)
+    monkeypatch.setattr(service_install_plan, "_systemctl", lambda _, verb: asked.append(verb))
     return asked
 
 
@@ -44,7 +43,7 @@ def interrupt(*_):
 def test_the_restart_for_a_new_unit_is_not_forgotten(cli, verbs, monkeypatch):
     assert cli(*INSTALL) == 0, cli.err
     with monkeypatch.context() as patch:
-        patch.setattr(service, "_systemctl", interrupt)
+        patch.setattr(service_install_plan, "_systemctl", interrupt)
         with pytest.raises(Killed):
             cli(*INSTALL, "--no-sandbox")
     for _ in range(2):
@@ -59,17 +58,20 @@ def test_the_directory_gets_its_owner(cli, monkeypatch):
         with pytest.raises(Killed):
             cli(*INSTALL)
     assert cli(*INSTALL) == 0
-    assert service.NODE.home.stat().st_uid == pwd.getpwnam("daemon").pw_uid
+    assert service_unit.NODE.home.stat().st_uid == pwd.getpwnam("daemon").pw_uid
 
 
 @pytest.fixture
 def agent(verbs, tmp_path, monkeypatch):
     """The service of an agent that has joined and is running, but has no unit."""
-    kind = service.AGENT._replace(user="daemon", home=tmp_path, unit=tmp_path / "agent.service")
-    monkeypatch.setattr(service, "AGENT", kind)
-    monkeypatch.setattr(service, "AGENT_HOME", kind.home)
-    monkeypatch.setattr(service, "AGENT_ENVIRONMENT", tmp_path / "agent.env")
-    write_agent_file(kind.home / FILE_NAME, AgentFile(url=SERVER, key="key", secret="secret"))
+    service = service_unit.AGENT._replace(
+        user="daemon",
+        home=tmp_path,
+        unit=tmp_path / "agent.service",
+        environment_file=tmp_path / "agent.env",
+    )
+    monkeypatch.setattr(service_unit, "AGENT", service)
+    write_agent_file(service.home / FILE_NAME, AgentFile(url=SERVER, key="key", secret="secret"))
     verbs.append("start")
 
 
@@ -85,15 +87,19 @@ def test_an_agent_that_has_joined_still_gets_its_proxy(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_JOIN", Token(SERVER, "key", "used").text)
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.example.com")
     assert cli(*INSTALL, "--agent") == 0, cli.err
-    assert "HTTPS_PROXY=http://proxy.example.com\n" in service.AGENT_ENVIRONMENT.read_text()
+    assert (
+        "HTTPS_PROXY=http://proxy.example.com\n" in service_unit.AGENT.environment_file.read_text()
+    )
 
 
 @pytest.mark.usefixtures("agent")
 def test_an_agent_that_has_joined_gets_another_address(cli, monkeypatch):
     commands = []
-    monkeypatch.setattr(service, "_as_service", lambda *words, **_: commands.append(words[2:]))
+    monkeypatch.setattr(
+        service_install_plan, "run_as_service", lambda *words, **_: commands.append(words[2:])
+    )
     assert cli(*INSTALL, "--agent", "--server", "https://new.example.com") == 0, cli.err
-    monkeypatch.chdir(service.AGENT_HOME)
+    monkeypatch.chdir(service_unit.AGENT.home)
     for words in commands:
         assert cli(*words) == 0, cli.err
-    assert read_agent_file(service.AGENT_HOME / FILE_NAME).url == "https://new.example.com"
+    assert read_agent_file(service_unit.AGENT.home / FILE_NAME).url == "https://new.example.com"

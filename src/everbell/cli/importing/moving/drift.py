@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,7 +21,10 @@ from everbell.compat.crontab.meanings import different_lines
 from everbell.core.importing import local_zone
 from everbell.domain.errors import EverbellError
 
-Stored = Mapping[str, Mapping[str, Any] | None]
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson
+
+Stored = Mapping[str, "JobJson | None"]
 """Jobs by their uuid. A deleted job is None, and a job that can't be read is missing."""
 
 
@@ -37,8 +40,8 @@ class Drift(NamedTuple):
         """Return the latest known name of the job."""
         return str((stored.get(self.job.uuid) or {}).get("name", self.job.name))
 
-    def is_settled(self, stored: Stored) -> bool:
-        """Return whether a person has decided what the job does."""
+    def is_resolved(self, stored: Stored) -> bool:
+        """Return whether a person has accepted the change, or has dealt with the job."""
         if self.change in self.job.accepted:
             return True
         if self.change == "blocked" or self.job.uuid not in stored:
@@ -55,9 +58,9 @@ def changes_of(original: Original) -> list[Drift]:
         change = _of_timer(original)
         return [Drift(original, job, change) for job in original.jobs] if change else []
     return [
-        Drift(original, job, place.state)
-        for job, place in originals.places_of(original).items()
-        if place.state != "off"
+        Drift(original, job, location.state)
+        for job, location in originals.locations_of(original).items()
+        if location.state != "off"
     ]
 
 
@@ -78,8 +81,10 @@ def misread_lines(original: Original) -> Iterator[Drift]:
     cron = installed_cron()
     if cron in {"none", "unknown"}:
         return
-    places = originals.places_of(original)
-    indexes = {job: place.index for job, place in places.items() if place.index is not None}
+    located = originals.locations_of(original)
+    indexes = {
+        job: location.index for job, location in located.items() if location.index is not None
+    }
     data = moved.switched_on(originals.content(original), indexes.values())
     text = data.decode(errors="replace")
     system = not files.is_spool(Path(original.path).parent)
@@ -126,8 +131,8 @@ def accept(names: Sequence[str]) -> None:
         for drift in named:
             accepted.setdefault(drift.job, set(drift.job.accepted)).add(drift.change)
 
-    def marked(job: MovedJob) -> MovedJob:
+    def with_accepted(job: MovedJob) -> MovedJob:
         return replace(job, accepted=tuple(sorted(accepted.get(job, job.accepted))))
 
-    record.save([replace(old, jobs=tuple(map(marked, old.jobs))) for old in recorded])
+    record.save([replace(old, jobs=tuple(map(with_accepted, old.jobs))) for old in recorded])
     say(f"accepted {plain(', '.join(names))}; no job was changed")

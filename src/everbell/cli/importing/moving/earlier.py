@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from everbell.cli.importing.moving import places, record
+from everbell.cli.importing.moving import locations, record
 from everbell.cli.importing.moving.move import context_of, work_of
 from everbell.cli.importing.moving.record import MovedJob
 from everbell.cli.importing.moving.sources import Table
@@ -14,10 +14,13 @@ from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import Place, State
 from everbell.domain.records import LIVING
 
-_WHEN = ("schedule", "timezone")
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson, NodeJson
 
 
-def under_new_host(jobs: Mapping[str, Any], host: str, nodes: Iterable[Any]) -> dict[str, Any]:
+def under_new_host(
+    jobs: Mapping[str, JobJson], host: str, nodes: Iterable[NodeJson]
+) -> dict[str, JobJson]:
     """Return the jobs that this machine moved under an earlier name, with their owner of today.
 
     If a node with that name is alive, this machine is a copy of it, and the jobs aren't its own.
@@ -26,24 +29,24 @@ def under_new_host(jobs: Mapping[str, Any], host: str, nodes: Iterable[Any]) -> 
     taken = {host, *(node["host"] for node in nodes if node["state"] in LIVING)}
     renamed = {}
     for name, job in jobs.items():
-        kind, *place = job["owner"].split(":", 2)
+        kind, *host_and_path = job["owner"].split(":", 2)
         is_moved = job["uuid"] in uuids and kind in {"crontab", "systemd"}
-        if is_moved and place and place[0] not in taken:
-            renamed[name] = job | {"owner": ":".join([kind, host, *place[1:]])}
+        if is_moved and host_and_path and host_and_path[0] not in taken:
+            renamed[name] = job | {"owner": ":".join([kind, host, *host_and_path[1:]])}
     return renamed
 
 
 class Earlier:
     """The moved jobs among the stored ``jobs``, which are given by name."""
 
-    def __init__(self, jobs: Mapping[str, Any]) -> None:
+    def __init__(self, jobs: Mapping[str, JobJson]) -> None:
         self._named = {name: job for name, job in jobs.items() if "copy_of" not in job}
         self._stored = {job["uuid"]: job for job in self._named.values()}
         self._done = [original for original in record.load() if original.is_done]
         self._moved = {job.uuid: job for original in self._done for job in original.jobs}
 
     def of(self, original: str) -> list[MovedJob]:
-        """Return the recorded jobs of a crontab or timer; deleted ones only keep others' places."""
+        """Return the recorded jobs of a crontab or timer; deleted ones keep the others' indexes."""
         jobs_by_move = [move.jobs for move in self._done if move.name == original]
         return [job for jobs in reversed(jobs_by_move) if any(map(self.name, jobs)) for job in jobs]
 
@@ -61,26 +64,28 @@ class Earlier:
                 return f"also runs as `{job['name']}` of another owner; switch one of them off"
         return ""
 
-    def _places(self, table: Table) -> dict[MovedJob, Place]:
-        """Return the places of the crontab's moved jobs that still exist."""
-        located = places.locate(str(table.path), table.data)
+    def _locations(self, table: Table) -> dict[MovedJob, Place]:
+        """Return the locations of the crontab's moved jobs that still exist."""
+        located = locations.locate(str(table.path), table.data)
         return {job: located[job] for job in self.of(str(table.path)) if self.name(job)}
 
     def returned(self, table: Table) -> dict[int, MovedJob]:
         """Return the job of each line that is back, by the line's number."""
         return {
-            place.index + 1: job
-            for job, place in self._places(table).items()
-            if place.state == "back" and place.index is not None
+            location.index + 1: job
+            for job, location in self._locations(table).items()
+            if location.state == "back" and location.index is not None
         }
 
     def in_state(self, table: Table, state: State) -> list[MovedJob]:
         """Return the jobs whose line in a crontab has this state."""
-        return [job for job, place in self._places(table).items() if place.state == state]
+        return [job for job, location in self._locations(table).items() if location.state == state]
 
     def disputed(self, table: Table) -> set[int]:
         """Return the numbers of the edited lines that may belong to a job with an unclear line."""
-        return {index + 1 for place in self._places(table).values() for index in place.disputed}
+        return {
+            index + 1 for location in self._locations(table).values() for index in location.disputed
+        }
 
     def names_of(self, table: Table) -> list[str]:
         """Return the job of each entry, or "", and warn about jobs that a new line may replace."""
@@ -126,13 +131,13 @@ class Earlier:
             say("  hint: set them with `everbell job edit`")
         else:
             note(f"`{name}` keeps its edits, because its original is as it was")
-        body |= {key: stored[key] for key in (*_WHEN, "action")}
+        body |= {key: stored[key] for key in ("schedule", "timezone", "action")}
         return MovedJob(
             name=name, line=line, work=before.work, context=before.context, keeps_state=True
         )
 
 
-def _is_edited(stored: Mapping[str, Any], before: MovedJob, body: Mapping[str, Any]) -> bool:
+def _is_edited(stored: JobJson, before: MovedJob, body: Mapping[str, Any]) -> bool:
     """Return whether a person has edited a moved job. ``body`` is what its original says today."""
     if before.work != work_of(stored):
         return True

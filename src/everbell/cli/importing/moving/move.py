@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -24,6 +24,9 @@ from everbell.domain.records import FINISHING_ROLE, LIVING
 from everbell.domain.schedule import parse_schedule
 from everbell.telemetry.clock import SystemClock
 
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson, NodeJson
+
 POLL_S = 1.0
 
 
@@ -33,7 +36,7 @@ def server() -> str:
     return url or str(state().load(notes=False).directory)
 
 
-def runner_on(host: str, nodes: Sequence[Any]) -> Mapping[str, Any] | None:
+def runner_on(host: str, nodes: Sequence[NodeJson]) -> NodeJson | None:
     """Return the node that runs the commands of a machine, or else its agent."""
     living = [
         node for node in nodes if node["state"] in LIVING and FINISHING_ROLE not in node["roles"]
@@ -44,7 +47,7 @@ def runner_on(host: str, nodes: Sequence[Any]) -> Mapping[str, Any] | None:
     return min(runners, key=lambda node: (is_drained(node), "agent" in node["roles"]), default=None)
 
 
-def is_drained(node: Mapping[str, Any]) -> bool:
+def is_drained(node: NodeJson) -> bool:
     """Return whether a node starts no runs. Its state shows a drain only after a heartbeat."""
     return bool(node["drained"]) or node["state"] == "draining"
 
@@ -72,7 +75,7 @@ def keep_copies(contents: Mapping[Path, bytes]) -> None:
 
 def note_stored(api: Api, project: str | None) -> None:
     """Add the ids of the jobs, which are all stored now, to the record."""
-    stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
+    stored = importing.jobs_by_name(api, project)
 
     def with_id(job: MovedJob) -> MovedJob:
         body = stored[job.name]
@@ -136,7 +139,9 @@ def finish(api: Api) -> bool:
     return is_whole
 
 
-def _enable(api: Api, original: Original, stored: Mapping[str, Any]) -> tuple[MovedJob, ...]:
+def _enable(
+    api: Api, original: Original, stored: Mapping[str, JobJson | None]
+) -> tuple[MovedJob, ...]:
     """Enable the jobs whose original is off, and return them."""
     off = originals.jobs_off(original)
     for job in original.jobs:
@@ -158,7 +163,7 @@ def _enable(api: Api, original: Original, stored: Mapping[str, Any]) -> tuple[Mo
     return tuple(off)
 
 
-def _skip_delayed(api: Api, job: Mapping[str, Any]) -> None:
+def _skip_delayed(api: Api, job: JobJson) -> None:
     """Skip the next run if it is a past slot with a random delay: the original had its own."""
     if not (job["jitter"] and job["schedule"] and job["next_run"]) or "@every" in job["schedule"]:
         return
@@ -187,15 +192,15 @@ def _with(done: Sequence[Original], new: Original) -> list[Original]:
     return [original for original in recorded if original.jobs]
 
 
-def stored_job(api: Api, uuid: str) -> dict[str, Any] | None:
+def stored_job(api: Api, uuid: str) -> JobJson | None:
     """Return a job as it is now; None if it is gone, or was never stored."""
     try:
-        return dict(api.call("jobs_get", uuid)["data"]) if uuid else None
+        return api.call("jobs_get", uuid)["data"] if uuid else None
     except NotFound:
         return None
 
 
-def give_back(api: Api, job: Mapping[str, Any]) -> None:
+def give_back(api: Api, job: JobJson) -> None:
     """Disable a job that cron or systemd runs, and let imports treat it as any other."""
     tags = [tag for tag in job["tags"] if tag != TAG]
     api.call("jobs_change", job["uuid"], body={"enabled": False, "tags": tags})

@@ -12,10 +12,9 @@ from msgspec.structs import replace
 from everbell.cli.importing.crontab_steps import finding, say_remarks
 from everbell.cli.importing.moving import rewritten
 from everbell.cli.importing.moving.plan import MovePlan
-from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.messages import note, plain
 from everbell.cli.output import some
-from everbell.compat.crontab import Choices, Crontab, Finding, Source
+from everbell.compat.crontab import Crontab, Finding, Source
 from everbell.compat.crontab.differences import MAIL_HINT, MISSED, OVERLAP
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.shell.lines import read_line
@@ -29,19 +28,17 @@ _MANAGED = re.compile(
 _TESTS = frozenset({"test", "[", "[[", "pgrep", "pidof", "mountpoint", "grep"})
 
 
-def show(
-    plan: MovePlan, sources: Sources, policies: Choices, job_warnings: Sequence[str]
-) -> list[dict[str, Any]]:
+def show(plan: MovePlan, job_warnings: Sequence[str]) -> list[dict[str, Any]]:
     """Print each kind of notice once, warnings first. ``job_warnings`` come from the server.
 
     Returns the notices about the whole plan as findings for JSON output.
     """
     from everbell.usecases.importing import crontab_jobs  # --help can do without it
 
-    notices = [*_of_plan(plan, sources, policies), *rewritten.problems(plan, sources)]
+    notices = [*_of_plan(plan), *rewritten.problems(plan)]
     remarks = [crontab_jobs.Remark("warning", text) for text in job_warnings]
     remarks += crontab_jobs.joined_remarks(plan.remarks)
-    for notice in (*_of_single_lines(plan, sources), *notices):
+    for notice in (*_of_single_lines(plan), *notices):
         message = plain(notice.message)
         hint = plain(notice.hint)
         level: Literal["note", "warning"] = "note" if notice.level == "note" else "warning"
@@ -55,41 +52,41 @@ def show(
     return [finding(no_file, notice) for notice in notices]
 
 
-def _of_single_lines(plan: MovePlan, sources: Sources) -> Iterator[Finding]:
+def _of_single_lines(plan: MovePlan) -> Iterator[Finding]:
     """Yield each kind of finding about lines once, with the jobs of all crontabs that have it."""
     job_names = {
-        place: body["name"]
+        origin: body["name"]
         for batch in plan.batches
-        for body, place in zip(batch.bodies, batch.places, strict=True)
+        for body, origin in zip(batch.bodies, batch.origins, strict=True)
     }
     subjects: dict[Finding, list[str]] = {}
-    for table in sources.tables:
+    for table in plan.sources.tables:
         for about_line in table.crontab.findings:
             # Errors were printed while reading, and `_of_plan` has what is true of a whole file.
             if about_line.level == "error" or not about_line.line:
                 continue
-            place = f"{table.crontab.source.name}:{about_line.line}"
+            origin = f"{table.crontab.source.name}:{about_line.line}"
             kind = replace(about_line, line=0, column=0, text="")
             # A line that sets a variable has no job.
-            subjects.setdefault(kind, []).append(job_names.get(place, place))
+            subjects.setdefault(kind, []).append(job_names.get(origin, origin))
     for kind, names in subjects.items():
         yield replace(kind, message=f"{', '.join(names)}: {kind.message}")
 
 
-def _of_plan(plan: MovePlan, sources: Sources, policies: Choices) -> Iterator[Finding]:
+def _of_plan(plan: MovePlan) -> Iterator[Finding]:
     """Yield how the jobs will differ from cron, and which originals another program owns."""
     batches = (batch for batch in plan.batches if batch.originals[0].path)
     if lines := [body for batch in batches for body in batch.bodies]:
-        is_busybox = sources.cron == "busybox"  # it never overlaps, and mails only to MAILTO
-        if not (policies.overlap or is_busybox):
+        is_busybox = plan.sources.cron == "busybox"  # it never overlaps, and mails only to MAILTO
+        if not (plan.policies.overlap or is_busybox):
             yield OVERLAP
-        if not policies.misfire:
+        if not plan.policies.misfire:
             yield MISSED
         yield from _of_lines(lines, mails_users=not is_busybox)
     managed: dict[str, dict[str, None]] = {}
-    for name, text in _texts(plan, sources):
-        if mark := _MANAGED.search("\n".join(_COMMENT.findall(text))):
-            tool = "".join(mark.groups("")).title()
+    for name, text in _texts(plan):
+        if match := _MANAGED.search("\n".join(_COMMENT.findall(text))):
+            tool = "".join(match.groups("")).title()
             managed.setdefault(tool, {})[name] = None
     for tool, names in managed.items():
         options = " ".join(f"--exclude {shlex.quote(name)}" for name in names)
@@ -150,11 +147,11 @@ def _note(code: str, message: str, hint: str) -> Finding:
     return Finding(level="note", code=code, message=message, hint=hint)
 
 
-def _texts(plan: MovePlan, sources: Sources) -> Iterator[tuple[str, str]]:
+def _texts(plan: MovePlan) -> Iterator[tuple[str, str]]:
     """Yield each file of the plan, with the name that excludes it."""
     planned = [original for batch in plan.batches for original in batch.originals]
     paths = {original.path for original in planned if original.jobs}
-    for table in sources.tables:
+    for table in plan.sources.tables:
         if str(table.path) in paths:
             yield str(table.path), table.data.decode("latin-1")
     services = [original.service for original in planned if original.timer]

@@ -11,10 +11,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from everbell.cli.importing.import_systemd import read_unit
-from everbell.cli.importing.moving import places, record
+from everbell.cli.importing.moving import locations, record
 from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.cli.input_files import CRONTAB
 from everbell.cli.messages import say
+from everbell.cli.server.service_host import run_program
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import Place
@@ -51,7 +52,7 @@ def switch_off(original: Original) -> None:
     if original.path:
         data = content(original)
         if record.digest(data) == original.digest:
-            indexes = places.indexes_at_move(original, data)
+            indexes = locations.indexes_at_move(original, data)
             _replace(Path(original.path), moved.switched_off(data, indexes))
         return
     if _is_orphan(original):
@@ -122,25 +123,25 @@ def jobs_off(original: Original) -> list[MovedJob]:
     """Return the jobs whose line or timer is switched off, and can be switched on again."""
     if not original.path:
         return [] if jobs_on(original) or _is_orphan(original) else list(original.jobs)
-    return [job for job, place in places_of(original).items() if place.state == "off"]
+    return [job for job, location in locations_of(original).items() if location.state == "off"]
 
 
 def jobs_on(original: Original) -> list[MovedJob]:
     """Return the jobs that cron or systemd runs."""
     if not original.path:
         return list(original.jobs) if any(map(os.path.lexists, original.links)) else []
-    return [job for job, place in places_of(original).items() if place.state == "back"]
+    return [job for job, location in locations_of(original).items() if location.state == "back"]
 
 
 def jobs_unclear(original: Original) -> list[MovedJob]:
     """Return the jobs whose line can't be distinguished from an identical one."""
     if not original.path:
         return []
-    return [job for job, place in places_of(original).items() if place.state == "unclear"]
+    return [job for job, location in locations_of(original).items() if location.state == "unclear"]
 
 
 def jobs_maybe_on(original: Original) -> list[MovedJob]:
-    """Return the jobs with an unclear line that is active or removed: no copy of it is marked."""
+    """Return the jobs with an unclear line that is active or removed: no copy is a comment."""
     unclear = jobs_unclear(original)
     if not unclear:
         return []
@@ -155,14 +156,16 @@ def jobs_replaced(original: Original) -> list[MovedJob]:
     lines = moved.lines_of(content(original))
     return [
         job
-        for job, place in places_of(original).items()
-        if place.state == "back" and place.index is not None and lines[place.index] != job.line
+        for job, location in locations_of(original).items()
+        if location.state == "back"
+        and location.index is not None
+        and lines[location.index] != job.line
     ]
 
 
-def places_of(original: Original) -> dict[MovedJob, Place]:
+def locations_of(original: Original) -> dict[MovedJob, Place]:
     """Return where the line of each job of a recorded crontab is now."""
-    located = places.locate(original.path, content(original))
+    located = locations.locate(original.path, content(original))
     return {job: located[job] for job in original.jobs}
 
 
@@ -180,9 +183,9 @@ def switch_on(original: Original, jobs: Sequence[MovedJob]) -> None:
         data = content(original)
         wanted = set(jobs)
         indexes = {
-            place.index
-            for job, place in places.locate(original.path, data).items()
-            if job in wanted and place.index is not None
+            location.index
+            for job, location in locations.locate(original.path, data).items()
+            if job in wanted and location.index is not None
         }
         restored = moved.switched_on(data, indexes)
         if restored != data:
@@ -249,8 +252,6 @@ def _as_owner(original: Original) -> contextlib.AbstractContextManager[None]:
 
 def _systemctl(original: Original, verb: str, *words: str) -> str:
     """Ask the systemd that has a timer; "" if it isn't running, as for a user who is logged out."""
-    from everbell.cli.server.service import run_program  # `doctor` can do without it
-
     arguments = (verb, *words[:-1], "--", *words[-1:])
     if not original.user:
         is_booted = (record.ROOT / "run/systemd/system").is_dir()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,7 +12,7 @@ from everbell.cli.api import Api
 from everbell.cli.files.apply import send
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.import_systemd import Timer
-from everbell.cli.importing.moving import places, record, sources
+from everbell.cli.importing.moving import locations, record, sources
 from everbell.cli.importing.moving.earlier import Earlier, under_new_host
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.importing.moving.sources import Sources, Table
@@ -23,23 +23,75 @@ from everbell.domain.jobs.notes import joined_notes, note_fields, read_notes
 from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
+    from everbell.cli.responses import NodeJson, PlanJson, Response
     from everbell.usecases.importing.crontab_jobs import Remark
 
 Body = dict[str, Any]
 
 
 class Batch(NamedTuple):
-    """The jobs of one owner, with the place of each, and the crontabs or timers that have them."""
+    """The jobs of one owner, with the origin of each, and the crontabs or timers that have them."""
 
     owner: str
     bodies: list[Body]
-    places: list[str]
+    origins: list[str]
     originals: list[Original]
     take_over: bool = False
 
 
-class MovePlan:
-    """One batch for each owner. No two jobs have the same name.
+class MovePlan(NamedTuple):
+    """The jobs that an import or a move of this machine stores."""
+
+    host: str
+    project: str | None
+    sources: Sources
+    policies: Choices
+    nodes: Sequence[NodeJson]
+    batches: Sequence[Batch]
+    """One for each owner. No two jobs have the same name."""
+    timers: Sequence[Timer]
+    alerts: Sequence[Body]
+    """The alerts that MAILTO asks for."""
+    remarks: Sequence[Remark]
+
+    @property
+    def bodies(self) -> list[Body]:
+        """The jobs of all batches."""
+        return [body for batch in self.batches for body in batch.bodies]
+
+    @property
+    def originals(self) -> list[Original]:
+        """The crontabs and timers of all batches."""
+        return [original for batch in self.batches for original in batch.originals]
+
+    def send(self, api: Api, *, dry_run: bool, moving: bool = False) -> Response[PlanJson]:
+        """Apply or check all batches, and return one answer. ``moving``: store them disabled."""
+        common = importing.request_fields(self.project, dry_run=dry_run)
+        parts = []
+        notes: list[str] = []
+        for batch in self.batches:
+            jobs = _waiting(batch) if moving else batch.bodies
+            request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
+            request |= common | {"prune": False}
+            answer = send(api, request, batch.origins)
+            notes += read_notes(answer)
+            parts.append(answer["data"])
+        total = importing.total_of(parts, dry_run=dry_run)
+        response: Response[PlanJson] = {"data": total, "success": True}
+        fields = note_fields(joined_notes(notes))
+        for name in ("notes", "note_codes"):
+            if name in fields:
+                response[name] = fields[name]
+        return response
+
+    def add_alerts(self, api: Api, *, dry_run: bool) -> None:
+        """Create the alerts that MAILTO asks for."""
+        common = importing.request_fields(self.project, dry_run=dry_run)
+        crontab_steps.add_alerts(api, self.alerts, common)
+
+
+class Planner:
+    """Builds a ``MovePlan``. It stores nothing, but prints what it finds about single jobs.
 
     Sources whose jobs are in another project are added to ``inventory.stays``.
     """
@@ -62,11 +114,13 @@ class MovePlan:
         self._inventory = inventory
         self._host = host
         self._project = project
-        self._jobs = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
-        self._ids = {job["id"] for job in self._jobs.values()}
-        self._renamed = under_new_host(self._jobs, host, self.nodes)
-        self._jobs |= self._renamed
-        self._earlier = Earlier(self._jobs)
+        self._policies = policies
+        stored = importing.jobs_by_name(api, project)
+        self._ids = {job["id"] for job in stored.values()}
+        self._renamed = under_new_host(stored, host, self.nodes)
+        stored |= self._renamed
+        self._earlier = Earlier(stored)
+        self._jobs: dict[str, Any] = dict(stored)  # planned jobs are added to the stored ones
         self._add_timers(timers)  # first, because lines can take any name
         groups = list(
             self._by_owner([table for table in inventory.tables if table.crontab.entries])
@@ -77,26 +131,19 @@ class MovePlan:
             for owner, tables in groups:
                 self._add_tables(owner, tables, choices)
 
-    def send(self, *, dry_run: bool, moving: bool = False) -> dict[str, Any]:
-        """Apply or check all batches, and return one answer. ``moving``: store them disabled."""
-        common = importing.request_fields(self._project, dry_run=dry_run)
-        total: Body = {"applied": not dry_run, "steps": []}
-        total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
-        notes: list[str] = []
-        for batch in self.batches:
-            jobs = _waiting(batch) if moving else batch.bodies
-            request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
-            request |= common | {"prune": False}
-            answer = send(self._api, request, batch.places)
-            notes += read_notes(answer)
-            for name in total.keys() - {"applied"}:
-                total[name] += answer["data"][name]
-        return {"data": total, "success": True, **note_fields(joined_notes(notes))}
-
-    def add_alerts(self, *, dry_run: bool) -> None:
-        """Create the alerts that MAILTO asks for."""
-        common = importing.request_fields(self._project, dry_run=dry_run)
-        crontab_steps.add_alerts(self._api, list(self.alerts.values()), common)
+    def result(self) -> MovePlan:
+        """Return the finished plan."""
+        return MovePlan(
+            host=self._host,
+            project=self._project,
+            sources=self._inventory,
+            policies=self._policies,
+            nodes=self.nodes,
+            batches=self.batches,
+            timers=self.timers,
+            alerts=list(self.alerts.values()),
+            remarks=self.remarks,
+        )
 
     def _add(self, batch: Batch) -> None:
         is_renamed = any(body["name"] in self._renamed for body in batch.bodies)
@@ -104,7 +151,7 @@ class MovePlan:
         for body in batch.bodies:
             self._jobs[body["name"]] = {"enabled": True, "tags": [], **body, "owner": batch.owner}
 
-    def _elsewhere(self, owner: str, key: str = "name") -> dict[str, str]:
+    def _elsewhere(self, owner: str, key: Literal["name", "uuid"] = "name") -> dict[str, str]:
         """Return why each job that an owner has in another project must not be imported here."""
         jobs = importing.stored_jobs(self._api, None, {"owner": owner})
         why = "was imported into another project; add"
@@ -161,7 +208,7 @@ class MovePlan:
             )
             self.timers.append(timer)
             batch.bodies.extend(bodies)
-            batch.places.extend([original.name] * len(bodies))
+            batch.origins.extend([original.name] * len(bodies))
             batch.originals.append(original)
         if batch.bodies:
             import_systemd.warn_about_repeats(batch.bodies, self._jobs, owner)
@@ -196,7 +243,7 @@ class MovePlan:
         names = [name for table in tables for name in self._earlier.names_of(table)]
         recorded_names = {index: name for index, name in enumerate(names) if name}
         # The owner may be a directory, with further files that have nothing to import.
-        reserved = crontab_steps.jobs_of_marked_lines(list(self._jobs.values()), owner)
+        reserved = crontab_steps.jobs_of_commented_lines(list(self._jobs.values()), owner)
         for table in tables:
             reserved.update(map(self._earlier.name, self._earlier.in_state(table, "off")))
         fitted = crontab_steps.fit_quietly(
@@ -227,11 +274,11 @@ class MovePlan:
                 cron=self._inventory.cron,
             )
             indexes = [entry.line - 1 for entry in crontab.entries]
-            originals.append(places.with_lines(original, data, indexes))
+            originals.append(locations.with_lines(original, data, indexes))
         take_over = fitted.take_over or bool(copies)
         self._add(
             Batch(
-                str(owner), fitted.bodies, crontab_steps.places_of(crontabs), originals, take_over
+                str(owner), fitted.bodies, crontab_steps.origins_of(crontabs), originals, take_over
             )
         )
 
@@ -247,7 +294,7 @@ class MovePlan:
             if entry.line in back:
                 why = self._earlier.taken_over([back[entry.line]], owner)
             elif lines[entry.line - 1] in unclear or entry.line in disputed:
-                why = f"it can't be told from identical moved lines; {places.UNCLEAR_HINT}"
+                why = f"it can't be told from identical moved lines; {locations.UNCLEAR_HINT}"
             if why:
                 self._inventory.stays[f"{table.path}:{entry.line}"] = why
             else:

@@ -56,7 +56,7 @@ class Original(Record, frozen=True):
     ``other_lines`` stayed in the crontab. ``cron`` decided what its lines mean; "" = the move
     didn't ask. ``watcher`` is the uuid of the job that checks the original.
 
-    ``copies`` has all occurrences of each moved text, active or marked, as the move left them.
+    ``copies`` has all occurrences of each moved text, active or not, as the move left them.
     It is empty in the records of releases before 1.5.
     """
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
-from everbell.cli.importing.moving import places
+from everbell.cli.importing.moving import locations
 from everbell.cli.importing.moving.plan import MovePlan
-from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.output import some
 from everbell.compat.crontab import Finding, daemons, files, moved
 from everbell.domain.errors import ConflictError
@@ -15,16 +14,16 @@ from everbell.domain.errors import ConflictError
 _STOPS_LINES = "stops_lines"
 
 
-def problems(plan: MovePlan, sources: Sources) -> Iterator[Finding]:
+def problems(plan: MovePlan) -> Iterator[Finding]:
     """Yield a warning for each crontab that cron would no longer read to its end."""
-    originals = {original.path: original for batch in plan.batches for original in batch.originals}
-    cron = sources.cron
-    for table in sources.tables:
+    originals = {original.path: original for original in plan.originals}
+    cron = plan.sources.cron
+    for table in plan.sources.tables:
         original = originals.get(str(table.path))
         if original is None:
             continue
         system = not files.is_spool(table.path.parent)
-        after = moved.switched_off(table.data, places.indexes_at_move(original, table.data))
+        after = moved.switched_off(table.data, locations.indexes_at_move(original, table.data))
         unread_before = set(daemons.unread_lines(cron, table.data, system=system))
         unread_after = daemons.unread_lines(cron, after, system=system)
         stopped = [str(number) for number in unread_after if number not in unread_before]
@@ -47,8 +46,8 @@ def problems(plan: MovePlan, sources: Sources) -> Iterator[Finding]:
             )
 
 
-def refuse_stopped_lines(plan: MovePlan, sources: Sources) -> None:
+def refuse_stopped_lines(plan: MovePlan) -> None:
     """Raise ConflictError if a move would stop lines that stay in a crontab."""
-    for problem in problems(plan, sources):
+    for problem in problems(plan):
         if problem.code == _STOPS_LINES:
             raise ConflictError(f"{problem.message}; nothing was moved", hint=problem.hint)

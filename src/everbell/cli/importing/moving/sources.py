@@ -225,8 +225,8 @@ PACKAGED = "installed by packages; --include NAME imports one"
 
 def is_crons(path: str) -> bool:
     """Return whether a path is one that cron reads, and not a copy of a crontab."""
-    places = ("etc/crontab", "etc/cron.d", "var/spool/cron")
-    return any(Path(path).is_relative_to(record.ROOT / place) for place in places)
+    cron_paths = ("etc/crontab", "etc/cron.d", "var/spool/cron")
+    return any(Path(path).is_relative_to(record.ROOT / name) for name in cron_paths)
 
 
 def _unit_file(timer: Timer, links: Sequence[Path]) -> Path:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import psutil
 from msgspec.structs import replace
@@ -14,11 +14,14 @@ from everbell.cli.base import state
 from everbell.cli.importing import importing
 from everbell.cli.importing.moving import move, record
 from everbell.cli.messages import note, plain, say
-from everbell.cli.server import service
+from everbell.cli.server import service_host, service_unit
 from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.compat.crontab.names import digest
 from everbell.config.service import SANDBOX
 from everbell.domain.machines.machines import USER_LABEL
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson, NodeJson
 
 NAME = "check-moved-originals"
 MINUTES = 5
@@ -28,14 +31,14 @@ _DESCRIPTION = (
 )
 
 
-def obstacle(runner: Mapping[str, Any] | None) -> str:
+def obstacle(runner: NodeJson | None) -> str:
     """Return why a node or agent of this machine can't run the check; "" if it can."""
     if runner is None:
         return "no node or agent is running here"
     is_agent = "agent" in runner["roles"]
     if f"{USER_LABEL}=root" in runner["labels"] or (is_agent and _is_roots(runner["pid"])):
         return ""
-    unit = (service.AGENT if is_agent else service.NODE).unit
+    unit = (service_unit.AGENT if is_agent else service_unit.NODE).unit
     can_be_root = unit.is_file() if is_agent else importing.can_run_as(runner, "root")
     if not can_be_root:
         return f"the {'agent' if is_agent else 'node'} can't run commands as root"
@@ -55,7 +58,7 @@ def _is_roots(pid: int) -> bool:
 class Watcher:
     """This machine's job. One that exists stays as people have edited or disabled it."""
 
-    def __init__(self, api: Api, nodes: Sequence[Any], host: str, project: str | None) -> None:
+    def __init__(self, api: Api, nodes: Sequence[NodeJson], host: str, project: str | None) -> None:
         self._api = api
         self._nodes = nodes
         self._host = host
@@ -101,7 +104,7 @@ class Watcher:
             return NAME
         return f"{NAME}-{digest(self._host)}"
 
-    def _named(self, name: str) -> dict[str, Any] | None:
+    def _named(self, name: str) -> JobJson | None:
         jobs = importing.stored_jobs(self._api, self._project or "default", {"name": name})
         return jobs[0] if jobs else None
 
@@ -109,8 +112,8 @@ class Watcher:
     def _owner(self) -> str:
         return f"move:{self._host}"
 
-    def _create(self) -> dict[str, Any] | None:
-        argv = [str(service.own_program()), "doctor", "--moved"]
+    def _create(self) -> JobJson | None:
+        argv = [str(service_host.own_program()), "doctor", "--moved"]
         cwd = "/"
         name = self._free_name()
         if self._api.is_local:

@@ -49,7 +49,7 @@ def indexes_at_move(original: Original, data: bytes) -> set[int]:
 
 
 def locate(path: str, data: bytes) -> dict[MovedJob, Place]:
-    """Return the place of each job that was moved out of a crontab, which now contains ``data``."""
+    """Find the line of each job that was moved out of a crontab, which now contains ``data``."""
     # The latest move has seen the most recent content, so it chooses its lines first.
     moves = [original for original in reversed(record.load()) if original.path == path]
     search = _Search(moved.lines_of(data), moves)
@@ -61,14 +61,14 @@ def locate(path: str, data: bytes) -> dict[MovedJob, Place]:
 
 
 class _Search:
-    """The places found so far. No two jobs get the same line."""
+    """The locations found so far. No two jobs get the same line."""
 
     def __init__(self, lines: Sequence[str], moves: Sequence[Original]) -> None:
         self._lines = lines
         self._jobs = [job for original in moves for job in original.jobs]
         self._copies = occurrences.copies_in(lines, (job.line for job in self._jobs))
         self._other_texts = {text for original in moves for text in original.other_lines}
-        self._places: dict[MovedJob, Place] = {}
+        self._locations: dict[MovedJob, Place] = {}
         self._latest: dict[str, MovedJob] = {}
         self._recorded: dict[MovedJob, Copy] = {}
         self._taken: set[int] = set()
@@ -113,10 +113,14 @@ class _Search:
             self._recorded[job] = recorded[occurrence]
             line = match.lines.get(occurrence)
             if line is None:
-                self._places[job] = Place(state="unclear") if occurrence in match.unclear else _GONE
+                self._locations[job] = (
+                    Place(state="unclear") if occurrence in match.unclear else _GONE
+                )
                 continue
             self._taken.add(line.index)
-            self._places[job] = Place(state="off" if line.is_marked else "back", index=line.index)
+            self._locations[job] = Place(
+                state="off" if line.is_marked else "back", index=line.index
+            )
             if line.is_marked:
                 self._comments[job] = line
                 self._staying[job] = staying
@@ -138,12 +142,12 @@ class _Search:
                 is_new = line.index not in self._taken and line.index not in self._staying[job]
                 if is_new and not line.is_marked and line.variables == comment.variables:
                     self._taken.add(line.index)
-                    self._places[job] = Place(state="back", index=line.index)
+                    self._locations[job] = Place(state="back", index=line.index)
                     break
 
     def notice_changed(self, *, system: bool) -> None:
         """Count a line as back if its comment is gone, and a new line is similar to it."""
-        gone = [job for job, place in self._places.items() if place.state == "gone"]
+        gone = [job for job, location in self._locations.items() if location.state == "gone"]
         new = {
             index: line
             for index, line in enumerate(self._lines)
@@ -167,15 +171,15 @@ class _Search:
         recorded = {number: self._recorded[job] for number, job in enumerate(jobs)}
         match = occurrences.match_remaining(recorded, lines)
         for number, line in match.lines.items():
-            self._places[jobs[number]] = Place(state="back", index=line.index)
+            self._locations[jobs[number]] = Place(state="back", index=line.index)
         disputed = frozenset(line.index for line in lines if line not in match.lines.values())
         for number in match.unclear:
-            self._places[jobs[number]] = Place(state="unclear", disputed=disputed)
+            self._locations[jobs[number]] = Place(state="unclear", disputed=disputed)
 
     def result(self) -> dict[MovedJob, Place]:
-        """Return the place of each job. No move switches a line off before its job is stored."""
+        """Return the location of each job. No move switches a line off before its job is stored."""
         return {
-            job: self._places[self._latest[job.uuid]] if job.uuid else Place(state="back")
+            job: self._locations[self._latest[job.uuid]] if job.uuid else Place(state="back")
             for job in self._jobs
         }
 

@@ -1,0 +1,400 @@
+"""Decides what ``everbell service uninstall`` has to do. Only the steps print or change things."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from everbell.cli.api import Api
+from everbell.cli.base import State, state
+from everbell.cli.connection import connect
+from everbell.cli.importing import importing
+from everbell.cli.importing.moving import locations, move, originals, record
+from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.cli.messages import EXIT_NOT_FOUND, EXIT_OK, UsageError, plain, say
+from everbell.cli.output import count, some
+from everbell.cli.server import local_nodes, service_unit
+from everbell.cli.server import service_host as host
+from everbell.cli.server.service_host import Step, StepKind
+from everbell.cli.server.service_unit import Service
+from everbell.client.errors import ClientError
+from everbell.config.agent_file import local_agent
+from everbell.config.service import config_in
+from everbell.domain.errors import ConflictError, EverbellError
+from everbell.domain.machines.machines import ALONE, AT_BOOT, matches
+from everbell.domain.records import LIVING
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson, NodeJson
+
+NAMED = 50
+"""How many jobs a message lists."""
+Jobs = Mapping[str, "JobJson"]
+"""Stored jobs by their uuid."""
+
+
+class JobSnapshot(NamedTuple):
+    """The jobs before an uninstall. ``api`` and ``jobs`` are None if they can't be read."""
+
+    api: Api | None = None
+    jobs: Jobs | None = None
+    dependent_jobs: Sequence[JobJson] = ()
+    """The jobs that can't run without this service."""
+    running_names: Sequence[str] = ()
+    """The dependent jobs that are running now."""
+    error: str | None = None
+
+
+class JobEffects(NamedTuple):
+    """What an uninstall does to the jobs, by their names."""
+
+    restored: Sequence[str]
+    """Cron or systemd runs their own line or timer again."""
+    with_similar_line: Sequence[str]
+    """Cron gets them back, but their line was replaced with a similar one."""
+    stopped: Sequence[str]
+    """They will run nowhere."""
+    all_others_stop: bool = False
+    """The jobs can't be read, so ``stopped`` has only the moved ones."""
+    stops_scheduled_job: bool = False
+    with_boot_trigger: Sequence[str] = ()
+    with_jitter: Sequence[str] = ()
+    edited: Sequence[str] = ()
+    """Their originals lack the edits since the move."""
+
+
+class UninstallPlan(NamedTuple):
+    """What an uninstall will do, and what a person should know first."""
+
+    service: Service
+    moved: list[Original]
+    """The service's originals at the time of planning."""
+    steps: tuple[Step, ...]
+    effects: JobEffects
+    leaves_watcher: bool
+    """The job that checks the originals is no longer needed, but can't be deleted from here."""
+    jobs_with_gap: list[str]
+    """The jobs that run nowhere between the service's stop and the restore of their originals."""
+
+
+def plan_uninstall(
+    service: Service,
+    moved: list[Original],
+    snapshot: JobSnapshot,
+    *,
+    restore: bool,
+    delete_data: bool,
+) -> UninstallPlan:
+    """Return the plan. Raises ConflictError if it is unclear which lines to restore."""
+    api = snapshot.api
+    originals_to_restore = moved if restore else []
+    jobs_of_each = [_jobs_to_restore(original, snapshot.jobs) for original in originals_to_restore]
+    restored_jobs = [job for jobs in jobs_of_each for job in jobs]
+    watchers = {original.watcher for original in originals_to_restore}
+    restore_steps = list(_watcher_steps(snapshot, watchers))
+    for original, jobs in zip(originals_to_restore, jobs_of_each, strict=True):
+        _refuse_unclear(original, snapshot.jobs)
+        text = _restore_text(original, jobs, snapshot.jobs)
+        give_back = partial(_restore, api, original, jobs, restored_jobs)
+        restore_steps.append(Step(StepKind.RESTORE, text, give_back))
+    stop_steps = _stop_steps(service, is_readable=api is not None, delete_data=delete_data)
+    # A stop waits for running jobs, and meanwhile no slot would run. But only a stop keeps jobs
+    # that can't be disabled from running beside their originals.
+    steps = [*restore_steps, *stop_steps] if api else [*stop_steps, *restore_steps]
+    steps += _remove_steps(service, delete_data=delete_data)
+    return UninstallPlan(
+        service=service,
+        moved=moved,
+        steps=tuple(steps),
+        effects=_job_effects(moved, restored_jobs, snapshot),
+        leaves_watcher=api is None and any(watchers),
+        jobs_with_gap=[] if api else [job.name for job in restored_jobs],
+    )
+
+
+def _watcher_steps(snapshot: JobSnapshot, uuids: set[str]) -> Iterator[Step]:
+    """Yield the steps that delete the job which checks the moved originals."""
+    if snapshot.api and snapshot.jobs:
+        for uuid in uuids & snapshot.jobs.keys():
+            delete = partial(snapshot.api.call, "jobs_delete", uuid)
+            yield Step(StepKind.DELETE, f"delete the job {snapshot.jobs[uuid]['name']}", delete)
+
+
+def moved_to(service: Service) -> list[Original]:
+    """Return the crontabs and timers whose jobs this service runs."""
+    return [original for original in record.load() if _is_of(service, original)]
+
+
+def _is_of(service: Service, original: Original) -> bool:
+    if service.is_agent:
+        return original.by_agent
+    is_its_server = original.is_on(str(service.home)) or "://" in original.server
+    return is_its_server and not original.by_agent
+
+
+def _state_of(service: Service) -> State:
+    cli_state = State()
+    cli_state.config = str(config_in(service.home))
+    return cli_state
+
+
+def read_jobs(service: Service, *, changes: bool) -> JobSnapshot:
+    """Read the jobs of the service's database or server. Raises UsageError."""
+    cli_state = state()
+    if not service.is_agent:
+        if cli_state.server_url:
+            hint = "omit --server and EVERBELL_SERVER; for an agent, add --agent"
+            raise UsageError("`service uninstall` works on this machine's node", hint=hint)
+        cli_state = _state_of(service)
+    elif not cli_state.server_url:
+        return JobSnapshot()
+    try:
+        api = connect(cli_state, changes=changes)
+        jobs = importing.stored_jobs(api, None)
+        nodes = api.call("nodes_list")["data"]
+        running = api.pages("runs_list", {"state": "running"}, NAMED)["data"]
+        host_name = local_agent(service.home) if service.is_agent else cli_state.host()
+    except (EverbellError, ClientError) as error:
+        return JobSnapshot(error=str(error))
+    dependent_jobs = _dependent_jobs(service, host_name, jobs, nodes)
+    running_names = {run["job"] for run in running} & {job["name"] for job in dependent_jobs}
+    jobs_by_uuid = {job["uuid"]: job for job in jobs}
+    return JobSnapshot(api, jobs_by_uuid, dependent_jobs, sorted(running_names))
+
+
+def _dependent_jobs(
+    service: Service, host_name: str, jobs: Sequence[JobJson], nodes: Sequence[NodeJson]
+) -> list[JobJson]:
+    """Return the enabled jobs, without alerts, that can't run without this service."""
+    service_nodes = []
+    other_nodes = []
+    for node in nodes:
+        is_agent = "agent" in node["roles"]
+        if node["host"] == host_name and is_agent == service.is_agent:
+            service_nodes.append(node)
+        elif node["state"] in LIVING:
+            other_nodes.append(node)
+    servers = [node for node in other_nodes if "agent" not in node["roles"]]
+
+    def is_dependent(job: JobJson) -> bool:
+        if not servers:
+            return True
+        run_on = job.get("run_on") or ""
+        is_here = any(matches(run_on, node["labels"]) for node in service_nodes)
+        substitutes = other_nodes if run_on else servers
+        return is_here and not any(matches(run_on, node["labels"]) for node in substitutes)
+
+    active_jobs = [job for job in jobs if job["enabled"] and job["action"]["kind"] != "notify"]
+    return [job for job in active_jobs if is_dependent(job)]
+
+
+def _is_enabled(job: MovedJob, jobs: Jobs) -> bool:
+    return job.uuid in jobs and jobs[job.uuid]["enabled"]
+
+
+def _jobs_to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
+    """Return the jobs to give back: not those that a person has disabled or deleted since."""
+    maybe_active = [*originals.jobs_on(original), *originals.jobs_maybe_on(original)]
+    present = list(dict.fromkeys([*originals.jobs_off(original), *maybe_active]))
+    if jobs is None or not original.is_done:
+        return present
+    return [job for job in present if job in maybe_active or _is_enabled(job, jobs)]
+
+
+def _refuse_unclear(original: Original, jobs: Jobs | None) -> None:
+    """Raise ConflictError if a job to give back has a line that may be another's."""
+    # If no copy is a comment, nothing is switched on, so it doesn't matter whose line is left.
+    maybe_on = originals.jobs_maybe_on(original)
+    names = [
+        job.name
+        for job in originals.jobs_unclear(original)
+        if job not in maybe_on
+        if jobs is None or _is_enabled(job, jobs)
+    ]
+    if names:
+        message = (
+            f"{original.path} has identical moved lines, and it is unclear which are those of"
+            f" {some_names(names)}; nothing was changed"
+        )
+        raise ConflictError(message, hint=f"{locations.UNCLEAR_HINT}; then run this command again")
+
+
+def _restore_text(original: Original, restored: Sequence[MovedJob], jobs: Jobs | None) -> str:
+    reasons: dict[str, list[str]] = {}
+    for job in original.jobs:
+        is_off = jobs is not None and not _is_enabled(job, jobs)
+        reason = "disabled or removed since the move" if is_off else "the original is gone"
+        if job not in restored:
+            reasons.setdefault(reason, []).append(job.name)
+    exceptions = "; ".join(f"{reason}: {some_names(names)}" for reason, names in reasons.items())
+    if not restored:
+        return f"leave {original.name} as it is: {exceptions}"
+    if original.path:
+        text = f"restore {count(len(restored), 'line')} of {original.path}"
+    else:
+        text = f"restore {original.name}"
+    return f"{text}, but not all; {exceptions}" if exceptions else text
+
+
+def _restore(
+    api: Api | None, original: Original, jobs: Sequence[MovedJob], all_jobs: Sequence[MovedJob]
+) -> None:
+    """Give back the ``jobs`` of one original. ``all_jobs`` has those of all originals."""
+    originals.wait_for_quiet()  # or cron could run the slot that the node has just run
+    # Several moves can share a crontab. Once the record of one is gone, its active lines would
+    # look like lines of the others that have come back. So all are switched on together.
+    originals.switch_on(original, all_jobs if original.path else jobs)
+    if api:
+        for job in jobs:
+            # Otherwise both would run it after the next `service install`.
+            if stored_job := move.stored_job(api, job.uuid):
+                move.give_back(api, stored_job)
+    elif jobs:
+        names = some_names([job.name for job in jobs])
+        say(f"warning: disable these jobs before Everbell runs here again: {names}")
+    record.save([other for other in record.load() if other != original])
+
+
+def _job_effects(
+    moved: Sequence[Original], restored_jobs: Sequence[MovedJob], snapshot: JobSnapshot
+) -> JobEffects:
+    restored_uuids = {job.uuid for job in restored_jobs}
+    replaced_jobs = {job for original in moved for job in originals.jobs_replaced(original)}
+    moved_jobs = [job for original in moved for job in original.jobs]
+    effects = JobEffects(
+        restored=[job.name for job in restored_jobs if job not in replaced_jobs],
+        with_similar_line=[job.name for job in restored_jobs if job in replaced_jobs],
+        stopped=[job.name for job in moved_jobs if job.uuid not in restored_uuids],
+    )
+    jobs = snapshot.jobs
+    if jobs is None:
+        return effects._replace(all_others_stop=True)
+    timer_uuids = {job.uuid for original in moved if original.timer for job in original.jobs}
+    existing_jobs = [job for job in restored_jobs if job.uuid in jobs]
+    edited_jobs = [job for job in existing_jobs if job.work != move.work_of(jobs[job.uuid])]
+    stored_jobs = [jobs[job.uuid] for job in existing_jobs]
+    timer_jobs = [job for job in stored_jobs if job["uuid"] in timer_uuids]
+    unreported_uuids = restored_uuids | {original.watcher for original in moved}
+    stopped_jobs = [job for job in snapshot.dependent_jobs if job["uuid"] not in unreported_uuids]
+    return effects._replace(
+        stopped=[job["name"] for job in stopped_jobs],
+        stops_scheduled_job=any(job["schedule"] or AT_BOOT in job["tags"] for job in stopped_jobs),
+        with_boot_trigger=[job["name"] for job in timer_jobs if AT_BOOT in job["tags"]],
+        with_jitter=[job["name"] for job in stored_jobs if job["jitter"]],
+        edited=[jobs[job.uuid]["name"] for job in edited_jobs],
+    )
+
+
+def _stop_steps(service: Service, *, is_readable: bool, delete_data: bool) -> Iterator[Step]:
+    """Yield the steps after which the service runs nothing."""
+    if host.SYSTEMD.is_dir() and service.unit.exists():
+        stop = partial(host.run_program, "systemctl", "disable", "--now", service.unit.name)
+        yield Step(StepKind.STOP, f"stop and disable {service.unit.name}", stop)
+    if not service.is_agent and is_readable:
+        yield Step(
+            StepKind.STOP, f"stop any other node in {service.home}", partial(_stop_others, service)
+        )
+    if not service.is_agent and (is_readable or (delete_data and service.home.exists())):
+        check = partial(_refuse_living_nodes, service, delete_data=delete_data)
+        yield Step(StepKind.STOP, f"check that no node uses {service.home}", check)
+
+
+def _stop_others(service: Service) -> None:
+    """Stop nodes that systemd doesn't reach, such as one that was started by hand."""
+    words = (str(host.own_program()), "--config", str(config_in(service.home)), "stop")
+    process = subprocess.run(words, capture_output=True, text=True, check=False)
+    if process.returncode not in {EXIT_OK, EXIT_NOT_FOUND}:
+        message = f"a node is still running in {service.home}: {' '.join(process.stderr.split())}"
+        raise ConflictError(message, hint="stop it, then run this command again")
+
+
+def _refuse_living_nodes(service: Service, *, delete_data: bool) -> None:
+    """Raise ConflictError if a node runs in the service's directory, or may do so."""
+    cli_state = _state_of(service)
+    try:
+        nodes = local_nodes.find(cli_state, cli_state.load(notes=False))
+    except (EverbellError, ClientError):
+        if delete_data:
+            _refuse_unasked_nodes(service)
+        return
+    # Wherever a node with the label ALONE runs, it has this directory's database open.
+    suspects = [*nodes.unknown, *(node for node in nodes.others if ALONE in node["labels"])]
+    if not delete_data:
+        # A node without an address is part of another program, which may outlive the service.
+        suspects = [node for node in suspects if node.get("address") != ""]
+    pids = [node["pid"] for node in suspects]
+    pids += [local.process.pid for local in nodes.current]
+    pids += [process.pid for process in nodes.finishing]
+    if pids:
+        raise _still_in_use(service, pids)
+
+
+def _refuse_unasked_nodes(service: Service) -> None:
+    """Raise ConflictError unless it is certain, without the database, that no node is left."""
+    if pids := local_nodes.pids_with_files_in(service.home):
+        raise _still_in_use(service, pids)
+    try:
+        loaded = _state_of(service).load(notes=False)
+    except EverbellError:
+        return  # an installation that was interrupted has no settings
+    # A node whose database is on a server keeps no file of its directory open.
+    if loaded.database_directory is None:
+        message = f"can't ask the database whether a node still uses {service.home}, so it is kept"
+        hint = (
+            "omit --delete-data; before you delete the directory yourself, check that no"
+            " node uses it, and copy its .everbell if you still need the database"
+        )
+        raise ConflictError(message, hint=hint)
+
+
+def _still_in_use(service: Service, pids: Sequence[int]) -> ConflictError:
+    message = f"a node may still use {service.home} (pid {', '.join(map(str, pids))})"
+    return ConflictError(message, hint="stop it, then run this command again")
+
+
+def _remove_steps(service: Service, *, delete_data: bool) -> Iterator[Step]:
+    for unit in (service.tmp_unit, service.unit):
+        if unit and unit.exists():
+            yield Step(StepKind.DELETE, f"remove {unit}", partial(_remove_unit, unit))
+    if delete_data:
+        drop_ins = service.unit.with_name(f"{service.unit.name}.d")
+        if drop_ins.is_dir():
+            yield Step(StepKind.DELETE, f"delete {drop_ins}", partial(shutil.rmtree, drop_ins))
+        environment_file = service.environment_file
+        if environment_file and environment_file.exists():
+            yield Step(StepKind.DELETE, f"delete {environment_file}", environment_file.unlink)
+        if service.home.exists():
+            lost = "its credential" if service.is_agent else "the jobs, history and secrets in it"
+            text = f"delete {service.home}, with {lost}"
+            yield Step(StepKind.DELETE, text, partial(_delete, service.home))
+        if host.has_user(service.user):
+            delete_user = partial(host.run_program, "userdel", service.user)
+            yield Step(StepKind.DELETE, f"delete the user {service.user}", delete_user)
+    other_service = service_unit.NODE if service.is_agent else service_unit.AGENT
+    is_needed = other_service.unit.exists()
+    link = host.LINK
+    if link.is_symlink() and link.readlink() == host.own_program() and not is_needed:
+        yield Step(StepKind.DELETE, f"remove the link {link}", link.unlink)
+
+
+def _remove_unit(unit: Path) -> None:
+    is_booted = host.SYSTEMD.is_dir()
+    if is_booted:
+        host.run_program("systemctl", "stop", unit.name)
+    host.boot_link(unit).unlink(missing_ok=True)
+    unit.unlink()
+    if is_booted:
+        host.run_program("systemctl", "daemon-reload")
+
+
+def _delete(directory: Path) -> None:
+    host.run_program("rm", "-rf", "--one-file-system", "--", str(directory))
+
+
+def some_names(names: Sequence[str]) -> str:
+    """Return the first names, safe to print, and how many more there are."""
+    return plain(some(names, NAMED))
