@@ -60,6 +60,7 @@ def add(
         body["container_jobs"] = container_jobs
     added = connect(state(), changes=True).call("agents_add", body=body)
     token = added["data"]["token"]
+    assert token is not None
     if warning := address_warning(Token.parse(token).url):
         note(warning)
     if wants_document():

@@ -34,6 +34,7 @@ from everbell.domain.run import FINAL
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, Response
 
 POLL_S = 0.2
 PROJECTS_CHECKED = 20
@@ -119,7 +120,7 @@ def _body(tz: str | None, quiet_hours: str | None, **rules: Any) -> dict[str, An
     return body
 
 
-def _say_covered(api: Api, stored_alert: dict[str, Any]) -> None:
+def _say_covered(api: Api, stored_alert: JobJson) -> None:
     """Say how many jobs an alert covers. The server itself warns if there is none."""
     with contextlib.suppress(BadRequest, Invalid):  # a server before 1.4
         answer = api.call("jobs_get", stored_alert["id"], query={"include": "covers"})
@@ -150,7 +151,7 @@ def _warn_about_other_projects(api: Api, own_project: str) -> None:
         say(f"  hint: each needs its own: `everbell alert create ops --to ADDRESS{in_project}`")
 
 
-def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:
+def _get_alert(api: Api, key: str, project: str | None) -> JobJson:
     """Return an alert. Raises NotFoundError, and UsageError for any other job."""
     job = get_job(api, key, project)
     if job["action"]["kind"] != "notify" and job["quarantined"]:
@@ -160,7 +161,7 @@ def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:
     return job
 
 
-def _create_usual(api: Api, body: dict[str, Any]) -> Any:
+def _create_usual(api: Api, body: dict[str, Any]) -> Response[JobJson]:
     """Create an alert with the usual events; without ``short`` if the server is older than 1.1."""
     action = body["action"] | {"on": NEW_ALERT_ON}
     try:

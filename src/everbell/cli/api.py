@@ -50,7 +50,6 @@ KEY_HINT = (
 
 
 # These decorators change nothing at run time. They give a method one signature per operation.
-# The methods that pass an operation on take it as Any, because no signature accepts a plain string.
 def _typed_call(method: Callable[..., Any]) -> Call:
     return method
 
@@ -113,32 +112,34 @@ class Api:
     @_typed_pages
     def pages(
         self,
-        operation: Any,
+        operation: str,
         query: Mapping[str, Any],
         limit: int = sys.maxsize,
         *,
         key: object = None,
     ) -> dict[str, Any]:
         """Return up to ``limit`` items of a list, collected page by page into one response."""
-        pages = list(self.each_page(operation, query, limit, key=key))
+        each_page: Callable[..., Any] = self.each_page  # its signatures take only literals
+        pages = list(each_page(operation, query, limit, key=key))
         items = [item for page in pages for item in page["data"]]
         return {**(pages[-1] if pages else {}), "data": items}
 
     @_typed_each_page
     def each_page(
         self,
-        operation: Any,
+        operation: str,
         query: Mapping[str, Any],
         limit: int = sys.maxsize,
         *,
         key: object = None,
     ) -> Generator[dict[str, Any]]:
         """Yield the responses for up to ``limit`` items of a list."""
+        call: Callable[..., Any] = self.call  # its signatures take only literals
         next_query: Mapping[str, Any] | None = query
         total = 0
         while next_query is not None and limit > 0:
             page_query = {**next_query, "limit": min(limit, 200)}
-            answer = self.call(operation, key, query=page_query)
+            answer = call(operation, key, query=page_query)
             paging = answer.get("page") or {}
             page = Page(
                 items=answer["data"],

@@ -9,7 +9,7 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 from shlex import quote
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
@@ -39,6 +39,21 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.machines.machines import MAX_PORT, visible_labels
 from everbell.domain.rights.key_expiry import replace_hint
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import (
+        CredentialJson,
+        FailedCountJson,
+        HoldJson,
+        JobJson,
+        LongRunJson,
+        NodeJson,
+        RunJson,
+        ServerProblemJson,
+        StallJson,
+        StatusJson,
+        UndoneSlotsJson,
+    )
 
 COLUMNS: list[Column] = [
     ("NAME", "name"),
@@ -75,20 +90,6 @@ SHOWN = 10
 GROUP_SIZE = 3
 """This many jobs with one cause are shown as a group, which takes three lines too."""
 GROUP_NAMES = 5
-SECTIONS = (
-    "nodes",
-    "holds",
-    "planned_holds",
-    "running",
-    "lingering",
-    "waiting",
-    "long_runs",
-    "stalled",
-    "failing",
-    "parked",
-    "attention",
-    "server_problems",
-)
 
 
 @click.group(cls=LazyGroup)
@@ -200,7 +201,8 @@ def cluster_status() -> None:
     answer = connect(state(), reads=True).call("cluster_get")
     print_record(answer, CLUSTER)
     if shown := answer["data"].get("replication"):
-        with_all_nodes_up = Replication(shown["leader"], shown["members"], shown["unreachable"])
+        members = tuple(shown["members"])
+        with_all_nodes_up = Replication(shown["leader"], members, tuple(shown["unreachable"]))
         if shown["may_fail"] < with_all_nodes_up.may_fail:
             note(
                 "MAY FAIL doesn't count members without a running node (starting, or with"
@@ -246,7 +248,7 @@ def status() -> None:
     _show_expiring_keys(data["expiring_keys"])
 
 
-def _hold_with_age(hold: dict[str, Any]) -> str:
+def _hold_with_age(hold: HoldJson) -> str:
     from everbell.domain.times import duration_text
     from everbell.telemetry.clock import SystemClock
 
@@ -257,7 +259,7 @@ def _hold_with_age(hold: dict[str, Any]) -> str:
     return f"{hold_text(hold)} ({age} old)"
 
 
-def _show_undone_slots(counted: dict[str, Any] | None) -> None:
+def _show_undone_slots(counted: UndoneSlotsJson | None) -> None:
     from everbell.domain.runs.undone import LIST_COMMAND, NOT_COUNTED, UndoneSlots
 
     text = NOT_COUNTED
@@ -268,34 +270,34 @@ def _show_undone_slots(counted: dict[str, Any] | None) -> None:
         click.echo(as_typed(f"  see `{LIST_COMMAND}`"))
 
 
-def _show_expiring_keys(keys: list[dict[str, Any]]) -> None:
+def _show_expiring_keys(keys: list[CredentialJson]) -> None:
     lines = []
     for key in keys:
         name = key["name"] or key["api_key"]
-        lines.append(f"{name} (id {key['id']})  expires {local_time(key['expires_at'], None)}")
-        lifetime = datetime.fromisoformat(key["expires_at"]) - datetime.fromisoformat(
-            key["created_at"]
-        )
+        expires_at = key["expires_at"]
+        assert expires_at is not None
+        lines.append(f"{name} (id {key['id']})  expires {local_time(expires_at, None)}")
+        lifetime = datetime.fromisoformat(expires_at) - datetime.fromisoformat(key["created_at"])
         hint = replace_hint(key["name"], key["scopes"], key["project_id"], lifetime.total_seconds())
         lines.append(f"  {as_typed(hint)}")
     _show_section("expiring API keys", lines, len(keys))
 
 
-def _show_running(data: dict[str, Any]) -> None:
-    runs_by_job: dict[int, list[dict[str, Any]]] = {}
+def _show_running(data: StatusJson) -> None:
+    runs_by_job: dict[int, list[RunJson]] = {}
     for run in data["running"]:
         runs_by_job.setdefault(run["job_id"], []).append(run)
     lines = []
     for runs in runs_by_job.values():
         oldest = runs[-1]
-        since = local_time(oldest["started_at"], oldest["timezone"])
+        since = local_time(oldest["started_at"] or "", oldest["timezone"])
         lines.append(f"{_group_name(oldest, len(runs))}  since {since}")
     _show_with_total(data, "running", lines, len(data["running"]), "run list --state running")
 
 
-def _show_waiting(data: dict[str, Any]) -> None:
+def _show_waiting(data: StatusJson) -> None:
     """Print one line for each job and cause."""
-    groups: dict[tuple[int, str], list[dict[str, Any]]] = {}
+    groups: dict[tuple[int, str], list[RunJson]] = {}
     for run in data["waiting"]:
         groups.setdefault((run["job_id"], _waiting_cause(run)), []).append(run)
     lines = []
@@ -308,9 +310,9 @@ def _show_waiting(data: dict[str, Any]) -> None:
     _show_with_total(data, "waiting", lines, shown, "run list --waiting", max_shown=shown)
 
 
-def _waiting_cause(run: dict[str, Any]) -> str:
+def _waiting_cause(run: RunJson) -> str:
     """Return a value that is equal for the runs of a job that wait for the same thing."""
-    code: str | None = run.get("why_code")
+    code = run.get("why_code")
     # A server before 1.8 sends no code, and only the text says which job a run needs.
     if code and code != "needed_jobs":
         return code
@@ -319,13 +321,13 @@ def _waiting_cause(run: dict[str, Any]) -> str:
     return re.sub(r"[0-9.]", "", summary)
 
 
-def _group_name(run: dict[str, Any], size: int) -> str:
+def _group_name(run: RunJson, size: int) -> str:
     """Name a run that stands for ``size`` runs of its job."""
     more = f" and {size - 1} more" if size > 1 else ""
     return f"{run['id']}{more}  {run['job']}"
 
 
-def _show_long_runs(runs: list[dict[str, Any]]) -> None:
+def _show_long_runs(runs: list[LongRunJson]) -> None:
     lines = []
     for run in runs:
         lines.append(long_run_text(run["job"], run["running_s"], run["usual_s"], run["blocked"]))
@@ -333,7 +335,7 @@ def _show_long_runs(runs: list[dict[str, Any]]) -> None:
     _show_section("long", lines, len(runs))
 
 
-def _show_stalled(data: dict[str, Any]) -> None:
+def _show_stalled(data: StatusJson) -> None:
     stalls = data["stalled"]
     lines = []
     for stall in stalls:
@@ -341,13 +343,11 @@ def _show_stalled(data: dict[str, Any]) -> None:
     _show_with_total(data, "stalled", lines, len(stalls), "job list --failing")
 
 
-def _show_parked(
-    api: Api, data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]
-) -> None:
+def _show_parked(api: Api, data: StatusJson, problems_by_job: dict[int, StallJson]) -> None:
     jobs = data["parked"]
     lines = []
     for job in jobs:
-        last_line = _last_line(problems_by_job.get(job.get("id")))
+        last_line = _last_line(problems_by_job.get(job.get("id", 0)))
         lines.append(f"{job['name']}  {job['parked'] or job['quarantined']}{last_line}")
         name = job_in_hint(api, job)
         if job["parked"]:
@@ -359,9 +359,7 @@ def _show_parked(
     _show_with_total(data, "parked", lines, len(jobs), "job list --parked")
 
 
-def _show_failing(
-    api: Api, data: dict[str, Any], problems_by_job: dict[int, dict[str, Any]]
-) -> None:
+def _show_failing(api: Api, data: StatusJson, problems_by_job: dict[int, StallJson]) -> None:
     """Print the failing jobs that are not already shown as parked or stalled."""
     stalled_ids = {stall["job_id"] for stall in data["stalled"]}
     parked = data["parked"]
@@ -374,7 +372,7 @@ def _show_failing(
         click.echo("  not all jobs were checked, so more may be stalled or failing")
 
 
-def _show_failed_work(summary: dict[str, Any]) -> None:
+def _show_failed_work(summary: FailedCountJson) -> None:
     if lines := summary_lines(summary, SHOWN):
         total = summary["failed"] + summary["retrying"] + summary["expired"]
         pointer = as_typed("`everbell failed list --include scheduled` shows them")
@@ -382,8 +380,8 @@ def _show_failed_work(summary: dict[str, Any]) -> None:
 
 
 def _show_with_total(
-    data: dict[str, Any],
-    section: str,
+    data: StatusJson,
+    section: Literal["running", "waiting", "stalled", "parked", "failing"],
     lines: list[str],
     number: int,
     command: str,
@@ -406,16 +404,16 @@ def _show_outbox(backlogs: list[dict[str, Any]]) -> None:
 
 
 def failing_lines(
-    jobs: list[dict[str, Any]],
-    problems: dict[int, dict[str, Any]],
-    job_arguments: Callable[[dict[str, Any]], str],
+    jobs: list[JobJson],
+    problems: dict[int, StallJson],
+    job_arguments: Callable[[JobJson], str],
 ) -> list[str]:
     """Return the lines about failing jobs, with the largest groups of one cause first.
 
     ``problems``: the items of the status's ``attention``, by job id.
     ``job_arguments`` names a job in an advised command.
     """
-    jobs_by_cause: dict[str, list[dict[str, Any]]] = {}
+    jobs_by_cause: dict[str, list[JobJson]] = {}
     for job in jobs:
         cause = _shared_cause(job, problems.get(job.get("id", 0)))
         jobs_by_cause.setdefault(cause, []).append(job)
@@ -434,7 +432,7 @@ def failing_lines(
     return lines
 
 
-def _shared_cause(job: dict[str, Any], problem: dict[str, Any] | None) -> str:
+def _shared_cause(job: JobJson, problem: StallJson | None) -> str:
     """Return the part of a problem that other jobs may have too; "" = the cause is unknown."""
     if problem is None:
         return ""
@@ -448,11 +446,11 @@ def _shared_cause(job: dict[str, Any], problem: dict[str, Any] | None) -> str:
     return f"{cause:.200}{_last_line(problem)}" if cause else ""
 
 
-def _receiver(job: dict[str, Any]) -> str:
+def _receiver(job: JobJson) -> str:
     """Return the host and port of a job's URL, as its errors name them; "" = it has none."""
     action = job.get("action") or {}
     scheme, _, rest = action.get("url", "").partition("://")
-    authority: str = rest.partition("/")[0].partition("?")[0]
+    authority = rest.partition("/")[0].partition("?")[0]
     address = authority.rpartition("@")[2].lower()
     has_port = ":" in address.rpartition("]")[2]
     if not address or has_port:
@@ -462,9 +460,9 @@ def _receiver(job: dict[str, Any]) -> str:
 
 
 def _failure_text(
-    job: dict[str, Any],
-    problem: dict[str, Any] | None,
-    job_arguments: Callable[[dict[str, Any]], str],
+    job: JobJson,
+    problem: StallJson | None,
+    job_arguments: Callable[[JobJson], str],
 ) -> str:
     """Return why a job fails. Older servers name no problem, and none does for a disabled job."""
     if problem is not None:
@@ -475,17 +473,30 @@ def _failure_text(
     return f"{job['name']}  {last} failed; see {command}"
 
 
-def _last_line(problem: dict[str, Any] | None) -> str:
+def _last_line(problem: StallJson | None) -> str:
     return f": {problem['last_line']}" if problem and problem.get("last_line") else ""
 
 
-def _read_status(api: Api) -> dict[str, Any]:
+def _read_status(api: Api) -> StatusJson:
     """Return the sections of the status, in their order."""
     try:
         data = api.call("status_get")["data"]
     except NotFound:
         data = _read_older_status(api)
-    sections = {name: data.get(name) or [] for name in SECTIONS}
+    sections: StatusJson = {
+        "nodes": data.get("nodes") or [],
+        "holds": data.get("holds") or [],
+        "planned_holds": data.get("planned_holds") or [],
+        "running": data.get("running") or [],
+        "lingering": data.get("lingering") or [],
+        "waiting": data.get("waiting") or [],
+        "long_runs": data.get("long_runs") or [],
+        "stalled": data.get("stalled") or [],
+        "failing": data.get("failing") or [],
+        "parked": data.get("parked") or [],
+        "attention": data.get("attention") or [],
+        "server_problems": data.get("server_problems") or [],
+    }
     if "undone_slots" in data:  # a server before 1.9 doesn't count them
         sections["undone_slots"] = data["undone_slots"]
     return sections | {
@@ -497,15 +508,18 @@ def _read_status(api: Api) -> dict[str, Any]:
     }
 
 
-def _read_older_status(api: Api) -> dict[str, Any]:
+def _read_older_status(api: Api) -> StatusJson:
     """Collect the status from a server of a release without ``GET /status``."""
     queued = api.call("runs_list", query={"state": "queued", "limit": 200})["data"]
     # Summaries of alerts wait on purpose.
     waiting = [run for run in queued if not run["id"].endswith(f"-{REST}")]
     for run in waiting[:SHOWN]:
-        run["why"] = api.call("runs_get", run["id"])["data"].get("why")
+        why: Any = api.call("runs_get", run["id"])["data"].get("why")  # null if it isn't sent
+        run["why"] = why
+    cluster = api.call("cluster_get")["data"]
     return {
-        **api.call("cluster_get")["data"],
+        "long_runs": cluster.get("long_runs", []),
+        "stalled": cluster.get("stalled", []),
         "nodes": api.call("nodes_list")["data"],
         "holds": api.call("holds_list")["data"],
         "running": api.call("runs_list", query={"state": "running", "limit": 200})["data"],
@@ -515,7 +529,7 @@ def _read_older_status(api: Api) -> dict[str, Any]:
     }
 
 
-def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> None:
+def _show_nodes(nodes: list[NodeJson], problems: list[ServerProblemJson]) -> None:
     from everbell.domain.cluster.programs import start_like
     from everbell.domain.records import FINISHING_ROLE, LIVING
 
@@ -554,7 +568,7 @@ def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> 
         click.echo(f"  {name}  dead; if it won't return, replace it, or remove it: {removal}")
 
 
-def _show_agents(agents: list[dict[str, Any]]) -> None:
+def _show_agents(agents: list[NodeJson]) -> None:
     """Print how many agents are up, and those that take no runs."""
     offline = [agent for agent in agents if agent["state"] in {"dead", "left"}]
     if agents:
@@ -584,7 +598,7 @@ def _show_section(
         print_wrapped(line.rstrip(), 2)
 
 
-def stall_text(stall: dict[str, Any]) -> str:
+def stall_text(stall: StallJson) -> str:
     """Return since when a job is stalled, and why."""
     since = local_time(stall["since"], stall["timezone"])
     cause = with_short_times(stall["cause"], stall["timezone"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from everbell.cli.messages import note, note_verbatim
 from everbell.cli.output import local_time
@@ -13,6 +13,7 @@ from everbell.core.importing import local_zone
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import HoldJson, JobJson
 
 NOTES_MAX = 3
 """More notes would push the command's own output off the screen."""
@@ -25,7 +26,7 @@ _RELEASE_EFFECTS = {
 }
 
 
-def planned_holds(api: Api, **query: object) -> list[dict[str, Any]]:
+def planned_holds(api: Api, **query: object) -> list[HoldJson]:
     """Return all planned holds, or those that cover a ``job``."""
     try:
         return list(api.call("holds_list", query={**query, "planned": True})["data"])
@@ -33,7 +34,7 @@ def planned_holds(api: Api, **query: object) -> list[dict[str, Any]]:
         return []
 
 
-def holds_of(api: Api, job: dict[str, Any]) -> list[dict[str, Any]]:
+def holds_of(api: Api, job: JobJson) -> list[HoldJson]:
     """Return the active and planned holds that cover a job, as far as they can be read."""
     return _read_holds(api, job=job["id"])
 
@@ -45,10 +46,10 @@ class AllHolds:
         self._api = api
 
     @cached_property
-    def _holds(self) -> list[dict[str, Any]]:
+    def _holds(self) -> list[HoldJson]:
         return _read_holds(self._api)
 
-    def covering(self, job: dict[str, Any]) -> list[dict[str, Any]]:
+    def covering(self, job: JobJson) -> list[HoldJson]:
         """Return the same as ``holds_of``."""
         from everbell.domain.records import hold_targets
 
@@ -58,7 +59,7 @@ class AllHolds:
         return [hold for hold in self._holds if (hold["scope"], hold["target_id"]) in targets]
 
 
-def _read_holds(api: Api, **query: object) -> list[dict[str, Any]]:
+def _read_holds(api: Api, **query: object) -> list[HoldJson]:
     try:
         active = api.call("holds_list", query=query)["data"]
         return [*active, *planned_holds(api, **query)]
@@ -66,9 +67,7 @@ def _read_holds(api: Api, **query: object) -> list[dict[str, Any]]:
         return []
 
 
-def relevant_holds(
-    api: Api, job: dict[str, Any], all_holds: AllHolds | None = None
-) -> list[dict[str, Any]]:
+def relevant_holds(api: Api, job: JobJson, all_holds: AllHolds | None = None) -> list[HoldJson]:
     """Return the active holds of a job, and the planned ones that cover its next run."""
     is_stopped = job.get("parked") or job.get("quarantined")
     next_run = None if is_stopped else job["next_run"]
@@ -81,7 +80,7 @@ def relevant_holds(
     return relevant
 
 
-def holds_in_list(api: Api, jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def holds_in_list(api: Api, jobs: list[JobJson]) -> list[HoldJson]:
     """Return the active and planned holds of jobs that were listed with ``held_by``."""
     active = {hold["id"]: hold for job in jobs for hold in job.get("held_by", ())}
     targets = set()
@@ -91,25 +90,26 @@ def holds_in_list(api: Api, jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [*active.values(), *plans]
 
 
-def is_held_at(holds: list[dict[str, Any]], time: str) -> bool:
+def is_held_at(holds: list[HoldJson], time: str) -> bool:
     """Return whether one of the holds stops a run at an ISO time."""
     at = datetime.fromisoformat(time)
     for hold in holds:
-        has_begun = not hold.get("starts_at") or datetime.fromisoformat(hold["starts_at"]) <= at
+        start = hold.get("starts_at")
+        has_begun = not start or datetime.fromisoformat(start) <= at
         has_ended = hold["until"] and datetime.fromisoformat(hold["until"]) <= at
         if has_begun and not has_ended:
             return True
     return False
 
 
-def held_text(hold: dict[str, Any]) -> str:
+def held_text(hold: HoldJson) -> str:
     """Name what a hold pauses."""
     if hold["scope"] == "all":
         return "all jobs"
     return f"{hold['scope']} `{hold.get('target') or hold['target_id']}`"
 
 
-def hold_text(hold: dict[str, Any], zone: str | None = None) -> str:
+def hold_text(hold: HoldJson, zone: str | None = None) -> str:
     """Say what a hold pauses, when and why. Times are in ``zone``, or in this machine's."""
     zone = zone or local_zone()
     target = held_text(hold)
@@ -122,7 +122,7 @@ def hold_text(hold: dict[str, Any], zone: str | None = None) -> str:
     return f"{text}: {hold['reason']}" if hold["reason"] else text
 
 
-def note_holds(holds: list[dict[str, Any]], zone: str) -> None:
+def note_holds(holds: list[HoldJson], zone: str) -> None:
     """Print a note for each of the first holds."""
     for hold in holds[:NOTES_MAX]:
         note_verbatim(hold_text(hold, zone))
@@ -138,7 +138,7 @@ def release_choices(command: str, held: str) -> str:
     return "\n".join(lines)
 
 
-def choices_for(api: Api, hold: dict[str, Any]) -> str:
+def choices_for(api: Api, hold: HoldJson) -> str:
     """Return ``release_choices`` for an active hold, and what they do to the order of commands."""
     from everbell.domain.runs.start_order import START_TOGETHER
 
@@ -148,7 +148,7 @@ def choices_for(api: Api, hold: dict[str, Any]) -> str:
     return choices
 
 
-def _has_ordered_commands(api: Api, hold: dict[str, Any]) -> bool:
+def _has_ordered_commands(api: Api, hold: HoldJson) -> bool:
     """Return whether a hold pauses commands with different schedules and no shared limit."""
     from everbell.domain.runs.start_order import PROGRAM_KINDS, Timing, can_overtake
 

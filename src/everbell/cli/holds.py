@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Mapping
 from shlex import quote
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
@@ -25,6 +26,9 @@ from everbell.client.errors import ApiError, Invalid, NotFound
 from everbell.core.importing import local_zone
 from everbell.domain.errors import NotFoundError
 from everbell.domain.records import Hold, ReleaseChoice
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import HoldJson
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -133,7 +137,7 @@ def _create(api: Api, body: dict[str, Any], job_zone: str | None = None) -> None
         say(f"to release the hold, {choices_for(api, created)}")
 
 
-def _window(row: dict[str, Any], zone: str) -> str:
+def _window(row: HoldJson, zone: str) -> str:
     """Return the times of a hold in a zone; "" = it has no end."""
     if not row["until"]:
         return ""
@@ -151,27 +155,28 @@ def list_(project: str | None) -> None:
     plans = [plan for plan in planned_holds(api) if plan["scope"] == "all" or _is_in(plan, project)]
     if project is not None:
         answer["page"] |= {"limit": len(rows), "total": len(rows)}
+    planned = {}
     if state().form == "table":
         rows += plans
     elif plans:
-        answer["planned"] = plans  # programs take each row for an active hold
-    print_answer({**answer, "data": [_shown(row) for row in rows]}, _columns(rows))
+        planned = {"planned": plans}  # programs take each row for an active hold
+    print_answer({**answer, **planned, "data": [_shown(row) for row in rows]}, _columns(rows))
 
 
 def _project_name(api: Api, key: str | None) -> str | None:
     return None if key is None else get_project(api, key)["name"]
 
 
-def _is_in(row: dict[str, Any], project: str | None) -> bool:
+def _is_in(row: HoldJson, project: str | None) -> bool:
     """Return whether a hold is that of the named project, or of one of its jobs; None = any."""
     if project is None:
         return True
     if "project" not in row:
         raise UsageError("--project needs a server of Everbell 1.7 or later", hint="leave it out")
-    return bool(row["project"] == project)
+    return row["project"] == project
 
 
-def _columns(rows: list[dict[str, Any]]) -> list[Column]:
+def _columns(rows: list[HoldJson]) -> list[Column]:
     columns = list(COLUMNS)
     if state().form != "table":
         return columns
@@ -182,7 +187,7 @@ def _columns(rows: list[dict[str, Any]]) -> list[Column]:
     return columns
 
 
-def _shown(row: dict[str, Any]) -> dict[str, Any]:
+def _shown(row: HoldJson) -> Mapping[str, Any]:
     """Return a hold for the chosen format. A table names its target; CSV keeps the id."""
     target_id = row["target_id"] or "all jobs"
     if state().form == "csv":
@@ -257,7 +262,7 @@ def _active_hold_id(api: Api, name: str | None, project: str | None) -> str:
     active = api.call("holds_list")["data"]
     means_global = name == "all" and project is None and not _is_name_in_use(api, name)
 
-    def is_meant(row: dict[str, Any]) -> bool:
+    def is_meant(row: HoldJson) -> bool:
         if means_global:
             return bool(row["scope"] == "all")
         return name in {None, row.get("target")} and _is_in(row, project)

@@ -56,6 +56,15 @@ from everbell.domain.pipelines.needs import NEEDS
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import (
+        BackfillJson,
+        FateJson,
+        FindingJson,
+        JobFateJson,
+        Response,
+        RunJson,
+        WhyJson,
+    )
 
 # --- why -----------------------------------------------------------------------------------------
 
@@ -78,22 +87,22 @@ def why(key: str, project: str | None, at: str | None) -> None:
     backlog = backlog_of(api, job["name"], job["project"])
     at_utc = None if at is None else time_in(at, job["timezone"], "--at", past=True)
     answer = api.call("jobs_why", job["id"], query={"at": at_utc})
-    if backlog:
-        answer["data"]["outbox"] = backlog
-    if state().form != "table":
-        print_answer(answer, [("AT", "at"), ("VERDICT", "verdict")])
-        return
     data = answer["data"]
+    if state().form != "table":
+        shown = {**data, "outbox": backlog} if backlog else data
+        print_answer({**answer, "data": shown}, [("AT", "at"), ("VERDICT", "verdict")])
+        return
+    run = data["slot"]["run"] if data["slot"] else None
     zone = data["timezone"]
     opening = _OPENINGS.get(data["state"], "at {at}: ")
-    if data["state"] == "claimed" and data["slot"]["run"]["attempt"] > 1:
+    if data["state"] == "claimed" and run and run["attempt"] > 1:
         opening = _OPENINGS["queued"]  # a retry waits on a node as it does in the queue
-    failed_run = data["slot"]["run"] if data["state"] == "failed" else None
+    failed_run = run if data["state"] == "failed" else None
     if failed_run and failed_run["reason"] == NEEDS and not failed_run["started_at"]:
         opening = "failed at {at}"  # without having run
-    opening = opening.format(at=_time_of_verdict(data, zone))
+    opening = opening.format(at=_time_of_verdict(data, run, zone))
     # What a failed run has printed stays as it is, so that people can search for it.
-    has_printed = data["state"] in FAILED and data["slot"]["run"]["started_at"]
+    has_printed = data["state"] in FAILED and run and run["started_at"]
     detail = data["detail"] if has_printed else _for_people(data["detail"], zone)
     print_wrapped(f"`{data['job']}` {opening}{detail}")
     for fact in data.get("relevant_facts", data["facts"]):  # a server before 1.7 lacks them
@@ -109,10 +118,9 @@ def why(key: str, project: str | None, at: str | None) -> None:
         print_wrapped(as_typed(data["hint"]))
 
 
-def _time_of_verdict(data: dict[str, Any], zone: str) -> str:
+def _time_of_verdict(data: WhyJson, run: RunJson | None, zone: str) -> str:
     """Return when the run really started; for a retry, also when its work was planned."""
-    run = data["slot"]["run"] if data["state"] in _STARTED else None
-    if run is None or not run["started_at"]:
+    if data["state"] not in _STARTED or run is None or not run["started_at"]:
         return short_time(data["at"], zone)
     started = short_time(run["started_at"], zone)
     if run["trigger"] in {"retry", "backfill"}:
@@ -204,12 +212,12 @@ def verify(
     if from_ and to and datetime.fromisoformat(to) < datetime.fromisoformat(from_):
         raise UsageError("--to is before --from", hint="give the earlier time as --from")
     api = connect(state()) if database is None else _open_file(database)
-    query = {"project": project, "from": from_, "to": to}
+    query: dict[str, object] = {"project": project, "from": from_, "to": to}
     if job_key:
         query["job"] = get_job(api, job_key, project)["id"]
     total: Counter[str] = Counter()
     states: Counter[str] = Counter()
-    findings: list[dict[str, Any]] = []
+    findings: list[FindingJson] = []
     period_start = None
     cursor = None
     with progress("verifying") as report:
@@ -260,7 +268,7 @@ def verify(
     return EXIT_OK
 
 
-def _limited(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _limited(findings: list[FindingJson]) -> list[FindingJson]:
     """Return at most ``FINDINGS_MAX`` findings; the explained ones are dropped first."""
     if len(findings) <= FINDINGS_MAX:
         return findings
@@ -341,7 +349,7 @@ def simulate(
         say(_job_summary(job))
 
 
-def _job_summary(job: dict[str, Any]) -> str:
+def _job_summary(job: JobFateJson) -> str:
     counts = ", ".join(
         f"{number} {_OUTCOMES.get(outcome, outcome)}" for outcome, number in job["counts"].items()
     )
@@ -355,7 +363,7 @@ def _job_summary(job: dict[str, Any]) -> str:
     return f"{job['job']}: {counts or 'nothing'}; {policies}{tail}"
 
 
-def _outcome(fate: dict[str, Any]) -> str:
+def _outcome(fate: FateJson) -> str:
     text = _OUTCOMES.get(fate["what"], fate["what"])
     if fate["reason"]:
         text += f" ({fate['reason']})"
@@ -419,7 +427,7 @@ def backfill(
     _show_backfill(api.call("jobs_backfill", job["id"], body=body), job["timezone"])
 
 
-def _show_backfill(answer: dict[str, Any], zone: str) -> None:
+def _show_backfill(answer: Response[BackfillJson], zone: str) -> None:
     show_notes(answer)
     if state().form == "json":
         print_answer(answer, BACKFILL)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,6 +17,7 @@ from everbell.domain.fields import MAX_SHARED_LIMIT
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import Response, SigningSecretJson
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -85,10 +86,12 @@ def _keys_and_agents(api: Api, project_id: int) -> Iterator[str]:
     from everbell.client.errors import Forbidden, NotFound
 
     with contextlib.suppress(Forbidden, NotFound):  # an older server has no agents
-        for kind, operation in (("key", "credentials_list"), ("agent", "agents_list")):
-            for record in api.pages(operation, {})["data"]:
-                if record["project_id"] == project_id and not record.get("archived"):
-                    yield f"{kind} `{record['name'] or record['api_key']}`"
+        for key in api.pages("credentials_list", {})["data"]:
+            if key["project_id"] == project_id and not key.get("archived"):
+                yield f"key `{key['name'] or key['api_key']}`"
+        for agent in api.pages("agents_list", {})["data"]:
+            if agent["project_id"] == project_id:
+                yield f"agent `{agent['name']}`"
 
 
 @project.command("secret")
@@ -109,7 +112,7 @@ def rotate_secret(key: str, grace: float | None) -> None:
     _print_secret(api.call("projects_rotate_secret", get_project(api, key)["id"], body=body))
 
 
-def _print_secret(answer: dict[str, Any]) -> None:
+def _print_secret(answer: Response[SigningSecretJson]) -> None:
     if state().form == "table":
         click.echo(answer["data"]["webhook_secret"])
     else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from django.conf import settings
@@ -12,6 +12,9 @@ from django.db import Error
 from everbell.cli.messages import note
 from everbell.client.records import Run, RunInput
 from everbell.django import conf, waiting
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import RunJson
 
 
 class ProjectOutbox:
@@ -45,7 +48,7 @@ class ProjectOutbox:
             return {"data": [], "total": 0}
         return {"data": [_as_run(request) for request in requests.first], "total": requests.total}
 
-    def get_request(self, request_id: str) -> dict[str, Any] | None:
+    def get_request(self, request_id: str) -> RunJson | None:
         """Return a request as a queued run; None = it is not in the outbox."""
         request = waiting.get_request(request_id)
         if request is None:
@@ -66,7 +69,7 @@ class ProjectOutbox:
         return withdraw(given_id)
 
 
-def _as_run(request: waiting.Request) -> dict[str, Any]:
+def _as_run(request: waiting.Request) -> RunJson:
     waits_for = "its time" if request.is_future else "a runner with a free worker"
     run = Run(
         id=request.id,

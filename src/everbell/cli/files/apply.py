@@ -6,7 +6,7 @@ import contextlib
 import gc
 import re
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from msgspec.structs import replace
@@ -30,6 +30,9 @@ from everbell.cli.progress import interruptible, progress
 from everbell.cli.values import count_option
 from everbell.client.errors import AnswerLost, ApiError, Invalid, ServerFailed, TooLarge
 from everbell.domain.fields import PLAN_DAYS
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import MovesJson, PlanJson, Response, StepJson
 
 SHOWN_TIMES = 3
 WHOLE_PARTS_MAX = 40
@@ -106,7 +109,7 @@ def _warn_of_variable(project: str, file_project: str | None) -> None:
         say(f"warning: the file is for {file_project!r}, but EVERBELL_PROJECT chooses {project!r}")
 
 
-def send(api: Api, body: dict[str, Any], places: Places) -> dict[str, Any]:
+def send(api: Api, body: dict[str, Any], places: Places) -> Response[PlanJson]:
     """Apply or plan. Errors name places in the file instead of JSON pointers. Raises ApiError."""
     activity = f"{'checking' if body.get('plan') else 'applying'} {len(body['jobs']):,} jobs"
     try:
@@ -130,7 +133,7 @@ def _warn_of_partial_changes(body: dict[str, Any]) -> None:
 
 def _request(
     api: Api, body: dict[str, Any], report: Callable[[str], None], *, is_export: bool
-) -> dict[str, Any]:
+) -> Response[PlanJson]:
     """Send one request if the server takes it: older ones know neither parts nor ``with_ended``."""
     whole = {**body, "with_ended": is_export}
     parts = divide(body["jobs"], body.get("project"))
@@ -202,14 +205,14 @@ def _may_remove(api: Api, body: dict[str, Any]) -> bool:
 # --- showing the changes -------------------------------------------------------------------------
 
 
-def summary(data: dict[str, Any]) -> str:
+def summary(data: PlanJson) -> str:
     """Return how many jobs were, or would be, added, changed and removed."""
     prefix = "" if data["applied"] else "plan: "
-    names = ("added", "changed", "removed", "unchanged")
+    names: Final = ("added", "changed", "removed", "unchanged")
     return prefix + ", ".join(f"{data[name]} {name}" for name in names)
 
 
-def _show_plan(answer: dict[str, Any]) -> None:
+def _show_plan(answer: Response[PlanJson]) -> None:
     data = answer["data"]
     show_notes(answer)
     for step in data["steps"]:
@@ -217,7 +220,7 @@ def _show_plan(answer: dict[str, Any]) -> None:
         click.echo(f"{mark} {step['project']}/{step['job']}")
         show_fields(step["fields"])
         if step["moves"] is not None:
-            _show_times(step)
+            _show_times(step, step["moves"])
     if data["steps"] and data["load_after"]:
         before = data["load_before"]
         after = data["load_after"]
@@ -228,8 +231,7 @@ def _show_plan(answer: dict[str, Any]) -> None:
     click.echo(summary(data))
 
 
-def _show_times(step: dict[str, Any]) -> None:
-    moves = step["moves"]
+def _show_times(step: StepJson, moves: MovesJson) -> None:
     zone = step["timezone"]
 
     def times(listed: list[str]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
@@ -15,6 +15,9 @@ from everbell.cli.messages import say
 from everbell.client.errors import ApiError
 from everbell.domain.jobs.notes import note_fields, read_notes
 
+if TYPE_CHECKING:
+    from everbell.cli.responses import PlanJson, Response, StepJson
+
 POINTER = re.compile(r"(?<![\w.~-])/jobs/(\d+)")  # not inside a path, such as /srv/jobs/1
 NOTES_MAX = 100
 PART_CHANGES = 100
@@ -24,7 +27,7 @@ request must end within ``api.TIMEOUT_S`` even if the database is some milliseco
 
 def apply_in_parts(
     api: Api, body: dict[str, Any], parts: Sequence[Sequence[int]], report: Callable[[str], None]
-) -> dict[str, Any]:
+) -> Response[PlanJson]:
     """Return the answer that one request with ``body`` would get, without the load.
 
     Raises ClientError; its pointers count the jobs of ``body``.
@@ -68,7 +71,7 @@ def apply_in_parts(
     return applied.merged(len(body["jobs"]))
 
 
-def _call(api: Api, body: dict[str, Any], part: Sequence[int], **fields: Any) -> dict[str, Any]:
+def _call(api: Api, body: dict[str, Any], part: Sequence[int], **fields: Any) -> Response[PlanJson]:
     jobs = [body["jobs"][index] for index in part]
     request = {**body, **fields, "jobs": jobs, "prune": "remove" in fields, "is_part": True}
     if uuids := body.get("uuids"):
@@ -112,11 +115,11 @@ class _Answers:
 
     def __init__(self) -> None:
         self.ids: set[int] = set()
-        self._steps: dict[tuple[str, str, bool], dict[str, Any]] = {}
+        self._steps: dict[tuple[str, str, bool], StepJson] = {}
         self._notes: dict[str, None] = {}
-        self._last: dict[str, Any] = {}
+        self._last: PlanJson = {}
 
-    def add(self, answer: dict[str, Any]) -> None:
+    def add(self, answer: Response[PlanJson]) -> None:
         self._last = answer["data"]
         self.ids.update(self._last["unchanged_ids"])
         for step in self._last["steps"]:
@@ -125,17 +128,18 @@ class _Answers:
                 self.ids.add(step["id"])
         self._notes |= dict.fromkeys(read_notes(answer))
 
-    def merged(self, total: int) -> dict[str, Any]:
+    def merged(self, total: int) -> Response[PlanJson]:
         steps = list(self._steps.values())
         kinds = [step["what"] for step in steps]
         added = kinds.count("add")
         changed = kinds.count("change")
         removed = kinds.count("remove")
-        data = {name: self._last[name] for name in ("applied", "owner", "at")}
+        data: dict[str, object] = {name: self._last[name] for name in ("applied", "owner", "at")}
         data |= {"steps": steps, "added": added, "changed": changed, "removed": removed}
         data |= {"unchanged": total - added - changed}
         data |= dict.fromkeys(("load_before", "load_after", "load_until"))
         notes = list(self._notes)
         if len(notes) > NOTES_MAX:
             notes[NOTES_MAX:] = [f"and {len(notes) - NOTES_MAX:,} more notes"]
-        return {"data": data, "success": True, **note_fields(notes)}
+        # Unlike a server's plan, this one has null as its load.
+        return cast("Response[PlanJson]", {"data": data, "success": True, **note_fields(notes)})

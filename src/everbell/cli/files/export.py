@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -15,6 +15,9 @@ from everbell.cli.progress import progress
 from everbell.cli.runs.future_runs import count_future
 from everbell.domain.errors import ConflictError
 from everbell.domain.fields import FILE_FORMAT
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson
 
 SHOWN_NAMES = 5
 
@@ -153,7 +156,7 @@ def _warn_of_future_runs(api: Api, project: str | None, ids: set[int] | None) ->
         say("hint: `everbell run list --future` lists them, and `everbell run get ID` shows one")
 
 
-def _is_placeholder(job: dict[str, Any]) -> bool:
+def _is_placeholder(job: JobJson) -> bool:
     """Return whether the server shows an empty command, because it can't read the definition."""
     return bool(job["quarantined"]) and job["action"].get("argv") == []
 
@@ -182,7 +185,7 @@ def _listed(names: list[str]) -> str:
     return plain(", ".join(names[:SHOWN_NAMES])) + (", ..." if names[SHOWN_NAMES:] else "")
 
 
-def _is_resting(job: dict[str, Any], held: set[tuple[str, int]]) -> bool:
+def _is_resting(job: JobJson, held: set[tuple[str, int]]) -> bool:
     is_held = held & {("all", 0), ("project", job["project_id"]), ("job", job["id"])}
     schedule = job["override"] or job["schedule"]
     has_more_times = schedule and "@at" not in schedule.split()

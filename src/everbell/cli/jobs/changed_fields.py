@@ -16,6 +16,7 @@ from everbell.domain.times import duration_text
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import FieldJson, JobJson
 
 SHOWN_CHARS = 200
 """Enough for a command or a URL, but a script doesn't fill the screen."""
@@ -36,7 +37,7 @@ _DURATIONS = frozenset(
 """The fields that the API gives in seconds."""
 
 
-def show_fields(changes: Iterable[dict[str, Any]], *, hides_private: bool = False) -> None:
+def show_fields(changes: Iterable[FieldJson], *, hides_private: bool = False) -> None:
     """Print a line for each changed field, with its old and its new value."""
     for change in changes:
         part = change["field"].partition(".")[0]
@@ -48,7 +49,7 @@ def show_fields(changes: Iterable[dict[str, Any]], *, hides_private: bool = Fals
         click.echo(f"    {change['field']}: {before} -> {after}")
 
 
-def show_fields_of_version(api: Api, job: dict[str, Any]) -> None:
+def show_fields_of_version(api: Api, job: JobJson) -> None:
     """Print what this version of a job has changed, even if a later one exists by now."""
     query = {"actions": True, "cursor": job["version"] + 1, "limit": 1}
     try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from everbell.cli.messages import note
 from everbell.core.importing import local_zone
@@ -10,12 +10,15 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US
 from everbell.telemetry.clock import SystemClock
 
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson
+
 _STEP_US = 221 * 3_600 * US
 _STEPS = 48
 """These steps meet each hour of the day, each weekday, and both summer and winter time."""
 
 
-def note_default_zone(job: dict[str, Any]) -> None:
+def note_default_zone(job: JobJson) -> None:
     """Say that a job got the default zone, if its schedule means other times on this machine."""
     zone = job["timezone"]
     here = local_zone()

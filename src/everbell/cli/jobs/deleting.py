@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -29,6 +29,7 @@ from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, Response
 
 KEPT_COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -103,7 +104,7 @@ def _list_kept(project: str | None) -> None:
         say("no deleted jobs are kept")
 
 
-def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool, yes: bool) -> None:
+def _delete_jobs(api: Api, jobs_by_id: dict[int, JobJson], *, keep: bool, yes: bool) -> None:
     descriptions = {}
     referrers = {}
     for job_id, job in jobs_by_id.items():
@@ -150,7 +151,7 @@ def _delete_jobs(api: Api, jobs_by_id: dict[int, dict[str, Any]], *, keep: bool,
         _show_left_jobs(left_jobs, keep=keep)
 
 
-def _show_left_jobs(left_jobs: list[dict[str, Any]], *, keep: bool) -> None:
+def _show_left_jobs(left_jobs: list[JobJson], *, keep: bool) -> None:
     """Print the jobs that an incomplete deletion has left, if there are any."""
     if not left_jobs:
         return
@@ -163,7 +164,7 @@ def _show_left_jobs(left_jobs: list[dict[str, Any]], *, keep: bool) -> None:
     say(f"to finish, run `everbell job delete {' '.join(words)}`")
 
 
-def _delete_job(api: Api, job_id: int, *, keep: bool) -> dict[str, Any]:
+def _delete_job(api: Api, job_id: int, *, keep: bool) -> Response[None]:
     if keep:
         try:
             return api.call("jobs_delete", job_id, query={"keep": True})
@@ -174,7 +175,7 @@ def _delete_job(api: Api, job_id: int, *, keep: bool) -> dict[str, Any]:
     return api.call("jobs_delete", job_id)
 
 
-def _referrers(api: Api, job: dict[str, Any]) -> dict[int, str]:
+def _referrers(api: Api, job: JobJson) -> dict[int, str]:
     """Return the names of the jobs and alerts that refer to a job, by id."""
     with suppress(ApiError):  # an older server doesn't have this filter
         referring = api.pages("jobs_list", {"refers_to": job["uuid"]})["data"]
@@ -192,7 +193,7 @@ def _referrers_first(referrers: dict[int, dict[int, str]]) -> Iterator[int]:
         yield next_id
 
 
-def _warn_of_deleting(api: Api, job: dict[str, Any], deleted_ids: set[int]) -> None:
+def _warn_of_deleting(api: Api, job: JobJson, deleted_ids: set[int]) -> None:
     """Print what is lost with a job; ``deleted_ids`` has the ids of all jobs that go."""
     this = "this job" if len(deleted_ids) == 1 else f"`{job['name']}`"
     if future := count_future(api, {"job": job["id"]}):

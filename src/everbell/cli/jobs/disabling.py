@@ -29,4 +29,6 @@ def disable_before_deleting(api: Api, job_ids: Sequence[int]) -> list[int]:
         half = len(job_ids) // 2
         disabled_ids = disable_before_deleting(api, job_ids[:half])
         return disabled_ids + disable_before_deleting(api, job_ids[half:])
-    return [result["job_id"] for result in answer["data"] if not result["error"]]
+    return [
+        result["job_id"] for result in answer["data"] if result["job_id"] and not result["error"]
+    ]

@@ -14,28 +14,29 @@ from typing import TYPE_CHECKING, Any
 from everbell.cli.messages import note, plain, warn
 
 if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson
     from everbell.config.loader import Loaded
 
 PATHS_CHECKED = 200
 
 
-def use_full_paths(body: dict[str, Any], stored: dict[str, Any], loaded: Loaded) -> None:
+def use_full_paths(body: dict[str, Any], stored: JobJson, loaded: Loaded) -> None:
     """Make relative paths of programs and directories absolute, and print them.
 
     Warns if the command names a file of this directory, which it won't find.
     ``stored`` is the job that ``body`` changes; it is empty for a new job.
     """
-    for field in ("action", "check"):
+    stored_actions = {"action": stored.get("action"), "check": stored.get("check")}
+    for field, stored_action in stored_actions.items():
         action = body.get(field)
         if not action or action.get("kind") == "container":
             continue
-        stored_action = stored.get(field) or {}
-        account = _account_of(stored_action | action, loaded)
+        account = _account_of((stored_action or {}) | action, loaded)
         if cwd := action.get("cwd"):
             action["cwd"] = str(_full_directory(Path(cwd), account))
             _note_completed(cwd, action["cwd"])
             continue
-        if stored_action.get("cwd") and stored_action["kind"] != "container":
+        if stored_action and stored_action.get("cwd") and stored_action["kind"] != "container":
             continue  # paths are relative to the directory that the action keeps
         argv = action.get("argv") or [""]
         typed = argv[0]

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from datetime import date
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from everbell.cli.input_files import CALENDAR, reading
 from everbell.cli.messages import UsageError, note, say
@@ -14,6 +14,9 @@ from everbell.cli.output import count
 from everbell.domain.fields import MAX_EXCLUSIONS
 from everbell.domain.jobs.holidays import day_of, is_weekdays
 from everbell.telemetry.clock import SystemClock
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import JobJson
 
 NAMES_SHOWN = 5
 
@@ -82,7 +85,7 @@ def _summary(coming: Mapping[date, str]) -> str:
     return f"{text} ({weekdays} from Monday to Friday): {', '.join(names[:NAMES_SHOWN])}{more}"
 
 
-def keep_timer_weekdays(change: dict[str, Any], job: Mapping[str, Any]) -> None:
+def keep_timer_weekdays(change: dict[str, Any], job: JobJson) -> None:
     """Add to the new exclusions of an imported timer the weekdays that it has now, in place.
 
     ``Mon..Fri *-*-01..05`` needs them for its schedule. Other weekdays replace them.

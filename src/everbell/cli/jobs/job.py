@@ -7,7 +7,7 @@ import time
 from datetime import datetime
 from pathlib import Path
 from shlex import join
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
@@ -46,6 +46,7 @@ from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import ActionJson, JobJson, Response, RunJson
 
 CLAIM_POLL_S = 0.1
 WAIT_MAX_S = 3600
@@ -131,20 +132,20 @@ def job() -> None:
     """Create, edit, run and list jobs."""
 
 
-def show_changed(answer: dict[str, Any], verb: str) -> None:
+def show_changed(answer: Response[JobJson], verb: str) -> None:
     """Print what was done with a job, and its next run."""
     show_notes(answer)
     if state().form != "table":
         print_answer(answer, COLUMNS)
         return
     data = _without_next(answer["data"])
-    next_run = local_time(str(data["next_run"] or ""), data["timezone"])
+    next_run = local_time(data["next_run"] or "", data["timezone"])
     following = f", next run {next_run}" if next_run else ""
     click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
 
 
 def show_changed_with_holds(
-    api: Api, answer: dict[str, Any], verb: str, all_holds: AllHolds | None = None
+    api: Api, answer: Response[JobJson], verb: str, all_holds: AllHolds | None = None
 ) -> None:
     """Print as ``show_changed``, but name the job's holds, and promise no run that they stop."""
     job = answer["data"]
@@ -156,7 +157,7 @@ def show_changed_with_holds(
     show_changed({**answer, "data": {**job, "held_by": holds}}, verb)
 
 
-def schedule_in_words(api: Api, job: dict[str, Any]) -> str | None:
+def schedule_in_words(api: Api, job: JobJson) -> str | None:
     """Return the schedule that applies to a job in words; None = it has none, or it is unknown."""
     if not (job["schedule"] or job.get("override")):
         return None
@@ -164,11 +165,10 @@ def schedule_in_words(api: Api, job: dict[str, Any]) -> str | None:
         answer = api.call("jobs_get", job["id"], query={"include": "schedule_words"})
     except ClientError:  # such as an older server, or a key that can only write
         return None
-    words: str | None = answer["data"].get("schedule_words")
-    return words
+    return answer["data"].get("schedule_words")
 
 
-def show_urls(job: dict[str, Any]) -> None:
+def show_urls(job: JobJson) -> None:
     """Print the commands that call a job's ping URL and its start URL, if it has them."""
     if command := _ping_command(job):
         say(f"report its end with: {command}")
@@ -176,7 +176,7 @@ def show_urls(job: dict[str, Any]) -> None:
         say(f"start it with: curl -fsS -X POST {job['start_url']}")
 
 
-def _ping_command(job: dict[str, Any]) -> str | None:
+def _ping_command(job: JobJson) -> str | None:
     """Return the command with which another machine reports the end of a job."""
     url = job.get("ping_url")
     return f"curl -fsS -m 10 --retry 5 -o /dev/null {url}" if url else None
@@ -206,22 +206,22 @@ def list_(limit: int, **query: Any) -> None:
         note_holds(holds_in_list(api, answer["data"]), zone)
 
 
-def _list_row(job: dict[str, Any], zone: str) -> dict[str, Any]:
+def _list_row(job: JobJson, zone: str) -> dict[str, Any]:
     """Return a job as the table of jobs shows it."""
-    row = _in_zone(_status(job), zone)
+    row = _status(job) | _in_zone(job, zone)
     sends_messages = (job.get("action") or {}).get("kind") == "notify"
     if sends_messages and not job["schedule"]:
         row["schedule"] = "(alert)"
     return row
 
 
-def _in_zone(job: dict[str, Any], zone: str) -> dict[str, Any]:
-    """Return a job whose times a table shows in ``zone``, also one in its schedule."""
+def _in_zone(job: JobJson, zone: str) -> dict[str, Any]:
+    """Return the fields with which a table shows a job's times and schedule in ``zone``."""
     schedule = " ".join(local_time(word, zone) for word in (job["schedule"] or "").split())
-    return {**job, "schedule": schedule, "timezone": zone, "own_timezone": job["timezone"]}
+    return {"schedule": schedule, "timezone": zone, "own_timezone": job["timezone"]}
 
 
-def _status(job: dict[str, Any]) -> dict[str, Any]:
+def _status(job: JobJson) -> dict[str, Any]:
     """Put everything about a job's state into one column."""
     status = job["last_status"] or ""
     if (job.get("failures") or 0) > 1:
@@ -229,18 +229,21 @@ def _status(job: dict[str, Any]) -> dict[str, Any]:
         status = times if status in {"failed", "timed_out", "lost"} else f"{status}, {times}"
     if job.get("held_by"):
         status = f"on hold, {status}" if job.get("failures") else "on hold"
-    for name in ("disabled", "parked", "quarantined"):
-        if job.get(name) or (name == "disabled" and not job["enabled"]):
+    if not job["enabled"]:
+        status = "disabled"
+    for name in ("parked", "quarantined"):
+        if job.get(name):
             status = name
     shown = {"enabled": "", "parked": "", "quarantined": "", "last_status": status}
     return {**_without_next(job), **shown}
 
 
-def _without_next(job: dict[str, Any]) -> dict[str, Any]:
+def _without_next(job: JobJson) -> JobJson:
     """Return a job for display: without a next run if it is parked, or held at that time."""
     if job.get("parked") or job.get("quarantined"):
         return {**job, "next_run": None}
-    if job.get("next_run") and is_held_at(job.get("held_by", []), job["next_run"]):
+    next_run = job.get("next_run")
+    if next_run and is_held_at(job.get("held_by", []), next_run):
         return {**job, "next_run": None}
     return {**job}
 
@@ -254,44 +257,50 @@ def get(key: str, project: str | None) -> None:
     answer = api.call("jobs_get", get_job(api, key, project)["id"])
     columns = list(DETAILS)
     if state().form == "table":
-        data = _without_next(answer["data"])
-        holds = relevant_holds(api, data)
-        if data["next_run"] and is_held_at(holds, data["next_run"]):
+        job = _without_next(answer["data"])
+        data: dict[str, Any] = dict(job)
+        holds = relevant_holds(api, job)
+        if job["next_run"] and is_held_at(holds, job["next_run"]):
             data["next_run"] = "on hold"
-        data["holds"] = "; ".join(hold_text(hold, data["timezone"]) for hold in holds)
+        data["holds"] = "; ".join(hold_text(hold, job["timezone"]) for hold in holds)
         columns.insert(columns.index(("NEXT", "next_run")) + 1, ("HOLDS", "holds"))
-        data["words"] = schedule_in_words(api, data)
-        explained = ("OVERRIDE", "override") if data.get("override") else ("SCHEDULE", "schedule")
+        data["words"] = schedule_in_words(api, job)
+        explained = ("OVERRIDE", "override") if job.get("override") else ("SCHEDULE", "schedule")
         columns.insert(columns.index(explained) + 1, ("IN WORDS", "words"))
-        data["failures"] = data["failures"] or None
-        if data["delivery"] == "at_least_once":  # the default
+        data["failures"] = job["failures"] or None
+        if job["delivery"] == "at_least_once":  # the default
             data["delivery"] = None
-        if data.get("on_failure") == {"park_after": 0}:  # never
+        if job.get("on_failure") == {"park_after": 0}:  # never
             data["on_failure"] = None
-        data["report"] = _ping_command(data)
-        if data["action"]["kind"] in {"command", "script"} and not data["action"]["cwd"]:
+        data["report"] = _ping_command(job)
+        if job["action"]["kind"] in {"command", "script"} and not job["action"]["cwd"]:
             data["directory"] = "an empty one; --cwd sets another"
             columns.insert(columns.index(("ACTION", "action")) + 1, ("DIRECTORY", "directory"))
-        data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
+        data["action"] = _action(job["action"])
+        if check := job.get("check"):
+            data["check"] = _action(check)
         for name, in_words in RULE_WORDS.items():
             if data.get(name):
                 data[name] = in_words(data[name])
-        if data["parked"]:
-            resolve = as_typed(f"everbell job resolve {job_in_hint(api, data)}")
+        if job["parked"]:
+            resolve = as_typed(f"everbell job resolve {job_in_hint(api, job)}")
             data["parked"] += f"; it runs again after: {resolve}"
-        if data["quarantined"]:
+        if job["quarantined"]:
             data["quarantined"] += "; it runs on any node that can read it"
-        answer = {"data": data}
-    print_record(answer, columns)
+        print_record({"data": data}, columns)
+    else:
+        print_record(answer, columns)
 
 
-def _action(action: dict[str, Any]) -> str:
+def _action(action: ActionJson) -> str:
     """Return an action in one line: what it runs, then its other settings."""
     from everbell.compat.systemd.conditions import tested_by
 
     if conditions := tested_by(action):
         return f"systemd's {', '.join(conditions)}"
-    rest = {name: value for name, value in action.items() if value not in (None, {}, [], "", False)}
+    rest: dict[str, Any] = {
+        name: value for name, value in action.items() if value not in (None, {}, [], "", False)
+    }
     kind = rest.pop("kind")
     if kind == "command":
         shown = join(rest.pop("argv"))
@@ -317,13 +326,18 @@ def _action(action: dict[str, Any]) -> str:
     return ", ".join([shown, *(f"{name} {cell(value)}" for name, value in rest.items())])
 
 
-def _get_jobs(api: Api, keys: tuple[str, ...], project: str | None) -> list[dict[str, Any]]:
+def _get_jobs(api: Api, keys: tuple[str, ...], project: str | None) -> list[JobJson]:
     """Return each named job once. Raises as ``get_job``, so call it before the first change."""
     jobs = (get_job(api, key, project) for key in keys)
     return list({job["id"]: job for job in jobs}.values())
 
 
-def _call(operation: str, keys: tuple[str, ...], project: str | None, verb: str) -> None:
+def _call(
+    operation: Literal["jobs_enable", "jobs_disable", "jobs_resolve"],
+    keys: tuple[str, ...],
+    project: str | None,
+    verb: str,
+) -> None:
     api = connect(state(), changes=True)
     answers = (api.call(operation, job["id"]) for job in _get_jobs(api, keys, project))
     if len(keys) == 1 or state().form == "table":
@@ -335,7 +349,8 @@ def _call(operation: str, keys: tuple[str, ...], project: str | None, verb: str)
     notes = [text for answer in all_answers for text in read_notes(answer)]
     combined = {"data": [answer["data"] for answer in all_answers]}
     combined |= note_fields(notes)
-    show_changed(combined, verb)
+    show_notes(combined)
+    print_answer(combined, COLUMNS)
 
 
 @job.command("enable")
@@ -406,7 +421,7 @@ def run(
         if options["at"].strip().lower() == "now":
             body["at"] = "now"  # by the server's clock
     answer = api.call("jobs_run", job["id"], body=body)
-    run_id = str(answer["data"]["id"])
+    run_id = answer["data"]["id"]
     show_notes(answer)
     if wait:
         say(f"run {run_id}")
@@ -472,7 +487,7 @@ def _run_body(options: dict[str, Any], kind: str) -> dict[str, Any]:
     return body
 
 
-def _show_run(run: dict[str, Any]) -> None:
+def _show_run(run: RunJson) -> None:
     why = f": {run['why']}" if run["why"] and run["state"] == "queued" else ""
     click.echo(f"run {run['id']} {run['state']}{explanation_as_typed(why)}")
 
@@ -523,7 +538,12 @@ def run_instead(**options: Any) -> None:
     _skip("jobs_run_instead", **options)
 
 
-def _skip(operation: str, key: str, project: str | None, **options: Any) -> None:
+def _skip(
+    operation: Literal["jobs_skip_next", "jobs_run_instead"],
+    key: str,
+    project: str | None,
+    **options: Any,
+) -> None:
     api: Api = connect(state(), changes=True)
     job = get_job(api, key, project)
     body = {name: value for name, value in options.items() if value}

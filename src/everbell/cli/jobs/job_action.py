@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
@@ -10,6 +10,9 @@ from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.messages import UsageError
 from everbell.cli.values import DURATION, default_help, read_file, read_pairs
 from everbell.domain.job import Action, ExternalAction, HttpAction
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import ActionJson
 
 ACTION_OPTIONS = (
     click.option("--http", metavar="URL", help="Call this URL instead of running a command."),
@@ -176,7 +179,7 @@ def _bare_action(
     return action
 
 
-def keep_place(body: dict[str, Any], stored: dict[str, Any], *, leaves: bool) -> None:
+def keep_place(body: dict[str, Any], stored: ActionJson, *, leaves: bool) -> None:
     """Keep a job in its container if only its command changes, and the reverse.
 
     ``stored`` is the job's action. ``leaves``: it is to run on the machine itself.

@@ -62,6 +62,7 @@ from everbell.domain.times import duration_text, parse_duration
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, Response
 
 RULES = (
     click.option(
@@ -351,7 +352,7 @@ def create(
         note_if_no_node(api)
 
 
-def _show_created(api: Api, answer: dict[str, Any]) -> None:
+def _show_created(api: Api, answer: Response[JobJson]) -> None:
     show_changed_with_holds(api, answer, "created")
     if state().form != "table":
         return
@@ -430,7 +431,7 @@ def edit(
 
 
 def _change_tags(
-    body: dict[str, Any], added: tuple[str, ...], removed: tuple[str, ...], stored: dict[str, Any]
+    body: dict[str, Any], added: tuple[str, ...], removed: tuple[str, ...], stored: JobJson
 ) -> None:
     """Put the stored tags into a change, with some added and removed. Raises UsageError."""
     if not (added or removed):
@@ -445,7 +446,7 @@ def _change_tags(
     body["tags"] = [tag for tag in dict.fromkeys((*stored["tags"], *added)) if tag not in removed]
 
 
-def _remove_fields(body: dict[str, Any], options: dict[str, Any], stored: dict[str, Any]) -> None:
+def _remove_fields(body: dict[str, Any], options: dict[str, Any], stored: JobJson) -> None:
     """Set the fields of the ``--no-...`` options to null. Raises UsageError."""
     for flag in (
         "schedule",
@@ -472,7 +473,7 @@ def _remove_fields(body: dict[str, Any], options: dict[str, Any], stored: dict[s
 
 
 def _with_schedule(
-    api: Api, body: dict[str, Any], project: str | int | None, stored: dict[str, Any]
+    api: Api, body: dict[str, Any], project: str | int | None, stored: JobJson
 ) -> str:
     """Give a job with ``--needs`` a schedule if it has none; return a note, or ""."""
     needs = body.get("needs") or {}

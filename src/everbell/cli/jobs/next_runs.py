@@ -20,6 +20,7 @@ from everbell.shapes.times import zone_or_utc
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, NextRunJson, NextRunsJson
 
 _COLUMNS: list[Column] = [
     ("AT", "at"),
@@ -66,7 +67,7 @@ def next_(
     _show_period(period, zone)
 
 
-def _show_period(period: dict[str, Any], zone: str) -> None:
+def _show_period(period: NextRunsJson, zone: str) -> None:
     runs = period.pop("runs")
     if state().form == "table":
         say(f"from {local_time(period['from'], zone)} to {local_time(period['to'], zone)}")
@@ -82,7 +83,7 @@ def _show_period(period: dict[str, Any], zone: str) -> None:
         note(f"the list stops after {len(runs):,}, at {stop}; {advice} to see more")
 
 
-def _for_people(run: dict[str, Any], zone: str, *, shows_zone: bool) -> dict[str, Any]:
+def _for_people(run: NextRunJson, zone: str, *, shows_zone: bool) -> dict[str, Any]:
     """Return a run whose time a table shows in ``zone``, and whose note says all the rest."""
     notes = [run["note"]] if run["note"] else []
     if run["last"]:
@@ -99,7 +100,7 @@ def _for_people(run: dict[str, Any], zone: str, *, shows_zone: bool) -> dict[str
     }
 
 
-def _show_next_slots(api: Api, job: dict[str, Any], number: int) -> None:
+def _show_next_slots(api: Api, job: JobJson, number: int) -> None:
     """Print a number of slots of one job, however far ahead they are."""
     if number > NEXT_SLOTS.maximum:
         message = f"-n is at most {NEXT_SLOTS.maximum} for a job without a period"
@@ -112,9 +113,8 @@ def _show_next_slots(api: Api, job: dict[str, Any], number: int) -> None:
             for run in list_future(api, {"job": job["id"]}, number)
         ]
         answer["data"] = sorted(rows, key=lambda row: datetime.fromisoformat(row["at"]))[:number]
-    for row in answer["data"]:
-        row["timezone"] = job["timezone"]
-    print_answer(answer, [("AT", "local"), ("UTC", "at"), ("NOTE", "note")])
+    slots = [{**slot, "timezone": job["timezone"]} for slot in answer["data"]]
+    print_answer({**answer, "data": slots}, [("AT", "local"), ("UTC", "at"), ("NOTE", "note")])
     if state().form == "table":
         note_holds(holds_of(api, job), job["timezone"])
 

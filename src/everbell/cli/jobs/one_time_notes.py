@@ -13,6 +13,7 @@ from everbell.cli.messages import note, plain, warn
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson
 
 _TIME_OF_DAY = re.compile(r"\d{1,2}:\d\d(:\d\d)?|\d{1,2}(:\d\d)? ?[ap]m", re.IGNORECASE)
 _SCHEDULE_OPTIONS = ("--schedule", "--every", "--cron")
@@ -28,7 +29,7 @@ def _is_time_of_day(text: str) -> bool:
 
 
 def note_single_run(
-    api: Api, options: dict[str, Any], job: dict[str, Any], before: dict[str, Any] | None = None
+    api: Api, options: dict[str, Any], job: JobJson, before: JobJson | None = None
 ) -> None:
     """Say that ``--at`` gives one run, if its user may expect more. ``before``: for an edit."""
     at = options["at"]
@@ -48,8 +49,8 @@ def note_single_run(
             note(daily if old_schedule else f"--at runs the job only once; {daily}")
 
 
-def _recurring_schedule(job: dict[str, Any]) -> str:
-    schedule: str = job["schedule"] or ""
+def _recurring_schedule(job: JobJson) -> str:
+    schedule = job["schedule"] or ""
     return schedule if job["repeat"] and "@at" not in schedule.split() else ""
 
 

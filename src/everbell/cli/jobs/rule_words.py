@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from everbell.cli.output import count
 from everbell.domain.times import duration_text
 
+if TYPE_CHECKING:
+    from everbell.cli.responses import NeedsJson
 
-def _needs(needs: dict[str, Any]) -> str:
+
+def _needs(needs: NeedsJson) -> str:
     return f"{', '.join(needs['jobs'])} (up to {duration_text(needs['wait'])})"
 
 
-def _expected(rules: dict[str, Any]) -> str:
+def _expected(rules: Mapping[str, Any]) -> str:
     # Imported here: short commands don't need the rules of jobs.
     from everbell.domain.attempts.expect import in_words
     from everbell.domain.job import Expect
@@ -22,7 +25,7 @@ def _expected(rules: dict[str, Any]) -> str:
     return in_words(Expect(**{name: rules.get(name.removesuffix("_s")) for name in names}))
 
 
-def _retries(rule: dict[str, Any]) -> str:
+def _retries(rule: Mapping[str, Any]) -> str:
     # Imported here: short commands don't need the rules of jobs.
     from everbell.domain.attempts.retry_words import waits_in_words
     from everbell.domain.job import Retry
@@ -38,7 +41,7 @@ def _retries(rule: dict[str, Any]) -> str:
     return words
 
 
-RULE_WORDS: dict[str, Callable[[dict[str, Any]], str]] = {
+RULE_WORDS: dict[str, Callable[[Any], str]] = {
     "needs": _needs,
     "expect": _expected,
     "retry": _retries,

@@ -37,7 +37,9 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
         command = f"everbell job get {job_in_hint(api, needed_job)}"
         hint = f"add --schedule with a time at or after its own, which `{command}` shows"
         raise UsageError(message, hint=hint)
-    copied = {field: needed_job[field] for field in ("timezone", "dst", "week_start")}
+    copied: dict[str, object] = {
+        field: needed_job[field] for field in ("timezone", "dst", "week_start")
+    }
     exclusions = [*needed_job["exclude"], *(body.get("exclude") or ())]
     body["exclude"] = list(dict.fromkeys(exclusions))
     if needed_job.get("on_day_off"):

@@ -15,17 +15,19 @@ from everbell.client.errors import Forbidden
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import Response, RunJson
 
 READS_MAX = 200
 """Maximum runs of a tree whose own needs are read."""
 COLUMNS: list[Column] = [("ID", "id"), ("JOB", "job"), ("SLOT", "slot"), ("STATE", "state")]
 
 
-def print_tree(api: Api, answer: dict[str, Any]) -> None:
+def print_tree(api: Api, answer: Response[RunJson]) -> None:
     """Print a run, and below each run those that it needs. A run is expanded only once."""
     run = answer["data"]
     seen = {run["id"]}
-    waiting = list(run.setdefault("needs", []))
+    # Unlike in the API, each need gets its own `needs` here.
+    waiting: list[Any] = list(run.setdefault("needs", []))
     for need in waiting:
         if need["run"] and need["run"] not in seen and len(seen) <= READS_MAX:
             seen.add(need["run"])
@@ -67,9 +69,10 @@ def retry_downstream(api: Api, run_id: str, *, yes: bool) -> None:
         if downstream_runs and can_ask():
             confirm("Retry them?", yes=yes)
     answer = api.call("runs_retry", run_id, body={"downstream": True})
-    run = answer["data"]
+    retry = answer["data"]
     if state().form in {"table", "csv"}:
-        answer = {"data": [run, *run["downstream"]["runs"]]}
-    print_answer(answer, COLUMNS)
-    if run["downstream"]["more"]:
+        print_answer({"data": [retry, *retry["downstream"]["runs"]]}, COLUMNS)
+    else:
+        print_answer(answer, COLUMNS)
+    if retry["downstream"]["more"]:
         note("more runs have given up; repeat the command to retry them")

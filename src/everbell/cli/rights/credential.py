@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+from collections.abc import Mapping
 from getpass import getpass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -37,6 +38,9 @@ from everbell.domain.secrets.secrets import key_id
 from everbell.domain.times import duration_text
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.secrets import change_key
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import CredentialJson, Response, SecretJson
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -151,11 +155,11 @@ def create(name: str, scopes: tuple[str, ...], **options: Any) -> None:
     _show_secret(connect(state(), create=True, changes=True).call("credentials_create", body=body))
 
 
-def _show_secret(answer: dict[str, Any]) -> None:
+def _show_secret(answer: Response[CredentialJson]) -> None:
     if state().form != "table":
         # Scripts read the secret from its place in CSV, so the newer column comes after it.
         columns = [*COLUMNS[:-1], ("API SECRET", "api_secret"), COLUMNS[-1]]
-        print_answer(_with_creators(answer), columns)
+        print_answer(_with_names(answer), columns)
         return
     click.echo(f"api_key     {answer['data']['api_key']}")
     click.echo(f"api_secret  {answer['data']['api_secret']}")
@@ -178,7 +182,7 @@ def grant(key: str, scopes: tuple[str, ...]) -> None:
     api = connect(state(), changes=True)
     stored = get_credential(api, key)
     body = {"scopes": [*stored["scopes"], *scopes]}
-    print_record(_with_creators(api.call("credentials_change", stored["id"], body=body)), COLUMNS)
+    print_record(_with_names(api.call("credentials_change", stored["id"], body=body)), COLUMNS)
 
 
 @credential.command("list")
@@ -187,29 +191,33 @@ def list_(limit: int) -> None:
     """List API keys, and who created them."""
     api = connect(state())
     answer = api.pages("credentials_list", {}, limit)
+    names: dict[int | None, str] = {}
     if state().form == "table" and any(key["project_id"] for key in answer["data"]):
         names = {
             project["id"]: project["name"] for project in api.pages("projects_list", {})["data"]
         }
-        for key in answer["data"]:
-            key["project"] = names.get(key["project_id"])
-    print_answer(_with_creators(answer), COLUMNS, _short)
+    print_answer(_with_names(answer, names), COLUMNS, _short)
 
 
-def _with_creators(answer: dict[str, Any]) -> dict[str, Any]:
-    """Add the text of the column CREATED BY, in the formats that have columns."""
+def _with_names(
+    answer: Response[CredentialJson] | Response[list[CredentialJson]],
+    projects: Mapping[int | None, str] | None = None,
+) -> Mapping[str, Any]:
+    """Add the texts of the columns CREATED BY and PROJECT, in the formats that have columns."""
     if state().form not in {"table", "csv"}:
         return answer
     data = answer["data"]
+    rows = []
     for key in data if isinstance(data, list) else [data]:
-        creator = key.get("created_by")  # older servers don't send it
-        key["creator"] = "unknown"
-        if creator:
-            key["creator"] = creator_text(creator["kind"], creator["name"], creator["key_id"])
-    return answer
+        text = "unknown"
+        if creator := key.get("created_by"):  # older servers don't send it
+            text = creator_text(creator["kind"], creator["name"], creator["key_id"])
+        project = projects.get(key["project_id"]) if projects else None
+        rows.append({**key, "creator": text, "project": project})
+    return {**answer, "data": rows if isinstance(data, list) else rows[0]}
 
 
-def _short(row: dict[str, Any]) -> dict[str, Any]:
+def _short(row: CredentialJson) -> Mapping[str, Any]:
     """Omit less important columns, so that keys and scopes fit into 80 characters."""
     if state().wide:
         return row
@@ -222,8 +230,8 @@ def _short(row: dict[str, Any]) -> dict[str, Any]:
 @click.argument("key")
 def get(key: str) -> None:
     """Show a credential, by name, id, uuid or API key."""
-    answer = {"data": get_credential(connect(state()), key), "success": True}
-    print_record(_with_creators(answer), COLUMNS)
+    stored = get_credential(connect(state()), key)
+    print_record(_with_names({"data": stored, "success": True}), COLUMNS)
 
 
 @credential.command("rotate")
@@ -427,7 +435,7 @@ def delete_secret(name: str, project: str | None, *, yes: bool) -> None:
     say(f"{subject} deleted")
 
 
-def _show_stored(answer: dict[str, Any]) -> None:
+def _show_stored(answer: Response[SecretJson]) -> None:
     if state().form != "table":
         print_record(answer, SECRETS)
         return

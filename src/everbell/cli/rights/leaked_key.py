@@ -27,10 +27,6 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.secrets.secrets import key_check
 from everbell.telemetry.clock import SystemClock
 
-_KEYED = (
-    ("person", "people", "invite them again with `everbell person invite`"),
-    ("agent", "agents", "add it again with `everbell agent add`"),
-)
 _VARIABLES = ("EVERBELL_SECRET_KEY", "EVERBELL_AUTH_USERNAME", "EVERBELL_AUTH_PASSWORD")
 
 
@@ -55,12 +51,14 @@ def replace_secrets(loaded: Loaded, old: Secrets) -> None:
             api.call("credentials_revoke", credential["id"])
         say(f"revoked {count(len(active), 'credential')}")
         # They can't sign in without the old key, and an intruder may have added some.
-        for kind, plural, hint in _KEYED:
-            for credential in api.pages(f"{plural}_list", {})["data"]:
-                # A person's name may have a slash, which can't be part of an address.
-                key = credential["id"] if kind == "person" else credential["name"]
-                api.call(f"{plural}_remove", key)
-                say(f"removed the {kind} {credential['name']}; {hint}")
+        for person in api.pages("people_list", {})["data"]:
+            # A person's name may have a slash, which can't be part of an address.
+            api.call("people_remove", person["id"])
+            hint = "invite them again with `everbell person invite`"
+            say(f"removed the person {person['name']}; {hint}")
+        for agent in api.pages("agents_list", {})["data"]:
+            api.call("agents_remove", agent["name"])
+            say(f"removed the agent {agent['name']}; add it again with `everbell agent add`")
     old_path = keep_old_secrets(secrets_path(loaded.secrets_home), SystemClock().now_us())
     say(f"kept the old secrets as {old_path}, only for older backups")
     new = replace(

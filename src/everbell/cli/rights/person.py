@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -15,6 +15,7 @@ from everbell.domain.rights.access import ROLES
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import PersonJson, Response
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -31,8 +32,10 @@ def person() -> None:
     """Invite people who sign in to the dashboard with a password."""
 
 
-def _show_link(api: Api, answer: dict[str, Any]) -> None:
-    print_link(api, {"data": answer["data"]["link"]})
+def _show_link(api: Api, answer: Response[PersonJson]) -> None:
+    link = answer["data"]["link"]
+    assert link is not None
+    print_link(api, {"data": link})
     note(f"send it to {answer['data']['name']}; it works once, for a day")
     show_notes(answer)
 

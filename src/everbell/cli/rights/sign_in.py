@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -21,6 +21,7 @@ from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import Response, SignInLinkJson
     from everbell.config.schema import Server
 
 COLUMNS: list[Column] = [
@@ -59,7 +60,7 @@ def open_() -> None:
     print_link(api, api.call("sessions_link"))
 
 
-def print_link(api: Api, answer: dict[str, Any]) -> None:
+def print_link(api: Api, answer: Response[SignInLinkJson]) -> None:
     """Print a link to the dashboard, with the address that a browser needs."""
     context = state()
     if server := context.server_url:

@@ -21,12 +21,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, Response, RunJson
 
 _MOST_RUNS = 1_000_000
 """How many runs one command cancels; an outbox can only be read with a limit."""
 
 
-def cancel_run(api: Api, run_id: str, typed_project: str | None = None) -> dict[str, Any]:
+def cancel_run(api: Api, run_id: str, typed_project: str | None = None) -> Response[RunJson]:
     """Cancel a run, or a request in the application's outbox. Return the API's response."""
     outbox = outbox_of(api)
     stored_id = outbox.withdraw(run_id) if outbox else run_id
@@ -42,14 +43,14 @@ def cancel_run(api: Api, run_id: str, typed_project: str | None = None) -> dict[
         raise NotFoundError(error.message, hint=hint) from None
 
 
-def cancel_each(api: Api, run_ids: list[str]) -> Iterator[dict[str, Any]]:
+def cancel_each(api: Api, run_ids: list[str]) -> Iterator[Response[RunJson]]:
     """Cancel runs, and yield the responses. A run that has ended meanwhile is left out."""
     for run_id in run_ids:
         with suppress(Conflict):
             yield cancel_run(api, run_id)
 
 
-def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
+def running_runs(api: Api, job: JobJson) -> list[str]:
     """Return the ids of a job's running runs and waiting retries; if it has none, say so."""
     unfinished = _stored_runs(api, job, {"state": STATES["running"]})
     retries = [run for run in stored_waiting_runs(api, job) if run["attempt"] > 1]
@@ -64,11 +65,11 @@ def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
     return run_ids
 
 
-def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[str]:
+def confirmed_waiting_runs(api: Api, job: JobJson, *, yes: bool) -> list[str]:
     """Return the ids of a job's waiting runs, once the person agrees. Raises as ``confirm``."""
     run_ids = _waiting(api, job)
     name = job["name"]
-    future = count_future(api, {"job": job["id"]}) if job["id"] else None
+    future = count_future(api, {"job": job["id"]}) if "id" in job else None
     if future:
         command = f"everbell run list --job {job_in_hint(api, job)} --future"
         note(f"this doesn't cancel {count(future, 'future run')}; see `{command}`")
@@ -81,18 +82,16 @@ def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[
     return [run_id for run_id in run_ids if run_id in still_waiting]
 
 
-def _waiting(api: Api, job: dict[str, Any], limit: int = _MOST_RUNS) -> list[str]:
+def _waiting(api: Api, job: JobJson, limit: int = _MOST_RUNS) -> list[str]:
     """Return the ids of the runs that wait, without future ones, and of such requests."""
     run_ids = [run["id"] for run in stored_waiting_runs(api, job, limit)]
-    if outbox := outbox_of(api, job["project"]):
+    if outbox := outbox_of(api, job.get("project")):
         due = outbox.list_requests(job["name"], future=False, since=None, until=None, limit=limit)
         run_ids += [request["id"] for request in due["data"]]
     return run_ids
 
 
-def stored_waiting_runs(
-    api: Api, job: dict[str, Any], limit: int = _MOST_RUNS
-) -> list[dict[str, Any]]:
+def stored_waiting_runs(api: Api, job: JobJson, limit: int = _MOST_RUNS) -> list[RunJson]:
     """Return the runs of a job that wait, without the requests in an application's outbox."""
     try:
         return _stored_runs(api, job, {"waiting": True}, limit)
@@ -101,10 +100,9 @@ def stored_waiting_runs(
 
 
 def _stored_runs(
-    api: Api, job: dict[str, Any], filters: dict[str, Any], limit: int = _MOST_RUNS
-) -> list[dict[str, Any]]:
-    if job["id"] is None:  # only the outbox knows the job
+    api: Api, job: JobJson, filters: dict[str, Any], limit: int = _MOST_RUNS
+) -> list[RunJson]:
+    if "id" not in job:  # only the outbox knows the job
         return []
     query, _ = without_future(api, {"job": job["id"], **filters})
-    runs: list[dict[str, Any]] = api.pages("runs_list", query, limit)["data"]
-    return runs
+    return api.pages("runs_list", query, limit)["data"]

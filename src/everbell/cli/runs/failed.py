@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, Literal, get_args
 
 import click
 import msgspec
@@ -35,7 +35,16 @@ from everbell.domain.runs.work import OBSTACLES, FailedCount, Included, Risk
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import (
+        FailedCountJson,
+        FailedWorkJson,
+        JobJson,
+        Response,
+        RunInputJson,
+    )
     from everbell.client.records import FailedChange
+
+_Operation = Literal["failed_retry", "failed_dismiss", "failed_scan"]
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -153,7 +162,7 @@ def _mention_manual_runs(api: Api, options: dict[str, Any]) -> None:
                 return
 
 
-def _has_failed_manually(api: Api, job: dict[str, Any]) -> bool:
+def _has_failed_manually(api: Api, job: JobJson) -> bool:
     runs = api.call("runs_list", query={"job": job["id"], "limit": 1})["data"]
     return any(run["trigger"] == "manual" and run["state"] in FAILED for run in runs)
 
@@ -165,7 +174,7 @@ def _pointer_to_slots(verb: str, options: dict[str, Any]) -> str:
     return f"scheduled runs aren't included; to {verb} them: `{command}`"
 
 
-def _print_table(api: Api, answer: dict[str, Any], columns: list[Column]) -> None:
+def _print_table(api: Api, answer: Response[list[FailedWorkJson]], columns: list[Column]) -> None:
     works = answer["data"]
     requests = [work for work in works if "slot" not in work]
     previews = _previews(api, requests[:PREVIEWS])
@@ -188,12 +197,12 @@ def _print_table(api: Api, answer: dict[str, Any], columns: list[Column]) -> Non
         note(f"only the first {PREVIEWS} rows have their input; see `everbell run get ID`")
 
 
-def _previews(api: Api, works: list[dict[str, Any]]) -> dict[str, str]:
+def _previews(api: Api, works: list[FailedWorkJson]) -> dict[str, str]:
     """Return a short form of each input, by the id of its work."""
     from everbell.client.errors import NotFound
     from everbell.shapes.input_previews import input_previews
 
-    inputs_by_job: dict[int, dict[str, dict[str, Any]]] = {}
+    inputs_by_job: dict[int, dict[str, RunInputJson]] = {}
     for work in works:
         with suppress(NotFound):  # the run has left the history since the list was read
             run = api.call("runs_get", work["run"]["id"])["data"]
@@ -201,13 +210,13 @@ def _previews(api: Api, works: list[dict[str, Any]]) -> dict[str, str]:
     return input_previews(inputs_by_job)
 
 
-def summary_lines(counts: dict[str, Any], most_jobs: int | None = None) -> list[str]:
+def summary_lines(counts: FailedCountJson, most_jobs: int | None = None) -> list[str]:
     """Return how much work isn't done, and which jobs have expired work."""
-    amounts = [counts.get(name, 0) for name in FailedCount.__struct_fields__]
-    text = FailedCount(*amounts).text
+    expired = counts.get("expired", 0)
+    text = FailedCount(counts.get("failed", 0), counts.get("retrying", 0), expired).text
     jobs = counts.get("expired_jobs", [])[:most_jobs]
     lines = [f"  `{job['job']}`: {job['count']:,} expired with the history" for job in jobs]
-    if others := counts.get("expired", 0) - sum(job["count"] for job in jobs):
+    if others := expired - sum(job["count"] for job in jobs):
         lines.append(f"  other jobs: {others:,} expired with the history")
     return [text, *lines] if text else []
 
@@ -257,7 +266,7 @@ def scan(**options: Any) -> None:
 
 
 def _change(
-    operation: str, *, verb: str, outcome: str, dry_run: bool, yes: bool, **options: Any
+    operation: _Operation, *, verb: str, outcome: str, dry_run: bool, yes: bool, **options: Any
 ) -> None:
     """Show what an operation would do, ask, and do it."""
     api = connect(state(), changes=not dry_run)
@@ -292,7 +301,7 @@ def _point_to_slots(api: Api, verb: str, change: FailedChange, options: dict[str
 
 
 def _send(
-    api: Api, operation: str, body: dict[str, Any], outcome: str, shown_notes: set[str]
+    api: Api, operation: _Operation, body: dict[str, Any], outcome: str, shown_notes: set[str]
 ) -> FailedChange:
     """Repeat a request until its last page, and return the sum.
 

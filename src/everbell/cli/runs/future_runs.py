@@ -9,6 +9,7 @@ from everbell.client.errors import BadRequest, Invalid
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, Response, RunJson
 
 
 def count_future(api: Api, query: dict[str, Any]) -> int | None:
@@ -18,10 +19,10 @@ def count_future(api: Api, query: dict[str, Any]) -> int | None:
         page = api.call("runs_list", query=scope | {"future": True, "limit": 1})["page"]
     except (BadRequest, Invalid):
         return None
-    return int(page["total"]) if "total" in page else None
+    return page.get("total")
 
 
-def list_future(api: Api, query: dict[str, Any], limit: int) -> list[dict[str, Any]]:
+def list_future(api: Api, query: dict[str, Any], limit: int) -> list[RunJson]:
     """Return the future runs of a job or project, soonest first."""
     if not count_future(api, query):
         return []
@@ -36,7 +37,7 @@ def without_future(api: Api, query: dict[str, Any]) -> tuple[dict[str, Any], int
     return query | {"future": False}, number
 
 
-def jobs_with_future(api: Api, query: dict[str, Any], limit: int) -> dict[str, Any]:
+def jobs_with_future(api: Api, query: dict[str, Any], limit: int) -> Response[list[JobJson]]:
     """Return jobs with their holds; ``next_run`` also considers their future runs."""
     try:
         answer = api.pages("jobs_list", query | {"include": "future_run,held_by"}, limit)

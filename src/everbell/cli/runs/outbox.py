@@ -14,6 +14,7 @@ from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, Response, RunJson
     from everbell.config.loader import Loaded
 
 
@@ -38,7 +39,7 @@ class Outbox(Protocol):
         """Return ``data`` and ``total``: due requests latest first, future ones soonest first."""
         ...
 
-    def get_request(self, request_id: str) -> dict[str, Any] | None:
+    def get_request(self, request_id: str) -> RunJson | None:
         """Return a request; None = it is not in the outbox."""
         ...
 
@@ -78,7 +79,7 @@ def backlog_of(api: Api, job: str, project: str | None) -> dict[str, Any] | None
     return next((backlog for backlog in backlogs if backlog["job"] == job), None)
 
 
-def stored_job(api: Api, key: str, project: str | None) -> dict[str, Any] | None:
+def stored_job(api: Api, key: str, project: str | None) -> JobJson | None:
     """Return a job; None = only the outbox knows its name. Raises as ``get_job``."""
     try:
         return get_job(api, key, project)
@@ -89,8 +90,12 @@ def stored_job(api: Api, key: str, project: str | None) -> dict[str, Any] | None
 
 
 def with_requests(
-    answer: dict[str, Any], outbox: Outbox, job: str | None, query: dict[str, Any], limit: int
-) -> dict[str, Any]:
+    answer: Response[list[RunJson]],
+    outbox: Outbox,
+    job: str | None,
+    query: dict[str, Any],
+    limit: int,
+) -> Response[list[RunJson]]:
     """Return a list of runs together with the requests that match its query."""
     if not _matches_requests(query):
         return answer
@@ -100,14 +105,15 @@ def with_requests(
     listed = outbox.list_requests(job, future=is_future, since=since, until=until, limit=limit)
     # While a request is passed on, it is in both databases. Its run's id is `JOB-REQUEST`.
     passed_on = {run["id"].partition("-")[2] for run in answer["data"]}
-    requests = [request for request in listed["data"] if request["id"] not in passed_on]
+    listed_requests: list[RunJson] = listed["data"]
+    requests = [request for request in listed_requests if request["id"] not in passed_on]
     if not requests:
         return answer
     runs = [*answer["data"], *requests]
     runs.sort(key=lambda run: datetime.fromisoformat(run["slot"]), reverse=not is_future)
-    page = dict(answer.get("page") or {})
+    page = (answer.get("page") or {}).copy()
     if "total" in page or not page.get("next"):
-        duplicates = len(listed["data"]) - len(requests)
+        duplicates = len(listed_requests) - len(requests)
         page["total"] = page.get("total", len(answer["data"])) + listed["total"] - duplicates
     return {**answer, "data": runs[:limit], "page": page}
 

@@ -15,6 +15,7 @@ from everbell.domain.runs.work import OBSTACLES, Risk
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import FailedWorkJson
     from everbell.client.records import EarlierSlots, FailedChange, OwedSlots
 
 NEVER_RAN = "never ran"
@@ -53,14 +54,14 @@ def explaining_older_servers(include: Sequence[str]) -> Iterator[None]:
         raise UsageError(message, hint="upgrade it to Everbell 1.8 or later") from None
 
 
-def state_text(work: Mapping[str, Any]) -> str:
+def state_text(work: FailedWorkJson) -> str:
     """Return the state of an item of the list, which marks a slot that never ran."""
     has_not_run = "slot" in work and work["run"]["state"] in {"missed", "skipped"}
-    return NEVER_RAN if has_not_run else str(work["state"])
+    return NEVER_RAN if has_not_run else work["state"]
 
 
 def slot_summary(
-    works: Sequence[Mapping[str, Any]], options: Mapping[str, Any], *, is_complete: bool
+    works: Sequence[FailedWorkJson], options: Mapping[str, Any], *, is_complete: bool
 ) -> list[str]:
     """Return lines that count the slots of a list, and say how to run them."""
     states = Counter(state_text(work) for work in works if "slot" in work)

@@ -33,6 +33,7 @@ from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import AttemptJson, JobJson, Response, RunJson
     from everbell.client.base import Output
     from everbell.client.records import Run
 from everbell.cli.advice import explanation_as_typed
@@ -144,7 +145,9 @@ def list_(
     if query["grep"]:
         query["without_alerts"] = None if job_key else True  # their messages repeat the output
         columns = [*COLUMNS, ("LINE", "matching_line")]
-    answer = {"data": []} if is_only_in_outbox else api.pages("runs_list", query, limit)
+    answer: Response[list[RunJson]] = (
+        {"data": []} if is_only_in_outbox else api.pages("runs_list", query, limit)
+    )
     if outbox := outbox_of(api, job["project"] if job else project):
         name = job["name"] if job else job_key
         answer = with_requests(answer, outbox, name, query, limit)
@@ -157,15 +160,15 @@ def list_(
         say(f"{count(future, 'future run')}; add --future to list {pronoun}")
 
 
-def _id_with_runs(job: dict[str, Any]) -> int:
+def _id_with_runs(job: JobJson) -> int:
     """Return the id of a job. Raises UsageError if only its copies have runs."""
     if label_wanted(job.get("run_on", "")) is not None and not job["last_run"]:
         hint = f"name one, as in `{job['name']}@web1`; `everbell job list` shows them"
         raise UsageError(f"job `{job['name']}` runs on each machine", hint=hint)
-    return int(job["id"])
+    return job["id"]
 
 
-def _row(run: dict[str, Any]) -> dict[str, Any]:
+def _row(run: RunJson) -> RunJson:
     """Return a run for a table: without fractions, and without a reason that explains nothing."""
     is_successful_follower = run["trigger"] == "chain" and run["state"] == "succeeded"
     why = "" if is_successful_follower else run["why"]
@@ -178,7 +181,7 @@ def _row(run: dict[str, Any]) -> dict[str, Any]:
     return {**run, "state": _state_word(run), "why": why, "duration_ms": duration_ms}
 
 
-def _state_word(run: dict[str, Any]) -> str:
+def _state_word(run: RunJson) -> str:
     return state_text(run["state"], has_started=bool(run.get("started_at")))
 
 
@@ -191,9 +194,8 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
     """Show a run."""
     api, chosen_id = _choose(run_id, job_key, project, allows_request=True)
     if request := _request(api, chosen_id):
-        if state().form == "table":
-            request = request | _for_people(request)
-        print_record({"data": request}, DETAILS)
+        rewritten = _for_people(request) if state().form == "table" else {}
+        print_record({"data": {**request, **rewritten}}, DETAILS)
         return
     chosen_id = _run_id_of(api, chosen_id)
     answer = api.call("runs_get", chosen_id)
@@ -208,31 +210,31 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
         print_record(answer, DETAILS)
 
 
-def _details(api: Api, run: dict[str, Any]) -> dict[str, Any]:
+def _details(api: Api, run: RunJson) -> dict[str, Any]:
     """Return a run as `run get` shows it to people, with the names of its node and related runs."""
     from everbell.client.errors import NotFound
 
-    data = _row(run)
-    data["why"] = _why_as_typed(run["state"], data["why"] or "")
-    if data["lateness_ms"]:
-        data["lateness_ms"] = round(data["lateness_ms"])
-    data |= _for_people(data)
-    if data["node"]:
-        data["node"] = _node_name(api, data["node"])
-    data["earlier"] = [_attempt_text(attempt) for attempt in data["attempts"]]
-    if data["parent"]:
+    run = _row(run)
+    data = {**run, **_for_people(run)}
+    data["why"] = _why_as_typed(run["state"], run["why"] or "")
+    lateness_ms = run["lateness_ms"] and round(run["lateness_ms"])
+    data["lateness_ms"] = lateness_ms
+    if run["node"]:
+        data["node"] = _node_name(api, run["node"])
+    data["earlier"] = [_attempt_text(attempt) for attempt in run["attempts"]]
+    if run["parent"]:
         with suppress(NotFound):  # its job was deleted, or it has left the history
-            data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
-    if data.get("memory_bytes"):
-        data["memory_bytes"] = size(data["memory_bytes"])
-    is_late = (data["lateness_ms"] or 0) * 1000 > LATE_US
-    data["waited_for"] = _wait_text(data.get("waited_for")) if is_late else None
-    data["needs"] = [f"{need['job']} ({need['state']})" for need in data.get("needs", ())]
-    data["then"] = [_named(follower) for follower in _followers(api, data)]
-    if work := data.get("work"):
-        if work["id"] != data["id"]:
+            data["parent"] = _named(api.call("runs_get", run["parent"])["data"])
+    if memory_bytes := run.get("memory_bytes"):
+        data["memory_bytes"] = size(memory_bytes)
+    is_late = (lateness_ms or 0) * 1000 > LATE_US
+    data["waited_for"] = _wait_text(run.get("waited_for")) if is_late else None
+    data["needs"] = [f"{need['job']} ({need['state']})" for need in run.get("needs", ())]
+    data["then"] = [_named(follower) for follower in _followers(api, run)]
+    if work := run.get("work"):
+        if work["id"] != run["id"]:
             data["first_run"] = work["id"]
-        if work["run"] != data["id"]:
+        if work["run"] != run["id"]:
             data["deciding_run"] = f"{state_text(work['state'])} (run {work['run']})"
     return data
 
@@ -243,12 +245,12 @@ def _node_name(api: Api, node_id: str) -> str:
     return next((node["name"] for node in nodes if node["id"] == node_id), node_id)
 
 
-def _attempt_text(attempt: dict[str, Any]) -> str:
+def _attempt_text(attempt: AttemptJson) -> str:
     error = f" ({attempt['error']})" if attempt["error"] else ""
     return f"attempt {attempt['attempt']} {attempt['state']}{error}"
 
 
-def _for_people(run: dict[str, Any]) -> dict[str, Any]:
+def _for_people(run: RunJson) -> dict[str, Any]:
     """Return the fields of a run, or of a request in the outbox, that people see differently."""
     return {
         "input": "; ".join(parameter_lines(run.get("input") or {})),
@@ -263,11 +265,11 @@ def _wait_text(code: str | None) -> str | None:
     return code if wait is None else wait.text_with_setting
 
 
-def _named(run: dict[str, Any]) -> str:
+def _named(run: RunJson) -> str:
     return f"{run['id']} ({run['job']}, {_state_word(run)})"
 
 
-def _followers(api: Api, run: dict[str, Any]) -> list[dict[str, Any]]:
+def _followers(api: Api, run: RunJson) -> list[RunJson]:
     """Return the runs that a run started. All runs of a chain have the slot of the first one."""
     query = {"project": run["project_id"], "trigger": "chain"}
     query |= {"from": run["slot"], "to": run["slot"], "limit": 200}
@@ -297,7 +299,7 @@ def job_logs(key: str, project: str | None, *, follow: bool) -> None:
     _print_logs(None, key, project, None, follow=follow)
 
 
-def _explain_silence(api: Api, run: dict[str, Any]) -> None:
+def _explain_silence(api: Api, run: RunJson) -> None:
     from everbell.client.errors import NotFound
     from everbell.domain.jobs.script_hints import silence_hint
 
@@ -380,18 +382,18 @@ def _choose(
         if not any(map(_has_started, latest)):  # many runs can wait behind one that hangs
             candidates = api.call("runs_list", query=query | {"state": _MAY_HAVE_STARTED})["data"]
         if started_run := next(filter(_has_started, candidates), None):
-            return api, str(started_run["id"])
+            return api, started_run["id"]
     chosen = next((run for run in latest if not _is_skipped_in_advance(run)), latest[0])
-    return api, str(chosen["id"])
+    return api, chosen["id"]
 
 
-def _no_run_error(api: Api, job: dict[str, Any], job_key: str) -> NotFoundError:
+def _no_run_error(api: Api, job: JobJson, job_key: str) -> NotFoundError:
     """Explain an empty history. Starting a job that may have run would repeat its work."""
     from everbell.domain.ledger.why import DETAILS_EXPIRED, no_run_text
 
     if job["last_run"]:
         started = local_time(job["last_run"], job["timezone"])
-        last_run = f"{started} ({state_text(job['last_status'])})"
+        last_run = f"{started} ({state_text(job['last_status'] or '')})"
         return NotFoundError(f"the last run of `{job_key}` was at {last_run}; {DETAILS_EXPIRED}")
     if days := job.get("no_run_days"):
         return NotFoundError(f"job `{job_key}` has had {no_run_text(days)}")
@@ -399,16 +401,16 @@ def _no_run_error(api: Api, job: dict[str, Any], job_key: str) -> NotFoundError:
     return NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
 
 
-def _has_started(run: dict[str, Any]) -> bool:
+def _has_started(run: RunJson) -> bool:
     return bool(run["started_at"] or run["attempt"] > 1)
 
 
-def _is_skipped_in_advance(run: dict[str, Any]) -> bool:
+def _is_skipped_in_advance(run: RunJson) -> bool:
     is_ahead = datetime.fromisoformat(run["slot"]).timestamp() > SystemClock().now_us() / 1e6
     return is_ahead and run["state"] == "skipped"
 
 
-def _request(api: Api, given_id: str) -> dict[str, Any] | None:
+def _request(api: Api, given_id: str) -> RunJson | None:
     """Return the request with this id, if it is in the application's outbox."""
     outbox = outbox_of(api)
     return outbox.get_request(given_id) if outbox else None
@@ -451,10 +453,13 @@ def cancel(
         _show_cancelled(cancelling.cancel_run(api, run_id, project))
         return
     assert job_key is not None
-    if job := stored_job(api, job_key, project):
+    job: JobJson = stored_job(api, job_key, project) or {}
+    if job:
         job["id"] = _id_with_runs(job)
     else:
-        job = {"id": None, "name": job_key, "project": project}
+        job = {"name": job_key}  # only the outbox knows it, so it has no id
+        if project is not None:
+            job["project"] = project
     if wanted == "queued":
         run_ids = cancelling.confirmed_waiting_runs(api, job, yes=yes)
     else:
@@ -470,7 +475,7 @@ def cancel(
         click.echo(f"{count(len(cancelled), 'waiting run')} of `{job['name']}` cancelled")
 
 
-def _show_cancelled(answer: dict[str, Any]) -> None:
+def _show_cancelled(answer: Response[RunJson]) -> None:
     has_ended = answer["data"]["state"] == "cancelled"
     _show_run(
         answer, "cancelled" if has_ended else "is being cancelled, waiting for a node to end it"
@@ -496,7 +501,7 @@ def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
     _show_run(api.call("runs_retry", run_id), f"queued, retries {run_id}")
 
 
-def _show_run(answer: dict[str, Any], result: str) -> None:
+def _show_run(answer: Response[RunJson], result: str) -> None:
     show_notes(answer)
     if state().form == "table":
         click.echo(f"run {answer['data']['id']} {result}")

@@ -313,6 +313,7 @@ def create_admin_key(api: Api, name: str) -> CliKey:
 
     body = {"name": name, "scopes": ADMIN_SCOPES}
     credential = api.call("credentials_create", body=body)["data"]
+    assert credential["api_secret"] is not None
     return CliKey(api_key=credential["api_key"], api_secret=credential["api_secret"])
 
 

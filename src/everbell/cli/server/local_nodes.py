@@ -7,10 +7,9 @@ import fcntl
 import os
 import socket
 import threading
-from collections.abc import Mapping
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Literal
 
 import click
 import msgspec
@@ -25,6 +24,9 @@ from everbell.config.loader import Loaded
 from everbell.domain.machines.machines import directory_label, has_directory
 from everbell.domain.records import FINISHING_ROLE, LIVING
 
+if TYPE_CHECKING:
+    from everbell.cli.responses import NodeJson
+
 SEARCH_S = 5.0
 """How long to wait for the database if a lock file has already shown the node."""
 
@@ -34,7 +36,7 @@ Whereabouts = Literal["here", "elsewhere", "ended", "unknown"]
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     """A node as the API shows it, and its process. ``started``: the lock file that showed it."""
 
-    node: Mapping[str, Any]
+    node: NodeJson
     process: psutil.Process
     started: StartedNode | None = None
 
@@ -48,13 +50,13 @@ class LocalNodes(msgspec.Struct, frozen=True, kw_only=True):
 
     current: list[LocalNode]
     finishing: list[psutil.Process]
-    unknown: list[Mapping[str, Any]]
-    others: list[Mapping[str, Any]]
+    unknown: list[NodeJson]
+    others: list[NodeJson]
 
 
 def find(cli_state: State, loaded: Loaded, name: str | None = None) -> LocalNodes:
     """Return the nodes with a name; None = all. Raises if the database can't be read."""
-    listed: list[Mapping[str, Any]]
+    listed: list[NodeJson]
     if loaded.settings.cluster.members and name in {None, loaded.settings.node.name}:
         listed = _own_member(cli_state, loaded)
     else:
@@ -108,7 +110,7 @@ def find_by_locks(loaded: Loaded, name: str | None) -> LocalNodes:
     for started in recorded:
         if name not in {None, started.name}:
             continue
-        node = {
+        node: NodeJson = {
             "name": started.name,
             "pid": started.process.pid,
             "address": started.address,
@@ -147,7 +149,7 @@ def _everbell_processes(pids: set[int]) -> list[psutil.Process]:
     return processes
 
 
-def _add(nodes: LocalNodes, node: Mapping[str, Any], directory: str) -> None:
+def _add(nodes: LocalNodes, node: NodeJson, directory: str) -> None:
     try:
         process = psutil.Process(node["pid"])
         whereabouts = _whereabouts(node, process, os.path.realpath(directory))
@@ -166,7 +168,7 @@ def _add(nodes: LocalNodes, node: Mapping[str, Any], directory: str) -> None:
         nodes.current.append(LocalNode(node=node, process=process))
 
 
-def _whereabouts(node: Mapping[str, Any], process: psutil.Process, directory: str) -> Whereabouts:
+def _whereabouts(node: NodeJson, process: psutil.Process, directory: str) -> Whereabouts:
     if has_ended(process):
         return "ended"
     is_here = directory_label(directory) in node["labels"]
@@ -200,20 +202,20 @@ def _names_other_config(process: psutil.Process, directory: str) -> bool:
     return bool(config) and os.path.realpath(Path(directory, config).parent) != directory
 
 
-def _own_member(cli_state: State, loaded: Loaded) -> list[Mapping[str, Any]]:
+def _own_member(cli_state: State, loaded: Loaded) -> list[NodeJson]:
     """Return this node of a cluster, if it is running. The database may need the other nodes."""
     path = Path(loaded.directory) / loaded.settings.cluster.directory / CLUSTER_LOCK
     with contextlib.suppress(FileNotFoundError, ValueError), path.open() as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
-            member = {
+            member: NodeJson = {
                 "name": loaded.settings.node.name,
                 "state": "up",
                 "host": cli_state.host(),
                 "pid": int(lock.read()),
-                "roles": (),
-                "labels": (directory_label(os.path.realpath(loaded.directory)),),
+                "roles": [],
+                "labels": [directory_label(os.path.realpath(loaded.directory))],
             }
             return [member]
     return []

@@ -6,9 +6,9 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 import psutil
@@ -23,6 +23,9 @@ from everbell.cli.server.local_nodes import LocalNodes, has_ended
 from everbell.config.files import find_file
 from everbell.config.loader import Loaded, load_settings
 from everbell.domain.errors import ConfigError, ConflictError, NotFoundError
+
+if TYPE_CHECKING:
+    from everbell.cli.responses import NodeJson
 
 STOP_EXTRA_S = 15.0
 """How much longer than ``execution.shutdown_grace`` and ``kill_grace`` a node may take to stop."""
@@ -142,7 +145,7 @@ def _name_others(locked: LocalNodes) -> None:
         )
 
 
-def _cannot_tell(node: Mapping[str, Any], directory: str) -> ConflictError:
+def _cannot_tell(node: NodeJson, directory: str) -> ConflictError:
     message = f"node {node['name']} is running, but it is unknown whether in {directory}"
     hint = f"check that process {node['pid']} is that node, and send it SIGTERM"
     return ConflictError(message, hint=hint)
@@ -170,7 +173,7 @@ def _shut_down(
     return None
 
 
-def _step_aside(node: Mapping[str, Any], process: psutil.Process, directory: str) -> int | None:
+def _step_aside(node: NodeJson, process: psutil.Process, directory: str) -> int | None:
     subject = f"node {node['name']}"
     if not node["address"]:
         raise _cannot_finish(subject, "it is part of another program")
@@ -191,7 +194,7 @@ def _cannot_finish(subject: str, reason: str) -> UsageError:
     return UsageError(f"{subject} can't finish its jobs beside a new node: {reason}", hint=hint)
 
 
-def _handles_restart(node: Mapping[str, Any]) -> bool:
+def _handles_restart(node: NodeJson) -> bool:
     """Return whether SIGUSR2 won't kill a node. Linux shows which signals a process catches."""
     with contextlib.suppress(OSError):
         for line in Path(f"/proc/{node['pid']}/status").read_bytes().splitlines():
