@@ -37,6 +37,7 @@ MARKS = re.compile(r"\b(?:TO" + r"DO|FIX" + r"ME|X" + r"XX)\b")
 MACHINE_PATHS = re.compile(r"/(?:home/[a-z]|Users/|root/|work/)[\w./-]*")
 TEXT_SUFFIXES = {
     ".py",
+    ".pyi",
     ".md",
     ".toml",
     ".sh",
@@ -65,7 +66,7 @@ def tracked() -> list[Path]:
 
 
 FILES = tracked()
-PYTHON = [p for p in FILES if p.suffix == ".py"]
+PYTHON = [p for p in FILES if p.suffix in {".py", ".pyi"}]
 SOURCES = [p for p in PYTHON if p.is_relative_to(SRC)]
 
 
