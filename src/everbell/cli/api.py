@@ -35,6 +35,7 @@ from everbell.config.secrets import django_hint, load_secrets, permission_note, 
 from everbell.domain.errors import ConfigError
 
 if TYPE_CHECKING:
+    from everbell.cli.responses import Call, EachPage, Pages
     from everbell.client.in_process import App
 
 TIMEOUT_S = 30.0
@@ -46,6 +47,19 @@ KEY_HINT = (
     "set EVERBELL_API_KEY and EVERBELL_API_SECRET; `everbell credential create` on the server's "
     "machine creates them"
 )
+
+
+# These decorators change nothing at run time. They give a method one signature per operation.
+def _typed_call(method: Callable[..., Any]) -> Call:
+    return method
+
+
+def _typed_pages(method: Callable[..., Any]) -> Pages:
+    return method
+
+
+def _typed_each_page(method: Callable[..., Any]) -> EachPage:
+    return method
 
 
 class Api:
@@ -65,6 +79,7 @@ class Api:
         options = wire.Options(address, own_headers, TIMEOUT_S, 0)
         self._core = Core(options, transport)
 
+    @_typed_call
     def call(
         self,
         operation: str,
@@ -94,6 +109,7 @@ class Api:
             raise AnswerUnreadable(message, hint="check --server") from None
         return answer
 
+    @_typed_pages
     def pages(
         self,
         operation: str,
@@ -103,10 +119,12 @@ class Api:
         key: object = None,
     ) -> dict[str, Any]:
         """Return up to ``limit`` items of a list, collected page by page into one response."""
-        pages = list(self.each_page(operation, query, limit, key=key))
+        each_page: Callable[..., Any] = self.each_page  # its signatures take only literals
+        pages = list(each_page(operation, query, limit, key=key))
         items = [item for page in pages for item in page["data"]]
         return {**(pages[-1] if pages else {}), "data": items}
 
+    @_typed_each_page
     def each_page(
         self,
         operation: str,
@@ -116,11 +134,12 @@ class Api:
         key: object = None,
     ) -> Generator[dict[str, Any]]:
         """Yield the responses for up to ``limit`` items of a list."""
+        call: Callable[..., Any] = self.call  # its signatures take only literals
         next_query: Mapping[str, Any] | None = query
         total = 0
         while next_query is not None and limit > 0:
             page_query = {**next_query, "limit": min(limit, 200)}
-            answer = self.call(operation, key, query=page_query)
+            answer = call(operation, key, query=page_query)
             paging = answer.get("page") or {}
             page = Page(
                 items=answer["data"],
