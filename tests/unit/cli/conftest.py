@@ -22,7 +22,8 @@ class Cli:
 
 
 @pytest.fixture
-def cli(capsys, monkeypatch, tmp_path, cron_root):
+def bare_cli(capsys, monkeypatch, tmp_path, cron_root):
+    """The command line in an empty directory."""
     for name in ("SERVER", "API_KEY", "API_SECRET", "CONFIG", "PROJECT"):
         monkeypatch.delenv(f"EVERBELL_{name}", raising=False)
     monkeypatch.chdir(tmp_path)
@@ -41,7 +42,7 @@ def installation(tmp_path_factory):
 
 
 @pytest.fixture
-def ready(cli, installation, tmp_path):
+def cli(bare_cli, installation, tmp_path):
     """The command line in an initialized directory."""
     shutil.copytree(installation, tmp_path, dirs_exist_ok=True)
-    return cli
+    return bare_cli

@@ -71,10 +71,10 @@ def test_other_words_stay(typed, text):
 
 
 @pytest.mark.parametrize("guess", ["pause mail", "job edit mail --disable"])
-def test_the_hint_for_a_guess_keeps_a_later_option(cli, guess):
-    assert cli(*guess.split(), "--config", "other.toml") == 2
+def test_the_hint_for_a_guess_keeps_a_later_option(bare_cli, guess):
+    assert bare_cli(*guess.split(), "--config", "other.toml") == 2
 
-    assert "`everbell --config other.toml " in cli.err
+    assert "`everbell --config other.toml " in bare_cli.err
 
 
 USERS_TEXT = "`everbell status` broke"
@@ -92,17 +92,17 @@ async def fail_first_slot(next_due_us):
 
 
 @pytest.mark.parametrize("next_due_us", [None, 10**17], ids=["failed", "retrying"])
-def test_errors_commands_and_reasons_are_shown_as_they_are(ready, next_due_us):
-    assert ready("job", "create", "a", "--every", "1h", "--", "echo", USERS_TEXT) == 0
+def test_errors_commands_and_reasons_are_shown_as_they_are(cli, next_due_us):
+    assert cli("job", "create", "a", "--every", "1h", "--", "echo", USERS_TEXT) == 0
     run_id = asyncio.run(fail_first_slot(next_due_us))
-    assert ready("job", "run", "a") == 0
-    assert ready("hold", "job", "a", "--reason", USERS_TEXT) == 0
+    assert cli("job", "run", "a") == 0
+    assert cli("hold", "job", "a", "--reason", USERS_TEXT) == 0
 
     shown = ""
     lists = ("failed list --include scheduled", "run list", "status")
     for line in ("why a", f"run get {run_id}", "job get a", *lists):
-        assert ready("--config", "everbell.toml", *line.split()) == 0
-        shown += " ".join((ready.out + ready.err).split())
+        assert cli("--config", "everbell.toml", *line.split()) == 0
+        shown += " ".join((cli.out + cli.err).split())
 
     assert set(re.findall("`[^`]+` broke", shown)) == {USERS_TEXT}
     assert "`everbell --config everbell.toml hold release 1`" in shown

@@ -8,11 +8,11 @@ TO = ("--to", "https://example.com/ops")
 
 
 @pytest.fixture
-def shop(ready):
+def shop(cli):
     for name, tags in (("backup", ["db"]), ("vacuum", ["db", "noisy"]), ("mails", [])):
         words = [word for tag in tags for word in ("--tag", tag)]
-        assert ready("job", "create", name, *words, "--", "true") == 0
-    return ready
+        assert cli("job", "create", name, *words, "--", "true") == 0
+    return cli
 
 
 @pytest.mark.parametrize(

@@ -23,27 +23,27 @@ def test_every_note_is_printed_and_its_code_chooses_the_label(capsys, fields, la
     assert capsys.readouterr().err == f"note: first\n{label}: second\n"
 
 
-def test_the_warning_of_a_hold_has_a_code(ready):
-    assert ready("job", "create", "sync", "--cron", "0 3 * * *", "--", "true") == 0
+def test_the_warning_of_a_hold_has_a_code(cli):
+    assert cli("job", "create", "sync", "--cron", "0 3 * * *", "--", "true") == 0
 
-    assert ready("hold", "job", "sync", "--until", "3d", "--then", "skip", "--json") == 0
+    assert cli("hold", "job", "sync", "--until", "3d", "--then", "skip", "--json") == 0
 
-    answer = json.loads(ready.out)
+    answer = json.loads(cli.out)
     codes = dict(zip(answer["notes"], answer["note_codes"], strict=True))
     [warning] = [text for text, code in codes.items() if code == "hold_skips_runs"]
-    assert f"warning: {warning}" in ready.err
+    assert f"warning: {warning}" in cli.err
 
 
 @pytest.mark.parametrize("code", ["no_node", "held"])
-def test_a_waiting_run_has_the_same_code_wherever_it_is_read(ready, code):
+def test_a_waiting_run_has_the_same_code_wherever_it_is_read(cli, code):
     def read(*words):
-        assert ready(*words, "--json") == 0
-        return json.loads(ready.out)["data"]
+        assert cli(*words, "--json") == 0
+        return json.loads(cli.out)["data"]
 
-    assert ready("job", "create", "sync", "--", "true") == 0
+    assert cli("job", "create", "sync", "--", "true") == 0
     run_id = read("job", "run", "sync")["id"]
     if code == "held":
-        assert ready("hold", "job", "sync") == 0
+        assert cli("hold", "job", "sync") == 0
 
     runs = [read("run", "get", run_id), *read("run", "list"), *read("status")["waiting"]]
 

@@ -13,11 +13,11 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def ready(ready):
-    assert ready("project", "create", "ops") == 0
+def cli(cli):
+    assert cli("project", "create", "ops") == 0
     for name in ("nightly-report", "nightly-backup", "it's odd"):
-        assert ready("job", "create", name, "-p", "ops", "--every", "1h", "--", "true") == 0
-    return ready
+        assert cli("job", "create", name, "-p", "ops", "--every", "1h", "--", "true") == 0
+    return cli
 
 
 def offered(capsys, monkeypatch, *words):
@@ -34,15 +34,15 @@ def offered(capsys, monkeypatch, *words):
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_scripts(cli, shell):
-    assert cli("completion", shell) == 0
-    assert "_EVERBELL_COMPLETE" in cli.out
-    assert cli("completion", "tcsh") == 2
+def test_scripts(bare_cli, shell):
+    assert bare_cli("completion", shell) == 0
+    assert "_EVERBELL_COMPLETE" in bare_cli.out
+    assert bare_cli("completion", "tcsh") == 2
 
 
-def test_bash_takes_the_script(cli, tmp_path):
-    assert cli("completion", "bash") == 0
-    done = subprocess.run(["bash", "-n"], input=cli.out, text=True, capture_output=True)
+def test_bash_takes_the_script(bare_cli, tmp_path):
+    assert bare_cli("completion", "bash") == 0
+    done = subprocess.run(["bash", "-n"], input=bare_cli.out, text=True, capture_output=True)
     assert (done.returncode, done.stderr) == (0, "")
 
 
@@ -64,11 +64,11 @@ def test_bash_takes_the_script(cli, tmp_path):
         (("schedule", "next", "--tz", "Europe/Stockh"), ["Europe/Stockholm"]),
     ],
 )
-def test_names_and_commands(ready, capsys, monkeypatch, words, wanted):
+def test_names_and_commands(cli, capsys, monkeypatch, words, wanted):
     assert offered(capsys, monkeypatch, *words) == wanted
 
 
-def test_a_configuration_elsewhere_is_followed(ready, capsys, monkeypatch, tmp_path):
+def test_a_configuration_elsewhere_is_followed(cli, capsys, monkeypatch, tmp_path):
     home = tmp_path / "empty"
     home.mkdir()
     monkeypatch.chdir(home)
@@ -81,7 +81,7 @@ def test_a_configuration_elsewhere_is_followed(ready, capsys, monkeypatch, tmp_p
 
 
 @pytest.mark.parametrize("problem", ["config", "database", "missing", "server"])
-def test_completion_prints_nothing_when_it_fails(ready, capsys, monkeypatch, problem):
+def test_completion_prints_nothing_when_it_fails(cli, capsys, monkeypatch, problem):
     if problem == "config":
         Path("everbell.toml").write_text("[[[")
     elif problem == "database":
@@ -93,7 +93,7 @@ def test_completion_prints_nothing_when_it_fails(ready, capsys, monkeypatch, pro
     assert offered(capsys, monkeypatch, "job", "get", "n") == []
 
 
-def test_looking_leaves_nothing_behind_and_is_quick(ready):
+def test_looking_leaves_nothing_behind_and_is_quick(cli):
     before = sorted(os.listdir())
     words = {"_EVERBELL_COMPLETE": "bash_complete", "COMP_WORDS": "everbell job get n"}
     code = "import sys; from everbell.cli.main import main; main([])\n"

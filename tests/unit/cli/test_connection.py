@@ -71,29 +71,29 @@ def server():
     running.server_close()
 
 
-def test_requests_name_the_program_and_its_key(cli, server, monkeypatch):
+def test_requests_name_the_program_and_its_key(bare_cli, server, monkeypatch):
     monkeypatch.setenv("EVERBELL_API_KEY", "k")
     monkeypatch.setenv("EVERBELL_API_SECRET", "s")
-    assert cli("project", "list", "--server", server + "/api/v1/") == 0
+    assert bare_cli("project", "list", "--server", server + "/api/v1/") == 0
     path, headers = Handler.seen[-1]
     assert path == "/api/v1/projects?limit=200"
     assert (headers["x-api-key"], headers["x-secret-key"]) == ("k", "s")
     assert headers["user-agent"].startswith("everbell-cli/")
 
 
-def test_a_missing_key_is_reported_with_the_variables_that_set_it(cli, server, monkeypatch):
-    assert cli("limit", "list", "--server", server) == 4
-    assert "hint: set EVERBELL_API_KEY and EVERBELL_API_SECRET" in cli.err
+def test_a_missing_key_is_reported_with_the_variables_that_set_it(bare_cli, server, monkeypatch):
+    assert bare_cli("limit", "list", "--server", server) == 4
+    assert "hint: set EVERBELL_API_KEY and EVERBELL_API_SECRET" in bare_cli.err
     monkeypatch.setenv("EVERBELL_API_KEY", "k")
-    assert cli("limit", "list", "--server", server) == 2
-    assert "error: EVERBELL_API_SECRET is not set" in cli.err
+    assert bare_cli("limit", "list", "--server", server) == 2
+    assert "error: EVERBELL_API_SECRET is not set" in bare_cli.err
 
 
-def test_errors_of_the_api_and_of_other_servers(cli, server):
-    assert cli("node", "list", "--server", server) == 7
-    assert "the server returned 502, not in this API's format" in cli.err
-    assert cli("hold", "list", "--server", server) == 7
-    assert "is this an Everbell server?" in cli.err
+def test_errors_of_the_api_and_of_other_servers(bare_cli, server):
+    assert bare_cli("node", "list", "--server", server) == 7
+    assert "the server returned 502, not in this API's format" in bare_cli.err
+    assert bare_cli("hold", "list", "--server", server) == 7
+    assert "is this an Everbell server?" in bare_cli.err
     api = Api(Transport(5, None), server)
     with pytest.raises(Conflict, match="no"):
         api.call("cluster_get")
@@ -102,10 +102,10 @@ def test_errors_of_the_api_and_of_other_servers(cli, server):
     api.close()
 
 
-def test_waiting_ends_at_the_timeout_while_the_stream_is_silent(cli, server):
-    assert cli("run", "watch", "1-2", "--timeout", "200ms", "--server", server) == 8
-    assert cli.out == "hi\n"
-    assert cli.err == "run 1-2 is still running\n"
+def test_waiting_ends_at_the_timeout_while_the_stream_is_silent(bare_cli, server):
+    assert bare_cli("run", "watch", "1-2", "--timeout", "200ms", "--server", server) == 8
+    assert bare_cli.out == "hi\n"
+    assert bare_cli.err == "run 1-2 is still running\n"
 
 
 @pytest.fixture
@@ -127,33 +127,35 @@ def secure_server(tmp_path):
         thread.join()
 
 
-def test_a_server_without_tls(cli, server):
-    assert cli("node", "list", "--server", server.replace("http:", "https:")) == 7
-    assert "this server does not use TLS: write http://" in cli.err
+def test_a_server_without_tls(bare_cli, server):
+    assert bare_cli("node", "list", "--server", server.replace("http:", "https:")) == 7
+    assert "this server does not use TLS: write http://" in bare_cli.err
 
 
-def test_a_certificate_of_an_unknown_authority(cli, secure_server):
-    assert cli("node", "list", "--server", f"https://{secure_server}") == 7
-    assert "set SSL_CERT_FILE" in cli.err
+def test_a_certificate_of_an_unknown_authority(bare_cli, secure_server):
+    assert bare_cli("node", "list", "--server", f"https://{secure_server}") == 7
+    assert "set SSL_CERT_FILE" in bare_cli.err
 
 
-def test_a_server_with_tls(cli, secure_server):
-    assert cli("node", "list", "--server", f"http://{secure_server}") == 7
-    assert "https://" in cli.err
+def test_a_server_with_tls(bare_cli, secure_server):
+    assert bare_cli("node", "list", "--server", f"http://{secure_server}") == 7
+    assert "https://" in bare_cli.err
 
 
 @pytest.mark.parametrize("url", ["ftp://x", "http://", "http://x:port", "://"])
-def test_strange_addresses(cli, url):
-    assert cli("node", "list", "--server", url) == 2
-    assert f"`{url}` is not a server address" in cli.err
+def test_strange_addresses(bare_cli, url):
+    assert bare_cli("node", "list", "--server", url) == 2
+    assert f"`{url}` is not a server address" in bare_cli.err
 
 
-def test_no_server(cli):
-    assert cli("node", "list", "--server", "127.0.0.1:1") == 7
-    assert "can't reach the server at http://127.0.0.1:1 (Connection refused)" in cli.err
+def test_no_server(bare_cli):
+    assert bare_cli("node", "list", "--server", "127.0.0.1:1") == 7
+    assert "can't reach the server at http://127.0.0.1:1 (Connection refused)" in bare_cli.err
 
 
-def test_an_application_that_cannot_be_loaded_is_an_error_and_no_endless_wait(cli, monkeypatch):
+def test_an_application_that_cannot_be_loaded_is_an_error_and_no_endless_wait(
+    bare_cli, monkeypatch
+):
     from everbell.bootstrap import standalone
 
     @contextlib.asynccontextmanager
@@ -161,7 +163,7 @@ def test_an_application_that_cannot_be_loaded_is_an_error_and_no_endless_wait(cl
         raise ImportError("no module")
         yield
 
-    assert cli("init") == 0
+    assert bare_cli("init") == 0
     monkeypatch.setattr(standalone, "open_local_api", broken)
-    assert cli("node", "drain", "x") == 1
-    assert "ImportError: no module" in cli.err
+    assert bare_cli("node", "drain", "x") == 1
+    assert "ImportError: no module" in bare_cli.err

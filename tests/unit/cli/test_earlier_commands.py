@@ -11,9 +11,9 @@ from everbell.config.secrets import remember_database
 
 
 @pytest.fixture
-def server(cli):
-    assert cli("init", ".") == 0
-    return cli
+def server(bare_cli):
+    assert bare_cli("init", ".") == 0
+    return bare_cli
 
 
 def test_states_are_split_at_commas(server):
@@ -40,13 +40,13 @@ def test_a_script_for_an_unknown_interpreter_is_stored_with_a_warning(server):
     assert "looks like an id" in server.err
 
 
-def test_only_secrets_that_never_had_a_database_get_a_new_one(cli):
+def test_only_secrets_that_never_had_a_database_get_a_new_one(bare_cli):
     assert not never_had_database(load_settings(None, {}))
-    assert cli("credential", "init", "--generate") == 0
+    assert bare_cli("credential", "init", "--generate") == 0
     assert never_had_database(load_settings(None, {}))
     remember_database(".", "sqlite:///everbell.db", "id")
     assert not never_had_database(load_settings(None, {}))
 
 
-def test_a_verb_is_not_a_noun(cli):
-    assert cli("create", "create") == 2
+def test_a_verb_is_not_a_noun(bare_cli):
+    assert bare_cli("create", "create") == 2

@@ -15,43 +15,43 @@ def apply(cli, line):
     return cli("apply", "-f", "jobs.yaml")
 
 
-def test_a_job_file_with_a_command_works_after_one_hint(ready):
-    assert apply(ready, "command: echo clean") != 0
+def test_a_job_file_with_a_command_works_after_one_hint(cli):
+    assert apply(cli, "command: echo clean") != 0
 
-    advised = re.search(r'"action": \{"kind": "command".*\}', ready.err)[0]
+    advised = re.search(r'"action": \{"kind": "command".*\}', cli.err)[0]
 
-    assert apply(ready, advised) == 0, ready.err
+    assert apply(cli, advised) == 0, cli.err
 
 
 @pytest.mark.parametrize("field", ["zzz", "url"])
-def test_only_the_fields_of_the_given_kind_are_listed(ready, field):
-    assert apply(ready, f"action: {{kind: command, argv: [ls], {field}: 1}}") != 0
+def test_only_the_fields_of_the_given_kind_are_listed(cli, field):
+    assert apply(cli, f"action: {{kind: command, argv: [ls], {field}: 1}}") != 0
 
-    listed = re.search(r"known: ([\w, ]+)", ready.err)[1].split(", ")
+    listed = re.search(r"known: ([\w, ]+)", cli.err)[1].split(", ")
     assert listed.count("cwd") == 1
     assert "url" not in listed
 
 
 @pytest.mark.parametrize("choice", ["once", "each", "skip"])
-def test_each_printed_command_releases_the_hold(ready, choice):
-    assert ready("job", "create", "clean", "--", "true") == 0
-    assert ready("hold", "job", "clean") == 0
+def test_each_printed_command_releases_the_hold(cli, choice):
+    assert cli("job", "create", "clean", "--", "true") == 0
+    assert cli("hold", "job", "clean") == 0
 
-    advised = re.search(f"everbell (.* {choice})", ready.err)[1]
+    advised = re.search(f"everbell (.* {choice})", cli.err)[1]
 
-    assert ready(*advised.split()) == 0
-    assert f"released; missed runs: {choice}" in ready.err
+    assert cli(*advised.split()) == 0
+    assert f"released; missed runs: {choice}" in cli.err
 
 
-def test_a_program_in_this_directory_is_found_after_the_hint(ready, tmp_path):
+def test_a_program_in_this_directory_is_found_after_the_hint(cli, tmp_path):
     Path("task.sh").touch(0o755)
     Path("task.sh").write_text("#!/bin/sh\n")
-    assert ready("job", "create", "clean", "--", "task.sh", "a b") == 0
+    assert cli("job", "create", "clean", "--", "task.sh", "a b") == 0
 
-    assert ready(*shlex.split(re.search("`everbell (job edit .*)`", ready.err)[1])) == 0, ready.err
+    assert cli(*shlex.split(re.search("`everbell (job edit .*)`", cli.err)[1])) == 0, cli.err
 
-    assert ready("job", "get", "clean", "--json") == 0
-    assert json.loads(ready.out)["data"]["action"]["argv"] == [str(tmp_path / "task.sh"), "a b"]
+    assert cli("job", "get", "clean", "--json") == 0
+    assert json.loads(cli.out)["data"]["action"]["argv"] == [str(tmp_path / "task.sh"), "a b"]
 
 
 @pytest.mark.parametrize(
@@ -62,24 +62,24 @@ def test_a_program_in_this_directory_is_found_after_the_hint(ready, tmp_path):
         ("leftovers: stop", "LEFTOVERS +stop"),
     ],
 )
-def test_a_job_shows_the_rules_that_are_set(ready, line, row):
-    assert apply(ready, f"action: {{kind: command, argv: [ls]}}\n  {line}") == 0, ready.err
+def test_a_job_shows_the_rules_that_are_set(cli, line, row):
+    assert apply(cli, f"action: {{kind: command, argv: [ls]}}\n  {line}") == 0, cli.err
 
-    assert ready("job", "get", "clean") == 0
+    assert cli("job", "get", "clean") == 0
 
-    assert re.search(row, ready.out)
-    assert len(re.findall("DELIVERY|PARK AFTER|LEFTOVERS", ready.out)) == 1
+    assert re.search(row, cli.out)
+    assert len(re.findall("DELIVERY|PARK AFTER|LEFTOVERS", cli.out)) == 1
 
 
 @pytest.mark.parametrize(
     ("marker", "installer"), [("pipx_metadata.json", "pipx"), ("uv-receipt.toml", "uv")]
 )
-def test_a_tool_says_why_it_lacks_a_dependency(ready, monkeypatch, tmp_path, marker, installer):
+def test_a_tool_says_why_it_lacks_a_dependency(cli, monkeypatch, tmp_path, marker, installer):
     Path(marker).touch()
     Path("needy_shop.py").write_text("import not_installed\n")
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr("sys.prefix", str(tmp_path))
 
-    assert ready("start", "--app", "needy_shop") == 2
+    assert cli("start", "--app", "needy_shop") == 2
 
-    assert f"the command from {installer} can't import your dependencies" in ready.err
+    assert f"the command from {installer} can't import your dependencies" in cli.err

@@ -55,22 +55,22 @@ def parse(line):
     command.make_context("everbell", words)
 
 
-def test_all_help_is_complete_and_readable(cli, monkeypatch):
+def test_all_help_is_complete_and_readable(bare_cli, monkeypatch):
     monkeypatch.setenv("COLUMNS", str(COLUMNS))
     for path, command in commands():
-        assert cli(*path, "--help") == 0
-        full = cli.out
+        assert bare_cli(*path, "--help") == 0
+        full = bare_cli.out
         found = list(listed(full))
         assert sorted(name for _, name in found) == entries(command), path
         assert all(name[0] == "-" for heading, name in found if "options" in heading.lower()), path
 
-        assert cli(*path, "-h") == 0
-        lines = cli.out.splitlines()
+        assert bare_cli(*path, "-h") == 0
+        lines = bare_cli.out.splitlines()
         assert len(lines) < LINES, path  # the prompt needs a line
         assert max(map(len, lines)) <= COLUMNS, path
-        if cli.out != full:
+        if bare_cli.out != full:
             assert f"`{shlex.join(['everbell', *path])} --help` has everything" in lines[-1]
-            examples = re.findall(r"^  # .*\n  (.*)", cli.out, re.MULTILINE)
+            examples = re.findall(r"^  # .*\n  (.*)", bare_cli.out, re.MULTILINE)
             assert examples, path
             for line in examples:
                 assert line in full
@@ -78,14 +78,14 @@ def test_all_help_is_complete_and_readable(cli, monkeypatch):
 
 
 @pytest.mark.parametrize("words", ["-h", "job -h", "job create -h", "job create a -h -- b --help"])
-def test_the_summary_leads_to_a_nightly_backup_with_a_mail(ready, tmp_path, words):
+def test_the_summary_leads_to_a_nightly_backup_with_a_mail(cli, tmp_path, words):
     (tmp_path / "sendmail").touch(0o700)
-    assert ready(*words.split()) == 0
-    summary = ready.out
+    assert cli(*words.split()) == 0
+    summary = cli.out
     assert "This is a summary" in summary
     for line in FIRST_EXAMPLES.values():
         assert line in summary
-        assert ready(*shlex.split(line)[1:]) == 0, ready.err
+        assert cli(*shlex.split(line)[1:]) == 0, cli.err
 
 
 @pytest.mark.parametrize(
@@ -98,9 +98,9 @@ def test_the_summary_leads_to_a_nightly_backup_with_a_mail(ready, tmp_path, word
         ((), " -config"),
     ],
 )
-def test_a_spelling_that_repeats_another_is_only_in_the_reference(cli, words, name):
-    assert cli(*words, "--help") == 0
-    assert name not in cli.out
+def test_a_spelling_that_repeats_another_is_only_in_the_reference(bare_cli, words, name):
+    assert bare_cli(*words, "--help") == 0
+    assert name not in bare_cli.out
     assert name in (ROOT / "docs/reference/cli.md").read_text()
 
 
@@ -115,16 +115,16 @@ def test_a_spelling_that_repeats_another_is_only_in_the_reference(cli, words, na
         ("--every 1h --timezone Asia/Tokyo", "--every 1h --tz Asia/Tokyo"),
     ],
 )
-def test_such_a_spelling_stores_what_the_listed_one_stores(ready, unlisted, listed):
+def test_such_a_spelling_stores_what_the_listed_one_stores(cli, unlisted, listed):
     stored = []
     for name, options in (("unlisted", unlisted), ("listed", listed)):
-        assert ready("job", "create", name, *shlex.split(options), "--", "true") == 0, ready.err
-        assert ready("job", "get", name, "--json") == 0
-        job = json.loads(ready.out)["data"]
+        assert cli("job", "create", name, *shlex.split(options), "--", "true") == 0, cli.err
+        assert cli("job", "get", name, "--json") == 0
+        job = json.loads(cli.out)["data"]
         stored.append([job[field] for field in ("schedule", "override", "timezone")])
     assert stored[0] == stored[1]
 
 
-def test_help_suggests_a_command_of_the_named_group(cli):
-    assert cli("help", "job", "enabel") == 2
-    assert "did you mean `everbell job enable`" in cli.err
+def test_help_suggests_a_command_of_the_named_group(bare_cli):
+    assert bare_cli("help", "job", "enabel") == 2
+    assert "did you mean `everbell job enable`" in bare_cli.err

@@ -80,25 +80,25 @@ def test_the_rest_of_a_url_stays_readable(url):
 
 
 @pytest.mark.parametrize("spelling", SPELLINGS)
-def test_no_command_prints_a_password(ready, host, spelling):
+def test_no_command_prints_a_password(cli, host, spelling):
     setting = "redis.addr" if spelling.startswith(("redis", "unix")) else "database.url"
     for url in spelled(spelling, (WORD, f"{WORD}@{WORD}", f"{WORD}/{WORD}"), host):
         commands = [("config", "show", "--json", "--set", f"{setting}={url}")]
         if spelling.startswith("postgres"):
             commands.append(("migrate", "--plan", "--from", url))
         for command in commands:
-            ready(*command)
-            assert WORD not in ready.out + ready.err, command
+            cli(*command)
+            assert WORD not in cli.out + cli.err, command
 
 
-def test_a_password_after_the_path_of_a_socket_does_not_reach_the_driver(ready, monkeypatch):
+def test_a_password_after_the_path_of_a_socket_does_not_reach_the_driver(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_REDIS_ADDR", f"unix:///absent/redis.sock?password={WORD}")
-    ready("doctor")
-    assert "redis.addr" in ready.out
-    assert WORD not in ready.out + ready.err
+    cli("doctor")
+    assert "redis.addr" in cli.out
+    assert WORD not in cli.out + cli.err
 
 
-def test_a_url_in_the_wrong_place_is_not_repeated(ready, host, tmp_path):
+def test_a_url_in_the_wrong_place_is_not_repeated(cli, host, tmp_path):
     url = f"postgresql://ann:{WORD}@{host}/db"
     for command in (
         (url,),
@@ -106,15 +106,15 @@ def test_a_url_in_the_wrong_place_is_not_repeated(ready, host, tmp_path):
         ("config", "show", "--set", url),
         ("config", "show", "--set", f"{url}?sslmode=require"),
     ):
-        assert ready(*command) == 2
-        assert WORD not in ready.err, command
+        assert cli(*command) == 2
+        assert WORD not in cli.err, command
     for line in (f'database = "{url}"', f'database.url = ["{url}"]', f'database.tls = "{url}"'):
         (tmp_path / "everbell.toml").write_text(line)
-        assert ready("config", "show") == 2
-        assert WORD not in ready.err, line
+        assert cli("config", "show") == 2
+        assert WORD not in cli.err, line
 
 
-def test_a_database_that_an_earlier_release_recorded_with_its_password_is_known(ready, tmp_path):
+def test_a_database_that_an_earlier_release_recorded_with_its_password_is_known(cli, tmp_path):
     url = f"postgresql://db/jobs?password={WORD}"
     secrets_file = tmp_path / ".everbell"
     content = json.loads(secrets_file.read_text())
@@ -127,5 +127,5 @@ def test_a_database_that_an_earlier_release_recorded_with_its_password_is_known(
     secrets_file.write_text(json.dumps(content | {"databases": {url: "first"}}))
     (tmp_path / "everbell.toml").write_text("")
     (tmp_path / "everbell.db").unlink()
-    assert ready("job", "list") == 2
-    assert re.search(r"the node here last used \S+password=\*\*\*", ready.err)
+    assert cli("job", "list") == 2
+    assert re.search(r"the node here last used \S+password=\*\*\*", cli.err)

@@ -9,9 +9,9 @@ from everbell.cli.output import fit_columns
 
 
 @pytest.fixture
-def cli_with_job(ready):
-    assert ready("job", "create", "nightly", "--cron", "0 2 * * *", "--", "true") == 0
-    return ready
+def cli_with_job(cli):
+    assert cli("job", "create", "nightly", "--cron", "0 2 * * *", "--", "true") == 0
+    return cli
 
 
 def data(cli):
@@ -145,25 +145,25 @@ def test_a_time_in_utc_is_shown_once():
     assert fit_columns(rows, 80)[0] == [["AT UTC", "NOTE"], ["03:00", "x"]]
 
 
-def test_backfill(cli):
-    assert cli("init") == 0
-    assert cli("job", "create", "m", "--cron", "0 * * * *", "--", "true") == 0
-    assert cli("backfill", "m", "--from", "5h ago", "--dry-run", "--json") == 0
-    report = data(cli)
+def test_backfill(bare_cli):
+    assert bare_cli("init") == 0
+    assert bare_cli("job", "create", "m", "--cron", "0 * * * *", "--", "true") == 0
+    assert bare_cli("backfill", "m", "--from", "5h ago", "--dry-run", "--json") == 0
+    report = data(bare_cli)
     assert len(report["slots"]) == 5
     assert not report["started"]
-    assert cli("backfill", "m", "--from", "5h ago") == 2
-    assert "add --yes" in cli.err
-    assert "5 to run, 0 done before" in cli.err
-    assert cli("backfill", "m", "--from", "5h ago", "--yes", "--max", "3") == 0
-    assert "3 queued" in cli.err
-    assert "2 more not included" in cli.err
-    assert cli("backfill", "m", "--from", "5h ago", "--yes") == 0
-    assert "2 queued, 0 done before, 3 active" in cli.err
-    assert cli("backfill", "m", "--from", "5h ago", "--yes") == 0
-    assert cli.out == ""
-    assert cli("run", "list", "--job", "m", "--json") == 0
-    runs = data(cli)
+    assert bare_cli("backfill", "m", "--from", "5h ago") == 2
+    assert "add --yes" in bare_cli.err
+    assert "5 to run, 0 done before" in bare_cli.err
+    assert bare_cli("backfill", "m", "--from", "5h ago", "--yes", "--max", "3") == 0
+    assert "3 queued" in bare_cli.err
+    assert "2 more not included" in bare_cli.err
+    assert bare_cli("backfill", "m", "--from", "5h ago", "--yes") == 0
+    assert "2 queued, 0 done before, 3 active" in bare_cli.err
+    assert bare_cli("backfill", "m", "--from", "5h ago", "--yes") == 0
+    assert bare_cli.out == ""
+    assert bare_cli("run", "list", "--job", "m", "--json") == 0
+    runs = data(bare_cli)
     assert {one["trigger"] for one in runs} == {"backfill"}
     assert len(runs) == 5
 
@@ -187,21 +187,21 @@ def test_an_outage_keeps_its_minutes_after_midnight(cli_with_job):
     assert "T00:30:00" in data(cli_with_job)["outages"][0]["to"]
 
 
-def test_a_schedule_has_the_same_weeks_as_its_job(cli):
+def test_a_schedule_has_the_same_weeks_as_its_job(bare_cli):
     text = "CRON_TZ=America/New_York every 2 weeks on Sunday at 09:00"
     times = ("--start-at", "2027-03-15", "--after", "2027-03-01")
-    assert cli("schedule", "next", text, *times, "--json") == 0
-    assert data(cli)[0]["at"].startswith("2027-03-21")
+    assert bare_cli("schedule", "next", text, *times, "--json") == 0
+    assert data(bare_cli)[0]["at"].startswith("2027-03-21")
 
 
-def test_a_clock_change_hides_no_warning_about_an_exclusion(cli):
+def test_a_clock_change_hides_no_warning_about_an_exclusion(bare_cli):
     options = ("--tz", "Europe/Berlin", "--exclude", "2027-03-26T18:00..2027-03-28")
-    assert cli("schedule", "explain", "0 9 L-1 * *", *options, "--after", "2027-01-01") == 0
-    assert "ends when 2027-03-28 begins" in cli.err
-    assert cli.out.startswith("the day before the last day of the month")
+    assert bare_cli("schedule", "explain", "0 9 L-1 * *", *options, "--after", "2027-01-01") == 0
+    assert "ends when 2027-03-28 begins" in bare_cli.err
+    assert bare_cli.out.startswith("the day before the last day of the month")
 
 
-def test_checking_a_schedule_warns_about_a_dropped_run(cli):
+def test_checking_a_schedule_warns_about_a_dropped_run(bare_cli):
     options = ("--exclude=--03-01..--05-01", "--on-day-off", "next")
-    assert cli("schedule", "check", "0 9 1 * *", *options) == 0
-    assert "is dropped" in cli.err
+    assert bare_cli("schedule", "check", "0 9 1 * *", *options) == 0
+    assert "is dropped" in bare_cli.err

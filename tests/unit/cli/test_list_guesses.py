@@ -36,7 +36,7 @@ GUESSES = [
 
 
 @pytest.fixture
-def terminal(cli, monkeypatch):
+def terminal(bare_cli, monkeypatch):
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True, raising=False)
 
@@ -63,45 +63,47 @@ def advised(cli):
     return re.findall("`(.+?)`", cli.err.partition("hint:")[2])
 
 
-def test_each_plural_of_a_change_is_refused_with_a_list_that_works(ready, terminal, monkeypatch):
-    ready("job", "create", "NAME", "--", "true")
+def test_each_plural_of_a_change_is_refused_with_a_list_that_works(cli, terminal, monkeypatch):
+    cli("job", "create", "NAME", "--", "true")
     lists = set()
 
     with monkeypatch.context() as patch:
         patch.setattr(Command, "invoke", lambda *_: None)
         for path, command in all_commands():
-            code = ready(*f"{path}s".split())
+            code = cli(*f"{path}s".split())
             if READS.fullmatch(command.name):
-                assert "looks like" not in ready.err, path
+                assert "looks like" not in cli.err, path
                 continue
             assert code == 2, path
-            assert advised(ready)[1:] == [f"everbell {path}"]
-            lists.add(advised(ready)[0])
+            assert advised(cli)[1:] == [f"everbell {path}"]
+            lists.add(advised(cli)[0])
 
     for line in lists - {"ls DIRECTORY"}:
         assert READS.search(line)
-        assert ready(*line.split()[1:]) == 0, line
+        assert cli(*line.split()[1:]) == 0, line
 
 
 @pytest.mark.parametrize("line", GUESSES)
-def test_a_guess_is_refused_on_a_terminal(cli, invoked, terminal, line):
-    assert cli(*line.split()) == 2
+def test_a_guess_is_refused_on_a_terminal(bare_cli, invoked, terminal, line):
+    assert bare_cli(*line.split()) == 2
 
     assert not invoked
-    assert len(advised(cli)) == 2
+    assert len(advised(bare_cli)) == 2
 
 
 @pytest.mark.parametrize("line", GUESSES)
 @pytest.mark.parametrize("on_terminal", [None, "stdin", "stdout"])
-def test_a_guess_works_in_a_script_with_one_warning(cli, invoked, monkeypatch, on_terminal, line):
+def test_a_guess_works_in_a_script_with_one_warning(
+    bare_cli, invoked, monkeypatch, on_terminal, line
+):
     if on_terminal:
         monkeypatch.setattr(f"sys.{on_terminal}.isatty", lambda: True)
 
-    assert cli(*line.split()) == 0
+    assert bare_cli(*line.split()) == 0
 
     assert invoked
-    assert cli.err.count("warning:") == 1
-    assert not cli.out
+    assert bare_cli.err.count("warning:") == 1
+    assert not bare_cli.out
 
 
 @pytest.mark.parametrize(
@@ -120,16 +122,16 @@ def test_a_guess_works_in_a_script_with_one_warning(cli, invoked, monkeypatch, o
         "backup list.db",
     ],
 )
-def test_a_clear_request_stays(cli, invoked, terminal, line):
-    assert cli(*line.split()) == 0
+def test_a_clear_request_stays(bare_cli, invoked, terminal, line):
+    assert bare_cli(*line.split()) == 0
 
-    assert not cli.err
+    assert not bare_cli.err
 
 
-def test_the_advised_backup_gets_the_refused_name(ready, terminal):
-    ready("backup", "list")
+def test_the_advised_backup_gets_the_refused_name(cli, terminal):
+    cli("backup", "list")
 
-    assert ready(*advised(ready)[1].split()[1:]) == 0
+    assert cli(*advised(cli)[1].split()[1:]) == 0
 
     assert Path("list").is_file()
 
@@ -137,11 +139,11 @@ def test_the_advised_backup_gets_the_refused_name(ready, terminal):
 @pytest.mark.parametrize(
     "line", ["runs NAME", "run history", "run tail", "hold status", "hold get", "start status"]
 )
-def test_a_wildcard_hint_begins_with_a_read(ready, line):
-    ready("job", "create", "NAME", "--", "true")
+def test_a_wildcard_hint_begins_with_a_read(cli, line):
+    cli("job", "create", "NAME", "--", "true")
 
-    ready(*line.split())
+    cli(*line.split())
 
-    words = advised(ready)[0].split()[1:]
+    words = advised(cli)[0].split()[1:]
     assert {"list", "status"} & set(words)
-    assert ready(*words) == 0
+    assert cli(*words) == 0

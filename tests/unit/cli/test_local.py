@@ -11,53 +11,52 @@ def data(cli):
     return json.loads(cli.out)["data"]
 
 
-def test_init_makes_all_and_keeps_all(cli):
-    assert cli("init") == 0
-    assert "api_secret" in cli.out
+def test_init_makes_all_and_keeps_all(bare_cli):
+    assert bare_cli("init") == 0
+    assert "api_secret" in bare_cli.out
     names = {item.name for item in Path().iterdir()}
     assert {"everbell.toml", ".everbell", "everbell.db"} <= names
     secrets = Path(".everbell").read_text()
-    assert cli("init") == 0
-    assert cli.out == ""
+    assert bare_cli("init") == 0
+    assert bare_cli.out == ""
     assert Path(".everbell").read_text() == secrets
-    assert cli("init", "other") == 0
+    assert bare_cli("init", "other") == 0
     assert Path("other/everbell.db").exists()
-    assert cli("project", "list", "-config", "other/everbell.toml") == 0
+    assert bare_cli("project", "list", "-config", "other/everbell.toml") == 0
 
 
-def test_init_keeps_to_the_file_that_is_named(cli):
+def test_init_keeps_to_the_file_that_is_named(bare_cli):
     Path("djinn").mkdir()
     Path("djinn/own.conf").write_text('database { url "sqlite:///own.db" }\n')
-    assert cli("init", "-config", "djinn/own.conf") == 0
+    assert bare_cli("init", "-config", "djinn/own.conf") == 0
     assert {item.name for item in Path("djinn").iterdir()} == {"own.conf", ".everbell", "own.db"}
 
 
-def test_create_credential_as_on_the_scheduler0_page(cli):
-    assert cli("config", "init") == 0
-    assert cli("credential", "init", "--generate") == 0
-    assert cli("create", "credential", "--json") == 0
-    made = data(cli)
+def test_create_credential_as_on_the_scheduler0_page(bare_cli):
+    assert bare_cli("config", "init") == 0
+    assert bare_cli("credential", "init", "--generate") == 0
+    assert bare_cli("create", "credential", "--json") == 0
+    made = data(bare_cli)
     assert made["api_key"] and made["api_secret"]
-    assert cli("list", "credentials", "--json") == 0
-    listed = data(cli)
+    assert bare_cli("list", "credentials", "--json") == 0
+    listed = data(bare_cli)
     assert [one["api_key"] for one in listed] == [made["api_key"]]
     assert "api_secret" not in listed[0]
-    assert cli("credential", "rotate", str(made["id"]), "--json") == 0
-    assert data(cli)["api_secret"] != made["api_secret"]
-    assert cli("credential", "revoke", made["api_key"]) == 2
-    assert "add --yes" in cli.err
-    assert cli("credential", "revoke", made["api_key"], "--yes") == 0
+    assert bare_cli("credential", "rotate", str(made["id"]), "--json") == 0
+    assert data(bare_cli)["api_secret"] != made["api_secret"]
+    assert bare_cli("credential", "revoke", made["api_key"]) == 2
+    assert "add --yes" in bare_cli.err
+    assert bare_cli("credential", "revoke", made["api_key"], "--yes") == 0
 
 
-def test_the_default_project_is_there_from_the_start(ready):
-    assert ready("project", "get", "default", "--json") == 0
-    assert data(ready)["id"] == 1
-    assert ready("project", "secret", "default") == 0
-    assert ready.out.startswith("whsec_")
+def test_the_default_project_is_there_from_the_start(cli):
+    assert cli("project", "get", "default", "--json") == 0
+    assert data(cli)["id"] == 1
+    assert cli("project", "secret", "default") == 0
+    assert cli.out.startswith("whsec_")
 
 
-def test_a_job_from_birth_to_death(ready):
-    cli = ready
+def test_a_job_from_birth_to_death(cli):
     assert cli("project", "create", "ops") == 0
     body = ["--every", "10s", "-p", "ops", "--timeout", "1.5m", "--retries", "2", "--tag", "t"]
     assert (
@@ -110,8 +109,7 @@ def test_a_job_from_birth_to_death(ready):
     assert "deleted, with key `ci`" in cli.out + cli.err
 
 
-def test_status_and_run_say_why_a_run_waits(ready):
-    cli = ready
+def test_status_and_run_say_why_a_run_waits(cli):
     assert cli("job", "create", "x", "--run-on", "host=web1", "--", "true") == 0
     assert cli("job", "run", "x") == 0
     run = cli.out.split()[1]
@@ -123,8 +121,7 @@ def test_status_and_run_say_why_a_run_waits(ready):
     assert "on hold" in data(cli)["waiting"][0]["why"]
 
 
-def test_names_near_and_ambiguous(ready):
-    cli = ready
+def test_names_near_and_ambiguous(cli):
     for project in ("a", "b"):
         cli("project", "create", project)
         assert cli("job", "create", "nightly-report", "-p", project, "--", "true") == 0
@@ -139,8 +136,7 @@ def test_names_near_and_ambiguous(ready):
     assert "has no runs yet" in cli.err
 
 
-def test_holds(ready):
-    cli = ready
+def test_holds(cli):
     cli("job", "create", "x", "--every", "1h", "--", "true")
     assert cli("hold", "job", "x", "--reason", "maintenance", "--json") == 0
     hold = data(cli)
@@ -158,8 +154,7 @@ def test_holds(ready):
     assert "still pauses" not in cli.err
 
 
-def test_a_released_alert_is_not_reported_as_paused_by_a_wider_hold(ready):
-    cli = ready
+def test_a_released_alert_is_not_reported_as_paused_by_a_wider_hold(cli):
     assert cli("alert", "create", "ops", "--to", "https://example.com/hook") == 0
     assert cli("hold", "job", "ops") == 0
     assert cli("hold", "all") == 0
@@ -167,8 +162,7 @@ def test_a_released_alert_is_not_reported_as_paused_by_a_wider_hold(ready):
     assert "still pauses" not in cli.err
 
 
-def test_scripts_and_imports(ready):
-    cli = ready
+def test_scripts_and_imports(cli):
     Path("s.sh").write_text("echo from script\n")
     assert cli("job", "create", "s", "--script", "s.sh", "--interpreter", "sh", "--json") == 0
     assert data(cli)["action"]["text"] == "echo from script\n"
@@ -183,8 +177,7 @@ def test_scripts_and_imports(ready):
     assert cli("job", "import", "jobs.json") == 2
 
 
-def test_bad_input_is_reported_with_field_and_hint(ready):
-    cli = ready
+def test_bad_input_is_reported_with_field_and_hint(cli):
     assert cli("job", "create", "x", "--cron", "61 * * * *", "--", "true") == 2
     assert cli.err.splitlines()[1:3] == ["  61 * * * *", "  ^"]
     assert cli("job", "create", "x", "--tz", "Mars", "--every", "1m", "--", "true") == 2
@@ -196,8 +189,7 @@ def test_bad_input_is_reported_with_field_and_hint(ready):
     assert "failed" in cli.err
 
 
-def test_a_foreign_secret_key_does_not_open_the_database(ready):
-    cli = ready
+def test_a_foreign_secret_key_does_not_open_the_database(cli):
     before = Path(".everbell").read_bytes()
     assert cli("credential", "init", "--generate", "--force") == 2
     assert "can't be opened with new secrets" in cli.err
@@ -210,15 +202,13 @@ def test_a_foreign_secret_key_does_not_open_the_database(ready):
     assert "secret key" in cli.err
 
 
-def test_a_broken_database_is_reported(ready):
-    cli = ready
+def test_a_broken_database_is_reported(cli):
     Path("everbell.db").write_bytes(b"this is not a database" * 1000)
     assert cli("job", "list") in {1, 2}
     assert cli.err.startswith("error: ")
 
 
-def test_the_webhook_secret_of_a_project(ready):
-    cli = ready
+def test_the_webhook_secret_of_a_project(cli):
     for name in ("shop", "ops"):
         assert cli("project", "create", name) == 0
     assert cli("project", "secret", "shop") == 0
@@ -231,8 +221,7 @@ def test_the_webhook_secret_of_a_project(ready):
     assert cli("project", "secret", "opps") == 5
 
 
-def test_ids_only_and_what_is_held(ready):
-    cli = ready
+def test_ids_only_and_what_is_held(cli):
     cli("job", "create", "x", "--every", "1h", "--", "true")
     assert cli("job", "list", "-q") == 0
     assert cli.out == "1\n"
@@ -246,21 +235,21 @@ def test_ids_only_and_what_is_held(ready):
     assert data(cli)[0]["target_id"] == 0
 
 
-def test_no_color(ready, monkeypatch):
+def test_no_color(cli, monkeypatch):
     import sys
 
     monkeypatch.setenv("NO_COLOR", "")
     monkeypatch.setattr(sys, "stdout", sys.stdout)
     monkeypatch.setattr("everbell.cli.output._terminal_width", lambda: 100)
     monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True, raising=False)
-    ready("job", "create", "x", "--every", "1h", "--", "true")
-    assert ready("job", "list", "--no-color") == 0
-    assert "\x1b" not in ready.out
-    assert ready.out.splitlines()[0].startswith("ID  NAME")
+    cli("job", "create", "x", "--every", "1h", "--", "true")
+    assert cli("job", "list", "--no-color") == 0
+    assert "\x1b" not in cli.out
+    assert cli.out.splitlines()[0].startswith("ID  NAME")
 
 
-def test_commands_import_no_node_and_neither_server_nor_client_for_http(cli):
-    assert cli("init", ".") == 0
+def test_commands_import_no_node_and_neither_server_nor_client_for_http(bare_cli):
+    assert bare_cli("init", ".") == 0
     code = (
         "import sys; from everbell.cli.main import run; assert run(['job', 'list']) == 0;"
         "assert run(['job', 'create', 'x', '--', 'true']) == 0;"

@@ -37,27 +37,27 @@ def test_the_hint_of_a_missing_thing_names_the_command(capsys):
 
 
 @pytest.mark.parametrize("number", ["NaN", "Infinity"])
-def test_numbers_that_json_does_not_have_are_refused(cli, number):
-    assert cli("init") == 0
-    assert cli("job", "create", "x", "--data", number, "--", "true") == 2
-    assert f"--data contains {number}" in cli.err
+def test_numbers_that_json_does_not_have_are_refused(bare_cli, number):
+    assert bare_cli("init") == 0
+    assert bare_cli("job", "create", "x", "--data", number, "--", "true") == 2
+    assert f"--data contains {number}" in bare_cli.err
 
 
-def test_notes_on_cluster_keys_come_with_start_and_config_only(cli, tmp_path):
+def test_notes_on_cluster_keys_come_with_start_and_config_only(bare_cli, tmp_path):
     (tmp_path / "config.yml").write_text("Bootstrap: true\nRaftAddress: 127.0.0.1:7071\n")
-    assert cli("config", "check") == 0
-    assert cli.err.count("has no effect") == 1
-    assert cli("credential", "init", "--generate") == 0
-    assert "has no effect" not in cli.err
-    assert cli("create", "credential") == 0
-    assert cli("job", "list") == 0
-    assert "has no effect" not in cli.err
+    assert bare_cli("config", "check") == 0
+    assert bare_cli.err.count("has no effect") == 1
+    assert bare_cli("credential", "init", "--generate") == 0
+    assert "has no effect" not in bare_cli.err
+    assert bare_cli("create", "credential") == 0
+    assert bare_cli("job", "list") == 0
+    assert "has no effect" not in bare_cli.err
 
 
-def test_a_bad_zone_is_pointed_at_not_the_schedule(cli):
-    assert cli("schedule", "check", "0 2 * * *", "--tz", "Berlin") == 2
-    assert cli.err.splitlines()[1] == "  Berlin"
-    assert "did you mean Europe/Berlin?" in cli.err
+def test_a_bad_zone_is_pointed_at_not_the_schedule(bare_cli):
+    assert bare_cli("schedule", "check", "0 2 * * *", "--tz", "Berlin") == 2
+    assert bare_cli.err.splitlines()[1] == "  Berlin"
+    assert "did you mean Europe/Berlin?" in bare_cli.err
 
 
 @pytest.mark.parametrize(
@@ -74,25 +74,28 @@ def test_output_can_colour_a_terminal_but_not_steer_it(raw, shown):
     assert for_terminal(raw) == shown
 
 
-def test_what_people_wrote_does_not_steer_a_terminal(cli):
+def test_what_people_wrote_does_not_steer_a_terminal(bare_cli):
     title, reversed_ = "\x1b]0;owned\x07", "\u202ecod.exe"
-    assert cli("init") == 0
-    assert cli("job", "create", "j", "--description", reversed_, "--every", "1h", "--", "true") == 0
-    assert cli("hold", "job", "j", "--reason", title) == 0
+    assert bare_cli("init") == 0
+    assert (
+        bare_cli("job", "create", "j", "--description", reversed_, "--every", "1h", "--", "true")
+        == 0
+    )
+    assert bare_cli("hold", "job", "j", "--reason", title) == 0
     for words in (
         ("hold", "list"), ("hold", "list", "--json"), ("status",), ("why", "j"), ("doctor",),
         ("job", "get", "j"), ("job", "get", "j", "--json"),
     ):  # fmt: skip
-        cli(*words)
-        shown = cli.out + cli.err
+        bare_cli(*words)
+        shown = bare_cli.out + bare_cli.err
         assert "\x1b]" not in shown, words
         assert "\u202e" not in shown, words
-    assert "\\u202ecod.exe" in cli.out
+    assert "\\u202ecod.exe" in bare_cli.out
 
 
 @pytest.mark.parametrize("words", [("init",), ("config", "init")])
-def test_a_directory_that_cannot_be_created_is_reported_with_a_next_step(cli, tmp_path, words):
+def test_a_directory_that_cannot_be_created_is_reported_with_a_next_step(bare_cli, tmp_path, words):
     (tmp_path / "file").write_text("")
-    assert cli(*words, "file/inside") == 2
-    assert "can't create the directory file/inside: " in cli.err
-    assert "hint: " in cli.err
+    assert bare_cli(*words, "file/inside") == 2
+    assert "can't create the directory file/inside: " in bare_cli.err
+    assert "hint: " in bare_cli.err

@@ -9,9 +9,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def ready(ready):
-    assert ready("job", "create", "backup", "--every", "1h", "--", "true") == 0
-    return ready
+def cli(cli):
+    assert cli("job", "create", "backup", "--every", "1h", "--", "true") == 0
+    return cli
 
 
 def data(cli):
@@ -52,8 +52,7 @@ EMPTY = [
 
 @pytest.mark.parametrize("args", EMPTY, ids=" ".join)
 @pytest.mark.system
-def test_an_empty_name_is_a_usage_error(ready, args):
-    cli = ready
+def test_an_empty_name_is_a_usage_error(cli, args):
     assert cli(*args) == 2, cli.out
     assert "is empty" in cli.err
     assert "unset shell variable" in cli.err
@@ -63,7 +62,7 @@ def test_an_empty_name_is_a_usage_error(ready, args):
     assert data(cli) == []
 
 
-def test_an_empty_name_over_the_api_selects_nothing(ready):
+def test_an_empty_name_over_the_api_selects_nothing(cli):
     """The same over --server, whatever client asks."""
     from everbell.cli.server.config import open_api
     from everbell.client.errors import BadRequest
@@ -87,8 +86,7 @@ def test_an_empty_name_over_the_api_selects_nothing(ready):
         api.close()
 
 
-def test_a_name_that_looks_like_an_id_gets_a_warning(ready):
-    cli = ready
+def test_a_name_that_looks_like_an_id_gets_a_warning(cli):
     for name in ("2", "007", "0199f3a0-1111-7000-8000-000000000000"):
         assert cli("job", "create", name, "--every", "1h", "--", "true") == 0
         assert "looks like an id" in cli.err
@@ -106,8 +104,7 @@ def old_names(monkeypatch, cli):
         assert cli("project", "create", "1") == 0
 
 
-def test_an_exact_name_wins_over_an_id(ready, monkeypatch):
-    cli = ready
+def test_an_exact_name_wins_over_an_id(cli, monkeypatch):
     old_names(monkeypatch, cli)
     assert cli("job", "get", "1", "--json") == 0
     assert (data(cli)["id"], data(cli)["name"]) == (2, "1")
@@ -126,8 +123,7 @@ def test_an_exact_name_wins_over_an_id(ready, monkeypatch):
     assert data(cli)["name"] == "backup"
 
 
-def test_a_list_of_credentials_names_projects_and_fits_a_terminal(ready, monkeypatch):
-    cli = ready
+def test_a_list_of_credentials_names_projects_and_fits_a_terminal(cli, monkeypatch):
     assert cli("project", "create", "shop") == 0
     expires = ("--expires-in", "90d")
     assert cli("credential", "create", "--name", "ci", "--project", "shop", *expires) == 0
@@ -139,8 +135,7 @@ def test_a_list_of_credentials_names_projects_and_fits_a_terminal(ready, monkeyp
     assert max(map(len, cli.out.splitlines())) <= 80
 
 
-def test_a_credential_is_found_by_its_name_first(ready):
-    cli = ready
+def test_a_credential_is_found_by_its_name_first(cli):
     assert cli("credential", "create", "--name", "ci", "--scope", "read", "--json") == 0
     assert cli("credential", "create", "--name", "1", "--scope", "read", "--json") == 0
     third = data(cli)["id"]
@@ -153,13 +148,13 @@ def test_a_credential_is_found_by_its_name_first(ready):
     assert "2 credentials are named `ci`" in cli.err
 
 
-def test_a_verb_with_only_a_name_suggests_the_command_for_jobs(cli):
-    assert cli("rm", "backup") == 2
-    assert "`everbell job delete backup`" in cli.err
+def test_a_verb_with_only_a_name_suggests_the_command_for_jobs(bare_cli):
+    assert bare_cli("rm", "backup") == 2
+    assert "`everbell job delete backup`" in bare_cli.err
 
 
-def test_the_runs_of_a_job_on_each_machine_are_those_of_its_copies(ready):
-    assert ready("job", "create", "a", "--run-on", "each", "--", "true") == 0
+def test_the_runs_of_a_job_on_each_machine_are_those_of_its_copies(cli):
+    assert cli("job", "create", "a", "--run-on", "each", "--", "true") == 0
     for words in (("logs", "a"), ("run", "list", "--job", "a")):
-        assert ready(*words) == 2
-        assert "`a@web1`" in ready.err
+        assert cli(*words) == 2
+        assert "`a@web1`" in cli.err

@@ -19,15 +19,15 @@ SLACK = "slack://T0000/B0000/hiddentoken"
         ("https://example.com/hook", False),
     ],
 )
-def test_doctor_names_an_alert_without_its_library(ready, monkeypatch, address, needs_library):
+def test_doctor_names_an_alert_without_its_library(cli, monkeypatch, address, needs_library):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(SLACK.encode())))
-    assert ready("secret", "set", "CHAT") == 0, ready.err
-    assert ready("alert", "create", "ops", "--to", address) == 0, ready.err
-    ready("doctor")
-    assert "apprise" not in ready.out
+    assert cli("secret", "set", "CHAT") == 0, cli.err
+    assert cli("alert", "create", "ops", "--to", address) == 0, cli.err
+    cli("doctor")
+    assert "apprise" not in cli.out
     monkeypatch.setattr(chat, "is_installed", lambda: False)
 
-    ready("doctor")
+    cli("doctor")
 
-    assert ("chat messages of alert `ops`" in ready.out) == needs_library
-    assert "hiddentoken" not in ready.out
+    assert ("chat messages of alert `ops`" in cli.out) == needs_library
+    assert "hiddentoken" not in cli.out

@@ -19,37 +19,37 @@ async def add_dead_machine(role):
 
 
 @pytest.mark.parametrize("role", ["agent", "worker"])
-def test_it_points_to_the_command_for_agents(ready, role):
+def test_it_points_to_the_command_for_agents(cli, role):
     asyncio.run(add_dead_machine(role))
-    assert ready("node", "remove", "web1") == 0, ready.err
-    assert ("everbell agent remove web1" in ready.err) == (role == "agent")
-    assert ("node web1 removed" in ready.err) == (role == "worker")
+    assert cli("node", "remove", "web1") == 0, cli.err
+    assert ("everbell agent remove web1" in cli.err) == (role == "agent")
+    assert ("node web1 removed" in cli.err) == (role == "worker")
 
 
 @pytest.mark.parametrize("members", ["ab", "abc"])
 @pytest.mark.parametrize("command", ["node remove web1", "doctor"])
-def test_two_members_survive_no_failure(ready, monkeypatch, command, members):
+def test_two_members_survive_no_failure(cli, monkeypatch, command, members):
     async def replication(_):
         return Replication("a", tuple(members), ())
 
     monkeypatch.setattr(SqliteStore, "replication", replication)
     asyncio.run(add_dead_machine("worker"))
 
-    ready(*command.split())
+    cli(*command.split())
 
-    assert ("can survive no failure" in ready.out + ready.err) == (members == "ab")
+    assert ("can survive no failure" in cli.out + cli.err) == (members == "ab")
 
 
 @pytest.mark.parametrize("starting", [(), ("c",)])
 @pytest.mark.parametrize("command", ["node remove web1", "doctor", "cluster status"])
-def test_a_member_without_a_node_is_explained(ready, monkeypatch, command, starting):
+def test_a_member_without_a_node_is_explained(cli, monkeypatch, command, starting):
     async def replication(_):
         return Replication("a", tuple("abc"), (), starting)
 
     monkeypatch.setattr(SqliteStore, "replication", replication)
     asyncio.run(add_dead_machine("worker"))
 
-    ready(*command.split())
+    cli(*command.split())
 
-    assert ("--database-only" in ready.out + ready.err) == bool(starting)
-    assert "node join" not in ready.out + ready.err
+    assert ("--database-only" in cli.out + cli.err) == bool(starting)
+    assert "node join" not in cli.out + cli.err

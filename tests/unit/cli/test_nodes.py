@@ -8,7 +8,7 @@ import pytest
 
 
 @pytest.fixture
-def ready(ready):
+def cli(cli):
     beat = int(time.time() * 1e6)
     insert = (
         "INSERT INTO nodes (id, name, host, pid, version, started_us, heartbeat_us,"
@@ -19,28 +19,28 @@ def ready(ready):
     db.execute(insert, ("n1", "web1", beat + 600_000_000, "up"))
     db.execute(insert, ("n2", "web2", beat - 1, "dead"))
     db.close()
-    return ready
+    return cli
 
 
-def test_a_node_is_drained_and_resumed(ready):
-    assert ready("node", "drain", "web1", "--reason", "new kernel") == 0
-    assert "node web1 drained: new kernel" in ready.err
-    assert ready("node", "list", "--json") == 0
-    assert json.loads(ready.out)["data"][0]["drained"] == "new kernel"
-    assert ready("node", "list") == 0
-    assert "new kernel" in ready.out
-    assert ready("node", "resume", "n1") == 0
-    assert "node web1 resumed" in ready.err
-    assert ready("node", "drain", "nobody") == 5
-    assert "no node 'nobody'" in ready.err
+def test_a_node_is_drained_and_resumed(cli):
+    assert cli("node", "drain", "web1", "--reason", "new kernel") == 0
+    assert "node web1 drained: new kernel" in cli.err
+    assert cli("node", "list", "--json") == 0
+    assert json.loads(cli.out)["data"][0]["drained"] == "new kernel"
+    assert cli("node", "list") == 0
+    assert "new kernel" in cli.out
+    assert cli("node", "resume", "n1") == 0
+    assert "node web1 resumed" in cli.err
+    assert cli("node", "drain", "nobody") == 5
+    assert "no node 'nobody'" in cli.err
 
 
 @pytest.fixture
-def labelled(ready):
+def labelled(cli):
     db = apsw.Connection("everbell.db")
     db.execute("UPDATE nodes SET labels = 'host=h everbell.directory=9ec4 role=web *'")
     db.close()
-    return ready
+    return cli
 
 
 @pytest.mark.parametrize("form", ["table", "wide"])
@@ -55,23 +55,23 @@ def test_formats_for_programs_keep_internal_labels(labelled, form):
     assert "everbell.directory=9ec4" in labelled.out
 
 
-def test_only_what_is_gone_is_removed(ready):
-    assert ready("node", "remove", "web1") != 0
-    assert "node web1 is up; only dead nodes can be removed" in ready.err
-    assert ready("node", "remove", "web2") == 0
-    assert ready("node", "list", "-q") == 0
-    assert ready.out.split() == ["n1"]
+def test_only_what_is_gone_is_removed(cli):
+    assert cli("node", "remove", "web1") != 0
+    assert "node web1 is up; only dead nodes can be removed" in cli.err
+    assert cli("node", "remove", "web2") == 0
+    assert cli("node", "list", "-q") == 0
+    assert cli.out.split() == ["n1"]
 
 
-def test_the_cluster_state_is_shown(ready):
-    assert ready("cluster", "status") == 0
-    assert [line.split() for line in ready.out.splitlines()[:2]] == [
+def test_the_cluster_state_is_shown(cli):
+    assert cli("cluster", "status") == 0
+    assert [line.split() for line in cli.out.splitlines()[:2]] == [
         ["NODES", "1"],
         ["SHARDS", "1024"],
     ]
 
 
-def test_status_counts_the_nodes_that_should_be_up(ready):
+def test_status_counts_the_nodes_that_should_be_up(cli):
     db = apsw.Connection("everbell.db")
     change = "UPDATE nodes SET state = ?, name = ? WHERE id = 'n2'"
     for state, name, shown in (
@@ -80,12 +80,12 @@ def test_status_counts_the_nodes_that_should_be_up(ready):
         ("left", "web2", "1 of 1 up"),  # it was shut down
     ):
         db.execute(change, (state, name))
-        assert ready("status") == 0
-        assert ready.out.startswith(f"nodes    {shown}\n")
-        assert ("everbell node remove web2" in ready.out) == (shown == "1 of 2 up")
+        assert cli("status") == 0
+        assert cli.out.startswith(f"nodes    {shown}\n")
+        assert ("everbell node remove web2" in cli.out) == (shown == "1 of 2 up")
 
 
-def test_status_lists_failing_and_parked_jobs_of_an_older_server(cli, monkeypatch):
+def test_status_lists_failing_and_parked_jobs_of_an_older_server(bare_cli, monkeypatch):
     from everbell.cli import cluster as node_module
     from everbell.client.errors import api_error
 
@@ -101,7 +101,7 @@ def test_status_lists_failing_and_parked_jobs_of_an_older_server(cli, monkeypatc
             return {"data": failing if "failing" in query else [parked]}
 
     monkeypatch.setattr(node_module, "connect", lambda _, **_options: Server())
-    assert cli("status") == 0
-    assert "then: everbell job resolve x" in cli.out
-    assert cli.out.count("  x  ") == 1
-    assert "a b  its last 3 runs failed; see everbell logs 'a b'" in cli.out
+    assert bare_cli("status") == 0
+    assert "then: everbell job resolve x" in bare_cli.out
+    assert bare_cli.out.count("  x  ") == 1
+    assert "a b  its last 3 runs failed; see everbell logs 'a b'" in bare_cli.out

@@ -13,10 +13,10 @@ from everbell.cli.main import COMMANDS
 from everbell.cli.main import cli as root
 
 
-def test_help_lists_every_visible_command_and_no_verb(cli):
-    assert cli("--help") == 0
+def test_help_lists_every_visible_command_and_no_verb(bare_cli):
+    assert bare_cli("--help") == 0
     for name, (_, about) in COMMANDS.items():
-        assert (f"\n  {name} " in cli.out) == bool(about), name
+        assert (f"\n  {name} " in bare_cli.out) == bool(about), name
 
 
 def test_help_loads_nothing_heavy():
@@ -45,7 +45,7 @@ def _all_commands(group, ctx, path=()):
             yield from _all_commands(command, ctx, (*path, name))
 
 
-def test_every_command_has_help_and_takes_config_in_three_spellings(cli):
+def test_every_command_has_help_and_takes_config_in_three_spellings(bare_cli):
     import click
 
     found = dict(_all_commands(root, click.Context(root)))
@@ -54,7 +54,7 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(cli):
         assert command.help, path
         spellings = {spelling for param in command.params for spelling in param.opts}
         assert {"-c", "--config", "-config", "--json", "-o", "--server"} <= spellings, path
-        assert cli(*path, "--help") == 0, path
+        assert bare_cli(*path, "--help") == 0, path
 
 
 @pytest.mark.parametrize(
@@ -117,152 +117,156 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(cli):
         ),
     ],
 )
-def test_usage_errors_say_what_and_what_next(cli, args, error, hint):
-    assert cli(*args) == 2
-    first, *rest = cli.err.splitlines()
+def test_usage_errors_say_what_and_what_next(bare_cli, args, error, hint):
+    assert bare_cli(*args) == 2
+    first, *rest = bare_cli.err.splitlines()
     assert first.startswith("error: ")
     assert error in first
     assert not hint or any(line.startswith("hint: ") and hint in line for line in rest)
-    assert cli.out == ""
+    assert bare_cli.out == ""
 
 
-def test_no_server_is_exit_code_7(cli):
-    assert cli("job", "list", "--server", "http://127.0.0.1:1") == 7
-    assert cli.err.startswith("error: can't reach the server at http://127.0.0.1:1 (")
-    assert "hint: start it with `everbell start`" in cli.err
+def test_no_server_is_exit_code_7(bare_cli):
+    assert bare_cli("job", "list", "--server", "http://127.0.0.1:1") == 7
+    assert bare_cli.err.startswith("error: can't reach the server at http://127.0.0.1:1 (")
+    assert "hint: start it with `everbell start`" in bare_cli.err
 
 
-def test_version(cli):
-    assert cli("version") == 0
-    assert cli.out.startswith(f"everbell {__version__}\n")
-    assert cli("--version") == 0
-    assert cli.out == f"everbell {__version__}\n"
-    assert cli("version", "--json") == 0
-    assert json.loads(cli.out)["data"]["version"] == __version__
+def test_version(bare_cli):
+    assert bare_cli("version") == 0
+    assert bare_cli.out.startswith(f"everbell {__version__}\n")
+    assert bare_cli("--version") == 0
+    assert bare_cli.out == f"everbell {__version__}\n"
+    assert bare_cli("version", "--json") == 0
+    assert json.loads(bare_cli.out)["data"]["version"] == __version__
 
 
-def test_config_init_twice_destroys_nothing(cli):
+def test_config_init_twice_destroys_nothing(bare_cli):
     Path("everbell.db").write_bytes(b"precious")
-    assert cli("config", "init") == 0
+    assert bare_cli("config", "init") == 0
     Path("everbell.toml").write_text("[server]\nport = 1234\n")
-    assert cli("config", "init") == 0
-    assert "nothing was changed" in cli.err
+    assert bare_cli("config", "init") == 0
+    assert "nothing was changed" in bare_cli.err
     assert Path("everbell.toml").read_text() == "[server]\nport = 1234\n"
     assert Path("everbell.db").read_bytes() == b"precious"
-    assert cli("config", "init", "--force") == 0
+    assert bare_cli("config", "init", "--force") == 0
     assert Path("everbell.toml.bak").read_text() == "[server]\nport = 1234\n"
 
 
-def test_config_init_leaves_a_scheduler0_file_alone(cli):
+def test_config_init_leaves_a_scheduler0_file_alone(bare_cli):
     Path("config.yml").write_text("Port: 9191\nBootstrap: true\n")
-    assert cli("config", "init") == 0
+    assert bare_cli("config", "init") == 0
     assert sorted(item.name for item in Path().iterdir()) == ["config.yml"]
-    assert cli("config", "show", "--origin") == 0
-    assert "server.port = 9191  # config.yml:1" in cli.out
-    assert "note: config.yml:2: `Bootstrap` has no effect: the nodes form the cluster" in cli.err
+    assert bare_cli("config", "show", "--origin") == 0
+    assert "server.port = 9191  # config.yml:1" in bare_cli.out
+    assert (
+        "note: config.yml:2: `Bootstrap` has no effect: the nodes form the cluster" in bare_cli.err
+    )
 
 
 @pytest.mark.parametrize("name", ["own.toml", "config.yml"])
-def test_config_init_writes_the_file_that_was_named(cli, name):
-    assert cli("config", "init", "-config", name) == 0
+def test_config_init_writes_the_file_that_was_named(bare_cli, name):
+    assert bare_cli("config", "init", "-config", name) == 0
     assert [item.name for item in Path().iterdir()] == [name]
-    assert cli("-config", name, "config", "show") == 0
+    assert bare_cli("-config", name, "config", "show") == 0
     Path(name).write_text("# mine\n")
-    assert cli("config", "init", "-config", name) == 0
+    assert bare_cli("config", "init", "-config", name) == 0
     assert Path(name).read_text() == "# mine\n"
-    assert cli("config", "init", "-config", "own.ini") == 2
+    assert bare_cli("config", "init", "-config", "own.ini") == 2
 
 
-def test_config_show_check_path_schema(cli):
-    assert cli("config", "path") == 5
-    cli("config", "init", "--format", "yaml")
-    assert cli("config", "path") == 0
-    assert cli.out == f"{Path('everbell.yml').absolute()}\n"
-    assert cli("config", "check") == 0
-    assert "secrets: none yet" in cli.out
-    assert cli("config", "show", "--json", "--set", "server.port=9") == 0
-    rows = {row["name"]: row for row in json.loads(cli.out)["data"]}
+def test_config_show_check_path_schema(bare_cli):
+    assert bare_cli("config", "path") == 5
+    bare_cli("config", "init", "--format", "yaml")
+    assert bare_cli("config", "path") == 0
+    assert bare_cli.out == f"{Path('everbell.yml').absolute()}\n"
+    assert bare_cli("config", "check") == 0
+    assert "secrets: none yet" in bare_cli.out
+    assert bare_cli("config", "show", "--json", "--set", "server.port=9") == 0
+    rows = {row["name"]: row for row in json.loads(bare_cli.out)["data"]}
     assert (rows["server.port"]["value"], rows["server.port"]["origin"]) == (9, "flag")
-    assert cli("config", "schema") == 0
-    assert "$defs" in json.loads(cli.out)
+    assert bare_cli("config", "schema") == 0
+    assert "$defs" in json.loads(bare_cli.out)
     Path("everbell.yml").write_text("servr: {}\n")
-    assert cli("config", "check") == 2
-    assert cli.err.startswith("error: everbell.yml:1: unknown key `servr`\nhint: did you mean")
+    assert bare_cli("config", "check") == 2
+    assert bare_cli.err.startswith("error: everbell.yml:1: unknown key `servr`\nhint: did you mean")
 
 
-def test_credential_init(cli):
-    assert cli("credential", "init", "--generate") == 0
+def test_credential_init(bare_cli):
+    assert bare_cli("credential", "init", "--generate") == 0
     first = Path(".everbell").read_text()
     assert os.stat(".everbell").st_mode & 0o777 == 0o600
-    assert cli("credential", "init", "--generate") == 0
-    assert "nothing was changed" in cli.err
+    assert bare_cli("credential", "init", "--generate") == 0
+    assert "nothing was changed" in bare_cli.err
     assert (
-        cli("credential", "init", "--secret-key", "k" * 20, "--username", "u", "--password", "p")
+        bare_cli(
+            "credential", "init", "--secret-key", "k" * 20, "--username", "u", "--password", "p"
+        )
         == 6
     )
     assert Path(".everbell").read_text() == first
     given = ["--secret-key", "k" * 20, "--username", "u", "--password", "p", "--force"]
-    assert cli("credential", "init", *given) == 0
+    assert bare_cli("credential", "init", *given) == 0
     assert json.loads(Path(".everbell").read_text())["secret_key"] == "k" * 20
 
 
-def test_a_short_secret_key_is_refused(cli):
-    assert cli("credential", "init", "--generate", "--secret-key", "short") == 2
+def test_a_short_secret_key_is_refused(bare_cli):
+    assert bare_cli("credential", "init", "--generate", "--secret-key", "short") == 2
     assert not Path(".everbell").exists()
 
 
-def test_schedule_explain_marks_the_clock_change(cli):
+def test_schedule_explain_marks_the_clock_change(bare_cli):
     args = ["--tz", "Europe/Berlin", "--after", "2026-03-28T12:00:00+01:00", "-n", "2"]
-    assert cli("schedule", "explain", "0 2 * * *", *args) == 0
-    assert "2026-03-29 03:00:00 CEST" in cli.out
-    assert "02:00 doesn't exist that day: runs right after the gap" in cli.out
-    assert "clocks go forward 1 h at 2026-03-29 03:00:00 CEST: 02:00 doesn't exist" in cli.out
-    assert cli.err == ""
-    assert cli("schedule", "next", "0 2 * * *", *args, "--json") == 0
-    rows = json.loads(cli.out)["data"]
+    assert bare_cli("schedule", "explain", "0 2 * * *", *args) == 0
+    assert "2026-03-29 03:00:00 CEST" in bare_cli.out
+    assert "02:00 doesn't exist that day: runs right after the gap" in bare_cli.out
+    assert "clocks go forward 1 h at 2026-03-29 03:00:00 CEST: 02:00 doesn't exist" in bare_cli.out
+    assert bare_cli.err == ""
+    assert bare_cli("schedule", "next", "0 2 * * *", *args, "--json") == 0
+    rows = json.loads(bare_cli.out)["data"]
     assert [row["utc"] for row in rows] == ["2026-03-29T01:00:00Z", "2026-03-30T00:00:00Z"]
 
 
-def test_schedule_explain_takes_all_that_decides_slots(cli):
+def test_schedule_explain_takes_all_that_decides_slots(bare_cli):
     args = ["--tz", "Europe/Berlin", "--after", "2026-03-28T12:00:00+01:00", "-n", "2", "--json"]
     rules = ["--dst-gap", "skip", "--exclude", "2026-03-30", "--end-at", "2026-03-31T12:00:00Z"]
-    assert cli("schedule", "explain", "0 2 * * *", *args, *rules) == 0
-    preview = json.loads(cli.out)["data"]
+    assert bare_cli("schedule", "explain", "0 2 * * *", *args, *rules) == 0
+    preview = json.loads(bare_cli.out)["data"]
     assert [row["at"][:10] for row in preview["next"]] == ["2026-03-31"]
     assert [row["at"][:10] for row in preview["excluded"]] == ["2026-03-30"]
     assert [row["after"] - row["before"] for row in preview["clock_changes"]] == [3600, -3600]
     args[-1:] = ["--dst-overlap", "both", "--after", "2026-10-24T12:00:00Z"]
-    assert cli("schedule", "explain", "30 2 * * *", *args) == 0
-    assert "the first 02:30 of two" in cli.out
-    assert "the second 02:30 of two" in cli.out
+    assert bare_cli("schedule", "explain", "30 2 * * *", *args) == 0
+    assert "the first 02:30 of two" in bare_cli.out
+    assert "the second 02:30 of two" in bare_cli.out
     week = ["--week-start", "sunday", "--after", "2026-01-01", "-n", "1", "--json"]
-    assert cli("schedule", "next", "weekly", *week) == 0
-    assert json.loads(cli.out)["data"][0]["utc"] == "2026-01-04T00:00:00Z"
-    assert cli("schedule", "check", "@daily", "--exclude", "--02-30") == 2
-    assert cli.err.splitlines()[1:3] == ["  --02-30", "    ^"]
+    assert bare_cli("schedule", "next", "weekly", *week) == 0
+    assert json.loads(bare_cli.out)["data"][0]["utc"] == "2026-01-04T00:00:00Z"
+    assert bare_cli("schedule", "check", "@daily", "--exclude", "--02-30") == 2
+    assert bare_cli.err.splitlines()[1:3] == ["  --02-30", "    ^"]
 
 
-def test_schedule_check(cli):
-    assert cli("schedule", "check", "*/5 * * * *") == 0
-    assert cli.out == "ok\n"
-    assert cli("schedule", "check", "61 * * * *") == 2
-    lines = cli.err.splitlines()
+def test_schedule_check(bare_cli):
+    assert bare_cli("schedule", "check", "*/5 * * * *") == 0
+    assert bare_cli.out == "ok\n"
+    assert bare_cli("schedule", "check", "61 * * * *") == 2
+    lines = bare_cli.err.splitlines()
     assert lines[0].startswith("error: ")
     assert lines[1:3] == ["  61 * * * *", "  ^"]
     assert lines[3].startswith("hint: ")
-    assert cli("schedule", "check", "@daily", "--tz", "Mars/Base") == 2
+    assert bare_cli("schedule", "check", "@daily", "--tz", "Mars/Base") == 2
 
 
-def test_output_forms(cli):
+def test_output_forms(bare_cli):
     args = ("schedule", "next", "@daily", "-n", "2", "--after", "2026-01-01T00:00:00Z")
-    cli(*args)
-    assert cli.out.splitlines()[0].split("\t") == ["at", "utc", "in", "note"]
-    cli(*args, "-o", "csv")
-    assert next(csv.reader(io.StringIO(cli.out))) == ["at", "utc", "in", "note"]
-    cli(*args, "-o", "jsonl")
-    assert [json.loads(line)["utc"] for line in cli.out.splitlines()] == [
+    bare_cli(*args)
+    assert bare_cli.out.splitlines()[0].split("\t") == ["at", "utc", "in", "note"]
+    bare_cli(*args, "-o", "csv")
+    assert next(csv.reader(io.StringIO(bare_cli.out))) == ["at", "utc", "in", "note"]
+    bare_cli(*args, "-o", "jsonl")
+    assert [json.loads(line)["utc"] for line in bare_cli.out.splitlines()] == [
         "2026-01-02T00:00:00Z",
         "2026-01-03T00:00:00Z",
     ]
-    cli(*args, "-o", "yaml")
-    assert "utc: '2026-01-02T00:00:00Z'" in cli.out
+    bare_cli(*args, "-o", "yaml")
+    assert "utc: '2026-01-02T00:00:00Z'" in bare_cli.out

@@ -49,9 +49,9 @@ def test_two_times_of_day_belong_together_even_if_the_end_is_typed_first(today, 
         "job delete-finished --before",
     ],
 )
-def test_a_change_says_when_it_leaves_out_today(ready, command):
-    assert ready("job", "create", "nightly", "--cron", "0 2 * * *", "--", "true") == 0
-    assert ready(*command.split(), "23:59") == 0
-    assert "`23:59` was read as yesterday's" in ready.err
-    assert ready(*command.split(), "08:00") == 0
-    assert "yesterday's" not in ready.err
+def test_a_change_says_when_it_leaves_out_today(cli, command):
+    assert cli("job", "create", "nightly", "--cron", "0 2 * * *", "--", "true") == 0
+    assert cli(*command.split(), "23:59") == 0
+    assert "`23:59` was read as yesterday's" in cli.err
+    assert cli(*command.split(), "08:00") == 0
+    assert "yesterday's" not in cli.err

@@ -36,48 +36,50 @@ def test_status_groups_the_jobs_that_fail_for_one_cause():
     ]
 
 
-def test_failed_work_shows_inputs_to_people_only(ready):
-    assert ready("job", "create", "remind", "--", "true") == 0
-    with Interfaces(ready, ()) as ways:
+def test_failed_work_shows_inputs_to_people_only(cli):
+    assert cli("job", "create", "remind", "--", "true") == 0
+    with Interfaces(cli, ()) as interfaces:
         for user in (7, 8):
-            ways.api("POST", "/jobs/remind/runs", {"data": {"token": "hush", "user": user}})
-        ways.run(end_queued(ways.services.store, ways.services.clock.now_us()))
-    assert ready("failed", "list") == 0
-    assert "user: 7" in ready.out
-    assert "user: 8" in ready.out
-    assert "hush" not in ready.out
-    assert ready("failed", "list", "-o", "csv") == 0
-    assert ready.out.startswith("id,job,state,failed,expires,why\n")
-    assert ready("status") == 0
-    assert "failed work  2\n" in ready.out
+            interfaces.api("POST", "/jobs/remind/runs", {"data": {"token": "hush", "user": user}})
+        interfaces.run(end_queued(interfaces.services.store, interfaces.services.clock.now_us()))
+    assert cli("failed", "list") == 0
+    assert "user: 7" in cli.out
+    assert "user: 8" in cli.out
+    assert "hush" not in cli.out
+    assert cli("failed", "list", "-o", "csv") == 0
+    assert cli.out.startswith("id,job,state,failed,expires,why\n")
+    assert cli("status") == 0
+    assert "failed work  2\n" in cli.out
 
 
-def test_a_claimed_run_is_waiting_for_people_and_claimed_for_programs(ready, monkeypatch):
-    assert ready("job", "create", "sync", "--", "true") == 0
-    assert ready("job", "run", "sync") == 0
-    with Interfaces(ready, ()) as ways:
-        ways.run(ways.services.store.take_queued("n1", ways.services.clock.now_us(), 1))
-    assert ready("run", "list", "--state", "claimed", "--json") == 0
-    assert json.loads(ready.out)["data"][0]["state"] == "claimed"
+def test_a_claimed_run_is_waiting_for_people_and_claimed_for_programs(cli, monkeypatch):
+    assert cli("job", "create", "sync", "--", "true") == 0
+    assert cli("job", "run", "sync") == 0
+    with Interfaces(cli, ()) as interfaces:
+        interfaces.run(
+            interfaces.services.store.take_queued("n1", interfaces.services.clock.now_us(), 1)
+        )
+    assert cli("run", "list", "--state", "claimed", "--json") == 0
+    assert json.loads(cli.out)["data"][0]["state"] == "claimed"
     monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True, raising=False)
     for command in (("run", "list"), ("run", "get", "--job", "sync"), ("why", "sync")):
-        assert ready(*command) == 0
-        assert "claimed" not in ready.out, command
+        assert cli(*command) == 0
+        assert "claimed" not in cli.out, command
 
 
-def test_why_writes_all_times_in_the_zone_of_the_job(ready):
-    assert ready("job", "create", "sync", "--every", "1h", "--tz", "Asia/Tokyo", "--", "true") == 0
-    assert ready("hold", "job", "sync", "--until", "3h") == 0
-    assert ready("why", "sync") == 0
-    assert re.search(r"on hold until [\d :-]+ JST", ready.out)
-    assert not re.search(r"\dT\d", ready.out)
+def test_why_writes_all_times_in_the_zone_of_the_job(cli):
+    assert cli("job", "create", "sync", "--every", "1h", "--tz", "Asia/Tokyo", "--", "true") == 0
+    assert cli("hold", "job", "sync", "--until", "3h") == 0
+    assert cli("why", "sync") == 0
+    assert re.search(r"on hold until [\d :-]+ JST", cli.out)
+    assert not re.search(r"\dT\d", cli.out)
 
 
 @pytest.mark.parametrize("option", ["--at", "--start"])
-def test_an_unlike_option_is_not_suggested(cli, option):
-    assert cli("hold", "all", option, "22:00") == 2
-    assert "did you mean" not in cli.err.lower()
-    assert "see `everbell hold all --help`" in cli.err
+def test_an_unlike_option_is_not_suggested(bare_cli, option):
+    assert bare_cli("hold", "all", option, "22:00") == 2
+    assert "did you mean" not in bare_cli.err.lower()
+    assert "see `everbell hold all --help`" in bare_cli.err
 
 
 def test_hints_quote_the_project_and_name_the_default_only_if_it_was_chosen():

@@ -25,7 +25,7 @@ def data(cli, *args):
     return json.loads(cli.out)["data"]
 
 
-def test_only_advice_gets_the_typed_beginning(ready):
+def test_only_advice_gets_the_typed_beginning(cli):
     printed = {}
     for command in (
         ("job", "create", USERS_TEXT, "--description", USERS_TEXT, "--", *USERS_TEXT.split()),
@@ -39,14 +39,14 @@ def test_only_advice_gets_the_typed_beginning(ready):
         ("status",),
         ("doctor",),
     ):
-        ready(*CONFIG, *command)
-        printed[command] = ready.out + ready.err
+        cli(*CONFIG, *command)
+        printed[command] = cli.out + cli.err
 
     for text in printed.values():
         assert USERS_TEXT in text
         assert "everbell.toml job list" not in text
         assert not re.search("everbell (start|hold|job run)", text)
-    assert "--config" not in str(data(ready, *CONFIG, "why", USERS_TEXT))
+    assert "--config" not in str(data(cli, *CONFIG, "why", USERS_TEXT))
 
 
 def test_local_commands_are_those_that_refuse_a_server():
@@ -57,53 +57,53 @@ def test_local_commands_are_those_that_refuse_a_server():
 
 
 @pytest.mark.parametrize(("project", "other"), [("default", "shop"), ("shop", "default")])
-def test_advice_stays_in_its_project(ready, monkeypatch, project, other):
-    ready("project", "create", "shop")
+def test_advice_stays_in_its_project(cli, monkeypatch, project, other):
+    cli("project", "create", "shop")
     for name in (project, other):
-        ready("job", "create", "mail", "-p", name, "--every", "1h", "--disabled", "--", "true")
+        cli("job", "create", "mail", "-p", name, "--every", "1h", "--disabled", "--", "true")
     monkeypatch.setenv("EVERBELL_PROJECT", other)
 
-    ready("why", "mail", "-p", project)
-    assert ready(*advised(ready, "job enable")) == 0
+    cli("why", "mail", "-p", project)
+    assert cli(*advised(cli, "job enable")) == 0
 
-    assert data(ready, "job", "get", "mail", "-p", project)["enabled"]
-    assert not data(ready, "job", "get", "mail", "-p", other)["enabled"]
-    ready("job", "create", "dump", "-p", project, "--env", "DB=${secret.DB}", "--", "true")
-    assert advised(ready, "secret set") == ["secret", "set", "DB", "--project", project]
+    assert data(cli, "job", "get", "mail", "-p", project)["enabled"]
+    assert not data(cli, "job", "get", "mail", "-p", other)["enabled"]
+    cli("job", "create", "dump", "-p", project, "--env", "DB=${secret.DB}", "--", "true")
+    assert advised(cli, "secret set") == ["secret", "set", "DB", "--project", project]
 
 
-def test_the_user_chooses_what_a_release_does(ready):
-    ready("hold", "all")
-    assert ready("hold", "release", "1") == 2
-    assert "all jobs" in ready.err
-    assert re.findall(r"everbell hold release 1 --missed (\w+)", ready.err) == [
+def test_the_user_chooses_what_a_release_does(cli):
+    cli("hold", "all")
+    assert cli("hold", "release", "1") == 2
+    assert "all jobs" in cli.err
+    assert re.findall(r"everbell hold release 1 --missed (\w+)", cli.err) == [
         "once",
         "each",
         "skip",
     ]
-    assert ready(*advised(ready, "hold release")) == 0
+    assert cli(*advised(cli, "hold release")) == 0
 
 
 @pytest.mark.parametrize("command", ["status", "doctor", "start"])
-def test_no_new_key_is_offered_in_a_django_project(cli, tmp_path, command):
+def test_no_new_key_is_offered_in_a_django_project(bare_cli, tmp_path, command):
     (tmp_path / "manage.py").touch()
-    assert cli(command) != 0
-    assert "manage.py scheduled_jobs_runner" in cli.out + cli.err
-    assert "`everbell init" not in cli.out + cli.err
+    assert bare_cli(command) != 0
+    assert "manage.py scheduled_jobs_runner" in bare_cli.out + bare_cli.err
+    assert "`everbell init" not in bare_cli.out + bare_cli.err
 
 
-def test_a_wrong_key_is_named_with_its_source(ready, monkeypatch):
+def test_a_wrong_key_is_named_with_its_source(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_SECRET_KEY", "another key of enough length")
-    assert ready("job", "list") != 0
-    assert "than the one in EVERBELL_SECRET_KEY" in ready.err
+    assert cli("job", "list") != 0
+    assert "than the one in EVERBELL_SECRET_KEY" in cli.err
 
 
 @pytest.mark.parametrize("command", ["status", "doctor"])
-def test_a_replacement_key_has_the_same_rights(ready, monkeypatch, command):
+def test_a_replacement_key_has_the_same_rights(cli, monkeypatch, command):
     monkeypatch.setattr("everbell.domain.rights.key_expiry.NOTICE_US", 100 * DAY_US)
-    ready("project", "create", "shop")
+    cli("project", "create", "shop")
     old = data(
-        ready,
+        cli,
         "credential",
         "create",
         "--name=my ci",
@@ -111,10 +111,10 @@ def test_a_replacement_key_has_the_same_rights(ready, monkeypatch, command):
         "--project=shop",
         "--expires-in=90d",
     )
-    ready(command)
-    replacement = advised(ready, "credential create")
+    cli(command)
+    replacement = advised(cli, "credential create")
 
-    new = data(ready, *replacement)
+    new = data(cli, *replacement)
 
     assert replacement[-2:] == ["--expires-in", "90d"]
     for field in ("name", "scopes", "project_id"):

@@ -45,10 +45,10 @@ def test_a_quick_command_shows_nothing(monkeypatch):
     assert terminal.getvalue() == ""
 
 
-def test_a_pipe_gets_nothing(ready, monkeypatch):
+def test_a_pipe_gets_nothing(cli, monkeypatch):
     monkeypatch.setattr(module, "AFTER_S", 0)
-    assert ready("job", "create", "a", "--", "true") == 0
-    assert ready("compact", "--json") == 0
-    assert (json.loads(ready.out)["data"]["bytes"] > 0, ready.err) == (True, "")
-    assert ready("export") == 0
-    assert ready.err == "exported 1 job\n"
+    assert cli("job", "create", "a", "--", "true") == 0
+    assert cli("compact", "--json") == 0
+    assert (json.loads(cli.out)["data"]["bytes"] > 0, cli.err) == (True, "")
+    assert cli("export") == 0
+    assert cli.err == "exported 1 job\n"

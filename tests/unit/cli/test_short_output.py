@@ -16,44 +16,44 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def ready(ready):
-    assert ready("job", "create", "sync", "--overlap", "allow", "--", "true") == 0
-    return ready
+def cli(cli):
+    assert cli("job", "create", "sync", "--overlap", "allow", "--", "true") == 0
+    return cli
 
 
-def test_status_has_one_line_for_a_job_and_cause(ready):
+def test_status_has_one_line_for_a_job_and_cause(cli):
     for _ in range(3):
-        assert ready("job", "run", "sync") == 0
+        assert cli("job", "run", "sync") == 0
 
-    assert ready("status") == 0
+    assert cli("status") == 0
 
-    [line] = [line for line in ready.out.splitlines() if "sync" in line]
+    [line] = [line for line in cli.out.splitlines() if "sync" in line]
     assert line.endswith("and 2 more  sync  no node is up")
 
 
-def test_only_the_json_of_why_has_policies_that_are_not_the_cause(ready):
-    assert ready("why", "sync") == 0
-    assert "overlap" not in ready.out
+def test_only_the_json_of_why_has_policies_that_are_not_the_cause(cli):
+    assert cli("why", "sync") == 0
+    assert "overlap" not in cli.out
 
-    assert ready("why", "sync", "--json") == 0
-    assert "runs may overlap" in ready.out
+    assert cli("why", "sync", "--json") == 0
+    assert "runs may overlap" in cli.out
 
 
-def test_edit_shows_durations_and_rules_in_words(ready):
-    assert ready("job", "edit", "sync", "--retries", "3", "--timeout", "10m") == 0
+def test_edit_shows_durations_and_rules_in_words(cli):
+    assert cli("job", "edit", "sync", "--retries", "3", "--timeout", "10m") == 0
 
-    assert "timeout: none -> 10m\n" in ready.out
-    assert "retry: none -> up to 3 times" in ready.out
+    assert "timeout: none -> 10m\n" in cli.out
+    assert "retry: none -> up to 3 times" in cli.out
 
 
 @pytest.mark.parametrize(("form", "marks"), [("table", 1), ("csv", 0), ("json", 0)])
-def test_only_the_table_marks_alerts(ready, monkeypatch, form, marks):
+def test_only_the_table_marks_alerts(cli, monkeypatch, form, marks):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    assert ready("alert", "add", "ops", "--to", "https://127.0.0.1/hook") == 0, ready.err
+    assert cli("alert", "add", "ops", "--to", "https://127.0.0.1/hook") == 0, cli.err
 
-    assert ready("job", "list", "-o", form) == 0
+    assert cli("job", "list", "-o", form) == 0
 
-    assert ready.out.count("(alert)") == marks
+    assert cli.out.count("(alert)") == marks
 
 
 def test_doctor_names_all_nodes_of_a_warning():
@@ -81,8 +81,10 @@ def test_doctor_names_all_nodes_of_a_warning():
         ("app", "person invite ann --role admin", False),
     ],
 )
-def test_a_node_warns_about_its_user_only_if_that_matters(ready, user, command, warns):
-    assert ready(*command.split()) == 0, ready.err
+def test_a_node_warns_about_its_user_only_if_that_matters(cli, user, command, warns):
+    assert cli(*command.split()) == 0, cli.err
 
-    with Interfaces(ready, []) as ways:
-        assert ways.run(needs_isolation(Settings(), ways.services.store, user, 0)) == warns
+    with Interfaces(cli, []) as interfaces:
+        assert (
+            interfaces.run(needs_isolation(Settings(), interfaces.services.store, user, 0)) == warns
+        )

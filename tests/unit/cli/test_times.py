@@ -11,9 +11,9 @@ from everbell.core.importing import local_zone
 
 
 @pytest.fixture
-def ready(ready, monkeypatch):
+def cli(cli, monkeypatch):
     monkeypatch.setenv("TZ", "Europe/Stockholm")
-    return ready
+    return cli
 
 
 def create(cli, *options):
@@ -34,13 +34,13 @@ def create(cli, *options):
         ("90", "@every 1m30s"),
     ],
 )
-def test_every_takes_any_duration(ready, given, schedule):
-    assert create(ready, "--every", given)["schedule"] == schedule
+def test_every_takes_any_duration(cli, given, schedule):
+    assert create(cli, "--every", given)["schedule"] == schedule
 
 
-def test_durations_of_a_job(ready):
+def test_durations_of_a_job(cli):
     options = ["--timeout", "5 min", "--retry-delay", "1m", "--misfire-window", "2d"]
-    made = create(ready, "--every", "1h", "--jitter", "1m30s", *options)
+    made = create(cli, "--every", "1h", "--jitter", "1m30s", *options)
     assert (made["timeout"], made["retry"]["delay"], made["jitter"]) == (300, 60, 90)
     assert made["misfire"] == {"policy": "latest", "window": 172_800, "max_catch_up": 100}
 
@@ -50,35 +50,35 @@ def tomorrow(zone, hour):
     return datetime(day.year, day.month, day.day, hour, tzinfo=ZoneInfo(zone))
 
 
-def test_times_of_a_job_are_read_in_its_zone(ready):
-    made = create(ready, "--at", "tomorrow 09:00", "--tz", "Asia/Tokyo")
+def test_times_of_a_job_are_read_in_its_zone(cli):
+    made = create(cli, "--at", "tomorrow 09:00", "--tz", "Asia/Tokyo")
     assert datetime.fromisoformat(made["next_run"]) == tomorrow("Asia/Tokyo", 9)
-    made = create(ready, "--every", "1d", "--tz", "Asia/Tokyo", "--anchor-at", "2026-01-01T09:00")
+    made = create(cli, "--every", "1d", "--tz", "Asia/Tokyo", "--anchor-at", "2026-01-01T09:00")
     assert made["anchor_at"] == "2026-01-01T00:00:00Z"
-    made = create(ready, "--every", "1d", "--end-at", "in 2d")
+    made = create(cli, "--every", "1d", "--end-at", "in 2d")
     end = datetime.fromisoformat(made["end_at"])
     assert timedelta(days=2) - (end - datetime.now(UTC)) < timedelta(minutes=5)
 
 
-def test_other_times_are_read_in_the_zone_of_this_machine(ready):
-    assert ready("hold", "all", "--until", "tomorrow 09:00", "--json") == 0
-    until = json.loads(ready.out)["data"]["until"]
+def test_other_times_are_read_in_the_zone_of_this_machine(cli):
+    assert cli("hold", "all", "--until", "tomorrow 09:00", "--json") == 0
+    until = json.loads(cli.out)["data"]["until"]
     assert datetime.fromisoformat(until) == tomorrow("Europe/Stockholm", 9)
-    assert ready("credential", "create", "--expires-in", "90d") == 0
+    assert cli("credential", "create", "--expires-in", "90d") == 0
 
 
-def test_files_and_requests_read_the_same(ready):
+def test_files_and_requests_read_the_same(cli):
     Path("jobs.yaml").write_text(
         "jobs:\n- name: j\n  schedule: '@hourly'\n  timezone: Asia/Tokyo\n"
         "  start_at: 2026-01-01 09:00\n  timeout: 5 minutes\n  retry: {max: 2, delay: 1m}\n"
         "  action: {kind: command, argv: ['true']}\n  then: [{job: k, delay: 90s}]\n"
     )
-    assert ready("apply", "-f", "jobs.yaml") == 0, ready.err
-    assert ready("job", "get", "j", "--json") == 0
-    made = json.loads(ready.out)["data"]
+    assert cli("apply", "-f", "jobs.yaml") == 0, cli.err
+    assert cli("job", "get", "j", "--json") == 0
+    made = json.loads(cli.out)["data"]
     assert (made["timeout"], made["retry"]["delay"], made["then"][0]["delay"]) == (300, 60, 90)
     assert made["start_at"] == "2026-01-01T00:00:00Z"
-    assert ready("apply", "-f", "jobs.yaml", "--plan") == 0, "nothing to change"
+    assert cli("apply", "-f", "jobs.yaml", "--plan") == 0, "nothing to change"
 
 
 @pytest.mark.parametrize(
@@ -89,9 +89,9 @@ def test_files_and_requests_read_the_same(ready):
         (["--at", "soon"], "--at: `soon` is not a time"),
     ],
 )
-def test_invalid_times_are_reported(ready, args, expected):
-    assert ready("job", "create", "j", *args, "--", "true") == 2
-    assert expected in ready.err
+def test_invalid_times_are_reported(cli, args, expected):
+    assert cli("job", "create", "j", *args, "--", "true") == 2
+    assert expected in cli.err
 
 
 def test_an_unknown_zone_of_the_machine_is_utc(monkeypatch):
@@ -99,13 +99,13 @@ def test_an_unknown_zone_of_the_machine_is_utc(monkeypatch):
     assert local_zone() == "UTC"
 
 
-def test_a_time_in_an_unknown_zone_gets_a_hint(ready):
-    assert ready("job", "create", "a", "--at", "tomorrow 9:00", "--tz", "Berlin", "--", "true") == 2
-    assert "Europe/Berlin" in ready.err
+def test_a_time_in_an_unknown_zone_gets_a_hint(cli):
+    assert cli("job", "create", "a", "--at", "tomorrow 9:00", "--tz", "Berlin", "--", "true") == 2
+    assert "Europe/Berlin" in cli.err
 
 
-def test_a_schedule_can_be_explained_in_the_last_year(cli):
-    assert cli("schedule", "explain", "@daily", "--after", "9999-06-01") == 0
+def test_a_schedule_can_be_explained_in_the_last_year(bare_cli):
+    assert bare_cli("schedule", "explain", "@daily", "--after", "9999-06-01") == 0
 
 
 @pytest.mark.parametrize(

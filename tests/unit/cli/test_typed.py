@@ -7,10 +7,10 @@ import pytest
 
 
 @pytest.fixture
-def cli3(ready):
+def cli3(cli):
     for name, *more in (("a", "--tag", "db"), ("b", "--tz", "Asia/Tokyo"), ("c",)):
-        assert ready("job", "create", name, *more, "--", "true") == 0
-    return ready
+        assert cli("job", "create", name, *more, "--", "true") == 0
+    return cli
 
 
 def enabled(cli):

@@ -12,9 +12,9 @@ from everbell.cli.server.demo import _show_demo
 
 
 @pytest.fixture
-def ready(ready):
-    assert ready("job", "create", "backup", "--every", "1h", "--", "true") == 0
-    return ready
+def cli(cli):
+    assert cli("job", "create", "backup", "--every", "1h", "--", "true") == 0
+    return cli
 
 
 @pytest.mark.parametrize(
@@ -30,22 +30,22 @@ def ready(ready):
         (["job", "help", "rm"], "Usage: everbell job"),
     ],
 )
-def test_other_words_for_the_same(ready, words, out):
-    assert ready(*words) == 0
-    assert out in ready.out
+def test_other_words_for_the_same(cli, words, out):
+    assert cli(*words) == 0
+    assert out in cli.out
 
 
-def test_rm(ready):
-    assert ready("rm", "job", "backup", "--yes") == 0
-    assert ready("job", "list", "-q") == 0
-    assert ready.out == ""
-    assert ready("credential", "rm", "first admin", "--yes") == 0
+def test_rm(cli):
+    assert cli("rm", "job", "backup", "--yes") == 0
+    assert cli("job", "list", "-q") == 0
+    assert cli.out == ""
+    assert cli("credential", "rm", "first admin", "--yes") == 0
 
 
-def test_logs_of_a_job(ready):
+def test_logs_of_a_job(cli):
     for words in (["logs", "backup"], ["job", "logs", "backup"]):
-        assert ready(*words) == 5
-        assert "has no runs yet" in ready.err
+        assert cli(*words) == 5
+        assert "has no runs yet" in cli.err
 
 
 @pytest.mark.parametrize(
@@ -68,33 +68,33 @@ def test_logs_of_a_job(ready):
         (["job", "edit", "backup", "other", "--timeout", "5m"], "one job at a time"),
     ],
 )
-def test_hints_say_what_works(ready, words, hint):
-    assert ready(*words) == 2
-    assert hint in ready.err, ready.err
+def test_hints_say_what_works(cli, words, hint):
+    assert cli(*words) == 2
+    assert hint in cli.err, cli.err
 
 
-def test_an_edit_says_what_will_undo_it(ready):
+def test_an_edit_says_what_will_undo_it(cli):
     job = {"name": "filed", "action": {"kind": "command", "argv": ["true"]}}
     Path("jobs.json").write_text(json.dumps({"jobs": [job]}))
-    assert ready("apply", "-f", "jobs.json", "--owner", "containers:a", "--yes") == 0
+    assert cli("apply", "-f", "jobs.json", "--owner", "containers:a", "--yes") == 0
     for words, is_undone in (
         (["backup", "--timeout", "5m"], False),
         (["filed", "--timeout", "5m"], True),
     ):
-        assert ready("job", "edit", *words) == 0
-        assert ("undo your change" in ready.err) == is_undone
+        assert cli("job", "edit", *words) == 0
+        assert ("undo your change" in cli.err) == is_undone
 
 
-def test_the_check_of_the_settings_says_that_no_node_starts(ready):
+def test_the_check_of_the_settings_says_that_no_node_starts(cli):
     labels = ["--set", "containers.labels=true", "--set", "containers.socket=/run/none.sock"]
-    assert ready("config", "check", *labels) == 0
-    assert "containers.labels needs node.host" in ready.err
+    assert cli("config", "check", *labels) == 0
+    assert "containers.labels needs node.host" in cli.err
 
 
-def test_jobs_are_listed_by_tag(ready):
-    assert ready("job", "create", "x", "--tag", "shop", "--every", "1h", "--", "true") == 0
-    assert ready("job", "list", "--tag", "shop", "-o", "name") == 0
-    assert ready.out == "x\n"
+def test_jobs_are_listed_by_tag(cli):
+    assert cli("job", "create", "x", "--tag", "shop", "--every", "1h", "--", "true") == 0
+    assert cli("job", "list", "--tag", "shop", "-o", "name") == 0
+    assert cli.out == "x\n"
 
 
 def test_the_demo_lists_commands_that_can_be_found(capsys, monkeypatch, tmp_path):
@@ -103,40 +103,40 @@ def test_the_demo_lists_commands_that_can_be_found(capsys, monkeypatch, tmp_path
     assert f'export PATH="{Path(sys.executable).parent}:$PATH"' in capsys.readouterr().err
 
 
-def test_fields_are_named_as_people_write_them(ready):
-    assert ready("job", "create", "x", "--every", "1h", "--tz", "Berlin", "--", "true") == 2
-    assert ready.err.splitlines() == [
+def test_fields_are_named_as_people_write_them(cli):
+    assert cli("job", "create", "x", "--every", "1h", "--tz", "Berlin", "--", "true") == 2
+    assert cli.err.splitlines() == [
         "error: timezone: unknown time zone 'Berlin'",
         "hint: did you mean Europe/Berlin?",
     ]
     Path("jobs.yaml").write_text("jobs:\n- {name: a, retries: 3, action: {kind: http, url: x}}\n")
-    assert ready("apply", "-f", "jobs.yaml") == 2
-    assert "job `a`: retries is unknown" in ready.err
-    assert "did you mean 'retry'?" in ready.err
+    assert cli("apply", "-f", "jobs.yaml") == 2
+    assert "job `a`: retries is unknown" in cli.err
+    assert "did you mean 'retry'?" in cli.err
 
 
-def test_a_program_that_only_the_node_has_is_accepted(ready):
+def test_a_program_that_only_the_node_has_is_accepted(cli):
     """The PATH of this shell is not that of the service."""
-    assert ready("job", "create", "x", "--every", "1h", "--", "no-such-program") == 0
-    assert "`no-such-program` is not in this shell's PATH" in ready.err
-    assert ready("job", "create", "y", "--", "/no/such/program") == 0
-    assert "`/no/such/program` is not an executable file here" in ready.err
+    assert cli("job", "create", "x", "--every", "1h", "--", "no-such-program") == 0
+    assert "`no-such-program` is not in this shell's PATH" in cli.err
+    assert cli("job", "create", "y", "--", "/no/such/program") == 0
+    assert "`/no/such/program` is not an executable file here" in cli.err
 
 
-def test_parts_of_an_action_are_changed_alone(ready):
-    assert ready("job", "edit", "backup", "--env", "A=1", "--json") == 0
-    action = json.loads(ready.out)["data"]["action"]
+def test_parts_of_an_action_are_changed_alone(cli):
+    assert cli("job", "edit", "backup", "--env", "A=1", "--json") == 0
+    action = json.loads(cli.out)["data"]["action"]
     assert (action["argv"], action["env"]) == (["true"], {"A": "1"})
 
 
-def test_an_unexpected_error_shows_no_trace(ready, monkeypatch):
+def test_an_unexpected_error_shows_no_trace(cli, monkeypatch):
     def broken(*_):
         raise KeyError("data")
 
     monkeypatch.setattr("everbell.cli.jobs.job.print_record", broken)
-    assert ready("job", "get", "backup") == 1
-    assert ready.err.startswith("error: KeyError: 'data'\n")
-    report = Path(re.search(r"\S+everbell-error-\S+", ready.err)[0])
+    assert cli("job", "get", "backup") == 1
+    assert cli.err.startswith("error: KeyError: 'data'\n")
+    report = Path(re.search(r"\S+everbell-error-\S+", cli.err)[0])
     assert "Traceback" in report.read_text()
     report.unlink()
 
@@ -149,27 +149,27 @@ def test_an_unexpected_error_shows_no_trace(ready, monkeypatch):
         ("def (:\n", "SyntaxError"),
     ],
 )
-def test_a_program_that_can_not_be_imported(ready, monkeypatch, text, message):
+def test_a_program_that_can_not_be_imported(cli, monkeypatch, text, message):
     Path("broken_program.py").write_text(text)
     monkeypatch.syspath_prepend(str(Path().absolute()))
-    assert ready("start", "--app", "broken_program:app") == 2
-    assert message in ready.err
-    assert "hint: see broken_program.py, line" in ready.err
+    assert cli("start", "--app", "broken_program:app") == 2
+    assert message in cli.err
+    assert "hint: see broken_program.py, line" in cli.err
 
 
-def test_an_interrupted_wait_says_that_the_run_continues(ready, monkeypatch):
+def test_an_interrupted_wait_says_that_the_run_continues(cli, monkeypatch):
     def interrupted(*_, **__):
         raise KeyboardInterrupt
 
     monkeypatch.setattr("everbell.cli.api.Api.follow", interrupted)
     assert run_cli(["job", "run", "backup", "--wait"]) == 130
-    message = ready.capsys.readouterr().err
+    message = cli.capsys.readouterr().err
     assert re.search(r"run (\S+) continues; `everbell run cancel \1` ends it", message)
 
 
-def test_a_new_hold_takes_one_line_on_a_terminal(ready, monkeypatch):
+def test_a_new_hold_takes_one_line_on_a_terminal(cli, monkeypatch):
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    assert ready("hold", "job", "backup", "--until", "2h", "--then", "once") == 0
-    [line] = ready.out.splitlines()
+    assert cli("hold", "job", "backup", "--until", "2h", "--then", "once") == 0
+    [line] = cli.out.splitlines()
     assert line.startswith("hold 1 pauses job `backup` until ")
     assert line.endswith("; missed runs: once")

@@ -18,10 +18,10 @@ def structure(value):
 @pytest.mark.parametrize(
     "command", ["version", "status", "doctor", "schedule check @daily", "schedule explain @daily"]
 )
-def test_yaml_has_the_fields_of_json(ready, command):
-    ready(*command.split(), "--json")
-    expected = json.loads(ready.out)["data"]
+def test_yaml_has_the_fields_of_json(cli, command):
+    cli(*command.split(), "--json")
+    expected = json.loads(cli.out)["data"]
 
-    ready(*command.split(), "-o", "yaml")
+    cli(*command.split(), "-o", "yaml")
 
-    assert structure(yaml.safe_load(ready.out)) == structure(expected)
+    assert structure(yaml.safe_load(cli.out)) == structure(expected)

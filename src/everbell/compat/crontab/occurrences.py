@@ -28,7 +28,7 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
 
     variables: str
     settings: frozenset[str] = frozenset()
-    is_marked: bool
+    is_commented: bool
 
 
 class Line(Copy, frozen=True, kw_only=True):
@@ -37,7 +37,7 @@ class Line(Copy, frozen=True, kw_only=True):
     index: int
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
+class LineLocation(msgspec.Struct, frozen=True, kw_only=True):
     """Where a moved line is now. ``index`` is None if the line is gone or unclear.
 
     ``disputed`` has the indexes of the edited lines that may be an unclear line.
@@ -67,8 +67,8 @@ def copies_in(lines: Sequence[str], texts: Iterable[str]) -> dict[str, list[Line
             if not digest:
                 digest = _digest(variables)
                 settings = frozenset(_digest({name: variables[name]}) for name in variables)
-            is_marked = text != line
-            copy = Line(index=index, variables=digest, settings=settings, is_marked=is_marked)
+            is_commented = text != line
+            copy = Line(index=index, variables=digest, settings=settings, is_commented=is_commented)
             copies[text].append(copy)
         elif setting := variable_of(line):
             name, value = setting
@@ -87,7 +87,7 @@ def after_move(lines: Sequence[Line], moved_indexes: Collection[int]) -> tuple[C
         Copy(
             variables=line.variables,
             settings=line.settings,
-            is_marked=line.is_marked or line.index in moved_indexes,
+            is_commented=line.is_commented or line.index in moved_indexes,
         )
         for line in lines
     )
@@ -144,7 +144,7 @@ def _best_likeness(copies: Iterable[Copy], line: Line) -> tuple[bool, int]:
 
 def _is_in_order(recorded: Sequence[Copy], lines: Sequence[Line]) -> bool:
     """Return whether no copy was added, removed or put elsewhere; variables may be edited."""
-    if [copy.is_marked for copy in recorded] != [line.is_marked for line in lines]:
+    if [copy.is_commented for copy in recorded] != [line.is_commented for line in lines]:
         return False
     before = set()
     after = set()
@@ -168,17 +168,17 @@ def _match_by_variables(
         if len(equal) == len(occurrences):
             result.lines.update(zip(occurrences, equal, strict=True))
             continue
-        staying = [number for number in occurrences if not recorded[number].is_marked]
-        active = [line for line in equal if not line.is_marked]
+        staying = [number for number in occurrences if not recorded[number].is_commented]
+        active = [line for line in equal if not line.is_commented]
         result.lines.update(zip(staying, active, strict=False))
-        marked = [line for line in equal if line.is_marked]
-        candidates = [*marked, *active[len(staying) :]]
+        commented = [line for line in equal if line.is_commented]
+        candidates = [*commented, *active[len(staying) :]]
         of_jobs = [number for number in occurrences if number in moved]
-        if marked and len(candidates) < len(of_jobs):
+        if commented and len(candidates) < len(of_jobs):
             result.unclear.update(occurrences)
             continue
         # These lines all do the same, so a job can take any. Comments without a job come last.
-        comments = [number for number in occurrences if recorded[number].is_marked]
+        comments = [number for number in occurrences if recorded[number].is_commented]
         comments.sort(key=lambda number: number not in moved)
         result.lines.update(zip(comments, candidates, strict=False))
 
@@ -190,15 +190,15 @@ def _match_edited(result: Match, recorded: Sequence[Copy], lines: Sequence[Line]
     taken = set(result.lines.values())
     disputed = {recorded[number].variables for number in result.unclear}
     free = [line for line in lines if line not in taken and line.variables not in disputed]
-    comments = [number for number in left if recorded[number].is_marked]
-    staying = [number for number in left if not recorded[number].is_marked]
+    comments = [number for number in left if recorded[number].is_commented]
+    staying = [number for number in left if not recorded[number].is_commented]
     # A spare comment with the variables of a recorded copy is that copy's, not an edited line.
     recorded_variables = {copy.variables for copy in recorded}
-    marked = [line for line in free if line.is_marked]
-    if len(marked) != len(comments):
-        marked = [line for line in marked if line.variables not in recorded_variables]
-    active = [line for line in free if not line.is_marked]
-    if not marked:
+    commented = [line for line in free if line.is_commented]
+    if len(commented) != len(comments):
+        commented = [line for line in commented if line.variables not in recorded_variables]
+    active = [line for line in free if not line.is_commented]
+    if not commented:
         order = left if len(left) == len(active) else [*staying, *comments]
         # An active line with known variables repeats another copy, so it replaces none.
         edited = [line for line in active if line.variables not in recorded_variables]
@@ -213,8 +213,8 @@ def _match_edited(result: Match, recorded: Sequence[Copy], lines: Sequence[Line]
         return
     result.lines.update(zip(staying, active, strict=False))
     # People add active lines, not marked ones. So as many comments as before are the same ones.
-    are_alike = len({line.variables for line in marked}) == 1
-    if len(marked) == len(comments) or (len(marked) > len(comments) and are_alike):
-        result.lines.update(zip(comments, marked, strict=False))
+    are_alike = len({line.variables for line in commented}) == 1
+    if len(commented) == len(comments) or (len(commented) > len(comments) and are_alike):
+        result.lines.update(zip(comments, commented, strict=False))
     else:
         result.unclear.update(comments)

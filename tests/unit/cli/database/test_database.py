@@ -22,11 +22,11 @@ def names():
 
 
 @pytest.fixture
-def lost(ready):
+def lost(cli):
     """A directory whose database was deleted."""
-    assert ready("job", "create", "backup", "--every", "1h", "--", "true") == 0
+    assert cli("job", "create", "backup", "--every", "1h", "--", "true") == 0
     remove_database()
-    return ready
+    return cli
 
 
 @pytest.mark.parametrize(
@@ -62,24 +62,24 @@ def test_the_way_back(lost):
     assert "there is a database at" in lost.err
 
 
-def test_a_backup_is_the_way_back(cli):
-    assert cli("init") == 0
-    assert cli("job", "create", "backup", "--every", "1h", "--", "true") == 0
-    assert cli("backup", "copy.db") == 0
+def test_a_backup_is_the_way_back(bare_cli):
+    assert bare_cli("init") == 0
+    assert bare_cli("job", "create", "backup", "--every", "1h", "--", "true") == 0
+    assert bare_cli("backup", "copy.db") == 0
     remove_database()
-    assert cli("restore", "copy.db", "--yes") == 0
-    assert cli("job", "list", "-o", "name") == 0
-    assert cli.out == "backup\n"
+    assert bare_cli("restore", "copy.db", "--yes") == 0
+    assert bare_cli("job", "list", "-o", "name") == 0
+    assert bare_cli.out == "backup\n"
 
 
-def test_a_mistyped_database_is_named_with_where_it_was_typed(cli, monkeypatch):
-    assert cli("init") == 0
+def test_a_mistyped_database_is_named_with_where_it_was_typed(bare_cli, monkeypatch):
+    assert bare_cli("init") == 0
     monkeypatch.setenv("EVERBELL_DATABASE_URL", "sqlite:///everbel.db")
-    assert cli("job", "list") == 2
-    assert "everbel.db" in cli.err
-    assert "EVERBELL_DATABASE_URL" in cli.err
-    assert cli("start", "--set", "database.url=sqlite:///other.db") == 2
-    assert "flag" in cli.err
+    assert bare_cli("job", "list") == 2
+    assert "everbel.db" in bare_cli.err
+    assert "EVERBELL_DATABASE_URL" in bare_cli.err
+    assert bare_cli("start", "--set", "database.url=sqlite:///other.db") == 2
+    assert "flag" in bare_cli.err
     assert not {"everbel.db", "other.db"} & names()
 
 
@@ -92,49 +92,49 @@ def test_doctor_tells_a_lost_database_from_a_new_one(lost):
     assert "everbell.db yet" in lost.out
 
 
-def test_an_empty_file_is_not_a_valid_database(cli):
-    assert cli("init") == 0
+def test_an_empty_file_is_not_a_valid_database(bare_cli):
+    assert bare_cli("init") == 0
     remove_database()
     Path("everbell.db").touch()
-    assert cli("job", "list") == 2
-    assert "no database at" in cli.err
+    assert bare_cli("job", "list") == 2
+    assert "no database at" in bare_cli.err
 
 
-def test_lost_secrets_are_not_replaced_by_init(cli):
-    assert cli("init") == 0
+def test_lost_secrets_are_not_replaced_by_init(bare_cli):
+    assert bare_cli("init") == 0
     Path(".everbell").unlink()
-    assert cli("init") == 2
-    assert "restore it from a backup" in cli.err
+    assert bare_cli("init") == 2
+    assert "restore it from a backup" in bare_cli.err
     assert ".everbell" not in names()
 
 
-def test_a_container_without_a_volume_makes_no_second_credential(cli, monkeypatch):
-    assert cli("init") == 0
+def test_a_container_without_a_volume_makes_no_second_credential(bare_cli, monkeypatch):
+    assert bare_cli("init") == 0
     key = json.loads(Path(".everbell").read_text())["secret_key"]
     monkeypatch.setenv("EVERBELL_DATABASE_URL", f"sqlite:///{Path.cwd()}/everbell.db")
     Path(".everbell").rename("kept")
     with monkeypatch.context() as container:
         container.setenv("EVERBELL_SECRET_KEY", key)
-        assert cli("init") == 0
-        assert "api_secret" not in cli.out + cli.err
-        assert "the secrets in the environment" in cli.err
+        assert bare_cli("init") == 0
+        assert "api_secret" not in bare_cli.out + bare_cli.err
+        assert "the secrets in the environment" in bare_cli.err
     Path("kept").rename(".everbell")
-    assert cli("credential", "list", "--json") == 0
-    assert len(json.loads(cli.out)["data"]) == 1
+    assert bare_cli("credential", "list", "--json") == 0
+    assert len(json.loads(bare_cli.out)["data"]) == 1
 
 
-def test_databases_of_earlier_versions_are_remembered_by_init(cli):
-    assert cli("init") == 0
+def test_databases_of_earlier_versions_are_remembered_by_init(bare_cli):
+    assert bare_cli("init") == 0
     path = Path(".everbell")
     old = json.loads(path.read_text())
     assert old.pop("databases")
     path.write_text(json.dumps(old))
-    assert cli("init") == 0
+    assert bare_cli("init") == 0
     remove_database()
-    assert cli("init") == 2
+    assert bare_cli("init") == 2
 
 
-async def test_a_program_makes_its_own_file_but_never_replaces_a_lost_one(cli):
+async def test_a_program_makes_its_own_file_but_never_replaces_a_lost_one(bare_cli):
     """Its own file: `python app.py` works at once. Each program may have another file."""
     for name in ("a.db", "b.db"):
         async with Everbell(name, database=f"sqlite:///{name}").running():
@@ -148,7 +148,7 @@ async def test_a_program_makes_its_own_file_but_never_replaces_a_lost_one(cli):
     assert not Path("a.db").exists()
 
 
-async def test_secrets_that_another_user_owns_are_left_alone(cli, monkeypatch):
+async def test_secrets_that_another_user_owns_are_left_alone(bare_cli, monkeypatch):
     async with Everbell("a", database="sqlite:///a.db").running():
         pass
     path = Path(".everbell")
@@ -161,13 +161,13 @@ async def test_secrets_that_another_user_owns_are_left_alone(cli, monkeypatch):
     assert json.loads(path.read_text())["databases"] == {}
 
 
-def test_a_database_with_credentials_gets_no_further_admin_key(cli, monkeypatch):
+def test_a_database_with_credentials_gets_no_further_admin_key(bare_cli, monkeypatch):
     """A container without a volume starts with its secret key from the environment each time."""
     monkeypatch.setenv("EVERBELL_SECRET_KEY", "a secret key of some length")
-    assert cli("init") == 0
-    assert "api_secret" in cli.out
+    assert bare_cli("init") == 0
+    assert "api_secret" in bare_cli.out
     assert not Path(".everbell").exists()
-    assert cli("init") == 0
-    assert cli.out == ""
-    assert cli("credential", "list", "-q") == 0
-    assert cli.out == "1\n"
+    assert bare_cli("init") == 0
+    assert bare_cli.out == ""
+    assert bare_cli("credential", "list", "-q") == 0
+    assert bare_cli.out == "1\n"

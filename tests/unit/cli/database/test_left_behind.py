@@ -19,9 +19,9 @@ OTHER = "sqlite:///other.db"
 
 
 @pytest.fixture
-def used(ready):
-    assert ready("job", "create", "invoice", "--every", "1h", "--", "true") == 0
-    return ready
+def used(cli):
+    assert cli("job", "create", "invoice", "--every", "1h", "--", "true") == 0
+    return cli
 
 
 def start_node(url=None, **overrides):
@@ -106,7 +106,7 @@ def test_the_same_data_at_another_address_leaves_nothing_behind(used, caplog):
     assert not caplog.text
 
 
-def test_a_program_with_only_a_key_names_the_file_that_it_creates(cli, monkeypatch, caplog):
+def test_a_program_with_only_a_key_names_the_file_that_it_creates(bare_cli, monkeypatch, caplog):
     monkeypatch.setenv("EVERBELL_SECRET_KEY", "k" * 64)
 
     start_node()

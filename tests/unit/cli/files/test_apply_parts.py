@@ -22,11 +22,11 @@ TRUE = {"kind": "command", "argv": ["true"]}
 
 
 @pytest.fixture
-def small(ready, monkeypatch):
+def small(cli, monkeypatch):
     """A server that takes five jobs in a request."""
     monkeypatch.setenv("EVERBELL_API_MAX_BATCH", "5")
     monkeypatch.setattr(parts, "PART_JOBS", 5)
-    return ready
+    return cli
 
 
 def job(number, **fields):
@@ -44,28 +44,28 @@ def stored():
 
 
 @pytest.mark.system
-def test_an_export_of_more_jobs_than_a_request_holds_applies(ready, installation, tmp_path):
+def test_an_export_of_more_jobs_than_a_request_holds_applies(cli, installation, tmp_path):
     jobs = [job(number, enabled=False) for number in range(1001)]
-    assert apply(ready, jobs) == 0
-    assert ready("export") == 0
-    Path("all.toml").write_text(ready.out)
+    assert apply(cli, jobs) == 0
+    assert cli("export") == 0
+    Path("all.toml").write_text(cli.out)
     shutil.copytree(installation, tmp_path, dirs_exist_ok=True)
     assert stored() == {}
-    assert ready("apply", "-f", "all.toml") == 0
-    assert ready.out.endswith("1001 added, 0 changed, 0 removed, 0 unchanged\n")
+    assert cli("apply", "-f", "all.toml") == 0
+    assert cli.out.endswith("1001 added, 0 changed, 0 removed, 0 unchanged\n")
 
 
-def test_an_export_has_no_copies_and_its_ended_jobs_apply(ready):
-    assert apply(ready, [job(1, run_on="each"), job(2)]) == 0
+def test_an_export_has_no_copies_and_its_ended_jobs_apply(cli):
+    assert apply(cli, [job(1, run_on="each"), job(2)]) == 0
     with closing(sqlite3.connect("everbell.db")) as db, db:
         db.execute("UPDATE jobs SET copy_of = 1 WHERE name = 'job-2'")
-    assert ready("export", "--json") == 0
-    export = json.loads(ready.out)
+    assert cli("export", "--json") == 0
+    export = json.loads(cli.out)
     assert [it["name"] for it in export["jobs"]] == ["job-1"]
     ended = job(3, schedule="@at 2001-01-01T00:00:00Z")
-    assert apply(ready, [ended], "--no-prune") == 2, "in a file that a person wrote, it is a typo"
+    assert apply(cli, [ended], "--no-prune") == 2, "in a file that a person wrote, it is a typo"
     Path("export.json").write_text(json.dumps(export | {"jobs": [ended]}))
-    assert ready("apply", "-f", "export.json") == 0
+    assert cli("apply", "-f", "export.json") == 0
     assert "job-3" in stored()
 
 
@@ -143,53 +143,53 @@ def test_export_keeps_the_fields_of_a_later_server():
     }
 
 
-def test_an_export_keeps_the_intervals_of_a_pipeline_in_step(ready, installation, tmp_path):
+def test_an_export_keeps_the_intervals_of_a_pipeline_in_step(cli, installation, tmp_path):
     def next_runs():
-        assert ready("job", "list", "--json") == 0
-        return [it["next_run"] for it in json.loads(ready.out)["data"]]
+        assert cli("job", "list", "--json") == 0
+        return [it["next_run"] for it in json.loads(cli.out)["data"]]
 
-    assert ready("job", "create", "dump", "--every", "24h", "--", "true") == 0
-    assert ready("job", "create", "report", "--needs", "dump", "--", "true") == 0
+    assert cli("job", "create", "dump", "--every", "24h", "--", "true") == 0
+    assert cli("job", "create", "report", "--needs", "dump", "--", "true") == 0
     before = next_runs()
-    assert ready("export") == 0
-    Path("all.toml").write_text(ready.out)
-    assert ready("apply", "-f", "all.toml") == 0
-    assert ready.out.endswith("0 changed, 0 removed, 2 unchanged\n")
+    assert cli("export") == 0
+    Path("all.toml").write_text(cli.out)
+    assert cli("apply", "-f", "all.toml") == 0
+    assert cli.out.endswith("0 changed, 0 removed, 2 unchanged\n")
     shutil.copytree(installation, tmp_path, dirs_exist_ok=True)
-    assert ready("apply", "-f", "all.toml") == 0
+    assert cli("apply", "-f", "all.toml") == 0
     assert next_runs() == before == [before[0]] * 2
 
 
-def test_an_export_names_the_jobs_that_would_run_again_elsewhere(ready):
-    assert apply(ready, [job(1), job(2), job(3, repeat=False), job(4, repeat=False)]) == 0
-    assert ready("hold", "job", "job-2") == 0
+def test_an_export_names_the_jobs_that_would_run_again_elsewhere(cli):
+    assert apply(cli, [job(1), job(2), job(3, repeat=False), job(4, repeat=False)]) == 0
+    assert cli("hold", "job", "job-2") == 0
     with closing(sqlite3.connect("everbell.db")) as db, db:
         db.execute("UPDATE jobs SET next_slot_us = NULL WHERE name = 'job-3'")
-    assert ready("export") == 0
-    assert "on another server, 2 jobs would start to run: job-2, job-3" in ready.err
+    assert cli("export") == 0
+    assert "on another server, 2 jobs would start to run: job-2, job-3" in cli.err
 
 
-def test_an_export_names_a_finished_job_with_a_start(ready):
-    assert apply(ready, [job(1, repeat=False, start_at="2001-01-01T00:00:00Z")]) == 0
+def test_an_export_names_a_finished_job_with_a_start(cli):
+    assert apply(cli, [job(1, repeat=False, start_at="2001-01-01T00:00:00Z")]) == 0
     with closing(sqlite3.connect("everbell.db")) as db, db:
         assert db.execute("SELECT next_slot_us FROM jobs").fetchone()[0], "as a new job, it runs"
         db.execute("UPDATE jobs SET next_slot_us = NULL")
-    assert ready("export") == 0
-    assert "1 job would start to run: job-1" in ready.err
+    assert cli("export") == 0
+    assert "1 job would start to run: job-1" in cli.err
 
 
-def test_a_variable_that_replaces_the_project_of_a_file_is_named(ready, monkeypatch):
+def test_a_variable_that_replaces_the_project_of_a_file_is_named(cli, monkeypatch):
     Path("jobs.json").write_text(json.dumps({"project": "shop", "jobs": []}))
     monkeypatch.setenv("EVERBELL_PROJECT", "default")
-    assert ready("apply", "-f", "jobs.json") == 0
-    assert "EVERBELL_PROJECT" in ready.err
-    assert ready("apply", "-f", "jobs.json", "--project", "default") == 0
-    assert "EVERBELL_PROJECT" not in ready.err
+    assert cli("apply", "-f", "jobs.json") == 0
+    assert "EVERBELL_PROJECT" in cli.err
+    assert cli("apply", "-f", "jobs.json", "--project", "default") == 0
+    assert "EVERBELL_PROJECT" not in cli.err
 
 
-def test_a_path_in_an_error_is_not_read_as_a_pointer(ready):
-    assert apply(ready, [job(1, name="/srv/jobs/01-dump")] * 2) == 2
-    assert "'/srv/jobs/01-dump' is used" in ready.err.splitlines()[0]
+def test_a_path_in_an_error_is_not_read_as_a_pointer(cli):
+    assert apply(cli, [job(1, name="/srv/jobs/01-dump")] * 2) == 2
+    assert "'/srv/jobs/01-dump' is used" in cli.err.splitlines()[0]
 
 
 @pytest.mark.parametrize("count", [3, 12], ids=["one request", "parts"])

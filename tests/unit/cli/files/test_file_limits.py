@@ -34,19 +34,19 @@ DEEP, MANY = "deeper than 100 levels", "more than 500000 values"
     ],
     ids=range(7),
 )
-def test_nesting_and_aliases_are_limited(cli, tmp_path, command, name, text, said):
+def test_nesting_and_aliases_are_limited(bare_cli, tmp_path, command, name, text, said):
     (tmp_path / name).write_text(text)
-    assert cli(*command.split(), name) == 2
-    assert said in cli.err
+    assert bare_cli(*command.split(), name) == 2
+    assert said in bare_cli.err
 
 
 @pytest.mark.parametrize(
     "command", ["apply -f a.json", "job import a.json", "job create a --data @a.json -- true"]
 )
-def test_json_is_limited(ready, tmp_path, command):
+def test_json_is_limited(cli, tmp_path, command):
     (tmp_path / "a.json").write_text("[" * 600 + "]" * 600)
-    assert ready(*command.split()) == 2
-    assert DEEP in ready.err
+    assert cli(*command.split()) == 2
+    assert DEEP in cli.err
 
 
 @pytest.mark.parametrize(
@@ -60,18 +60,18 @@ def test_json_is_limited(ready, tmp_path, command):
         ("config show -c", 2**20),
     ],
 )
-def test_a_file_without_an_end_is_read_only_up_to_its_limit(ready, tmp_path, command, limit):
+def test_a_file_without_an_end_is_read_only_up_to_its_limit(cli, tmp_path, command, limit):
     (tmp_path / "endless.toml").symlink_to("/dev/zero")
-    assert ready(*command.split(), "endless.toml") == 2
-    assert f"larger than {limit} bytes" in ready.err
+    assert cli(*command.split(), "endless.toml") == 2
+    assert f"larger than {limit} bytes" in cli.err
 
 
-def test_the_crontabs_of_a_directory_share_their_limit(cli, tmp_path):
+def test_the_crontabs_of_a_directory_share_their_limit(bare_cli, tmp_path):
     (tmp_path / "d").mkdir()
     for name in "ab":
         (tmp_path / "d" / name).write_text("# comment\nA=1\n" * 5001)
-    assert cli("import", "crontab", "d") == 2
-    assert "d/b takes the import past 10000 entries and variables" in cli.err
+    assert bare_cli("import", "crontab", "d") == 2
+    assert "d/b takes the import past 10000 entries and variables" in bare_cli.err
 
 
 @pytest.mark.parametrize(
@@ -98,23 +98,23 @@ def test_values_are_counted(monkeypatch, syntax):
         CONFIGURATION.check(json.dumps([1] * 10), syntax, "f")
 
 
-def test_a_spreadsheet_evaluates_nothing(ready):
+def test_a_spreadsheet_evaluates_nothing(cli):
     names = ['=HYPERLINK("x","y")', "@SUM(1)", "+1"]
     for name in names:
-        assert ready("job", "create", name, "--every", "1h", "--", "true") == 0
-    assert ready("job", "list", "-o", "csv") == 0
-    rows = list(csv.DictReader(io.StringIO(ready.out)))
+        assert cli("job", "create", name, "--every", "1h", "--", "true") == 0
+    assert cli("job", "list", "-o", "csv") == 0
+    rows = list(csv.DictReader(io.StringIO(cli.out)))
     assert {row["name"] for row in rows} == {f"'{name}" for name in names}
     assert {row["schedule"] for row in rows} == {"@every 1h"}
 
 
 @pytest.mark.parametrize(("form", "load"), [("toml", tomllib.loads), ("yaml", yaml.safe_load)])
-def test_an_export_does_not_control_the_terminal(ready, form, load):
+def test_an_export_does_not_control_the_terminal(cli, form, load):
     data = {"a\u202eb": ["c\u202ed", "\x9b", "ü"]}
-    assert ready("job", "create", "a", "--data", json.dumps(data), "--", "true") == 0
-    assert ready("export", "--format", form) == 0
-    assert not {"\u202e", "\x9b"} & set(ready.out)
-    assert load(ready.out)["jobs"][0]["data"] == data
+    assert cli("job", "create", "a", "--data", json.dumps(data), "--", "true") == 0
+    assert cli("export", "--format", form) == 0
+    assert not {"\u202e", "\x9b"} & set(cli.out)
+    assert load(cli.out)["jobs"][0]["data"] == data
 
 
 def exported(argv, env=None, **fields):

@@ -45,7 +45,7 @@ action = { kind = "command", argv = ["true"] }
 
 
 @pytest.fixture
-def here(ready, tmp_path):
+def here(cli, tmp_path):
     (tmp_path / "mine").write_text(MINE)
     (tmp_path / "jobs.toml").write_text(FILE)
     return tmp_path
@@ -60,14 +60,14 @@ def jobs(cli):
     return {job["name"]: job for job in json.loads(cli.out)["data"]}
 
 
-def test_a_crontab_is_imported_once(cli, here):
+def test_a_crontab_is_imported_once(bare_cli, here):
     args = ("import", "crontab", "mine", "--tz", "Europe/Stockholm", "-o", "table")
-    assert cli(*args, "--dry-run") == 0
-    assert "plan: 2 added, 0 changed, 0 removed, 0 unchanged" in cli.out
-    assert "note: cron mails the output to ops@example.com" in cli.err
-    assert jobs(cli) == {}
-    assert cli(*args) == 0
-    stored = jobs(cli)
+    assert bare_cli(*args, "--dry-run") == 0
+    assert "plan: 2 added, 0 changed, 0 removed, 0 unchanged" in bare_cli.out
+    assert "note: cron mails the output to ops@example.com" in bare_cli.err
+    assert jobs(bare_cli) == {}
+    assert bare_cli(*args) == 0
+    stored = jobs(bare_cli)
     assert set(stored) == {"every-night", "mail-s-report-ops"}
     backup = stored["every-night"]
     assert (backup["schedule"], backup["timezone"]) == ("30 2 * * *", "Europe/Stockholm")
@@ -76,17 +76,19 @@ def test_a_crontab_is_imported_once(cli, here):
     assert (
         backup["action"]["env"].items() >= {"MAILTO": "ops@example.com", "SHELL": "/bin/sh"}.items()
     )
-    assert cli(*args) == 0
-    assert "0 added, 0 changed, 0 removed, 2 unchanged" in cli.out
-    assert jobs(cli) == stored
+    assert bare_cli(*args) == 0
+    assert "0 added, 0 changed, 0 removed, 2 unchanged" in bare_cli.out
+    assert jobs(bare_cli) == stored
 
 
-def test_lines_run_in_the_home_directory_as_with_cron(cli, here):
+def test_lines_run_in_the_home_directory_as_with_cron(bare_cli, here):
     system = "0 1 * * * nobody one\n0 2 * * * root two\nHOME=/srv\n0 3 * * * root three\n"
     (here / "system").write_text(system)
-    assert cli("import", "crontab", "mine", "-o", "table") == 0
-    assert cli("import", "crontab", "system", "--system", "-o", "table") == 0
-    found = {name: job["action"]["cwd"] for name, job in jobs(cli).items() if job["action"]["cwd"]}
+    assert bare_cli("import", "crontab", "mine", "-o", "table") == 0
+    assert bare_cli("import", "crontab", "system", "--system", "-o", "table") == 0
+    found = {
+        name: job["action"]["cwd"] for name, job in jobs(bare_cli).items() if job["action"]["cwd"]
+    }
     mine = pwd.getpwuid(os.getuid()).pw_dir
     assert found == {
         "every-night": mine,
@@ -96,115 +98,118 @@ def test_lines_run_in_the_home_directory_as_with_cron(cli, here):
     }
 
 
-def test_the_home_directory_is_that_of_the_user_of_the_crontab(cli, here, monkeypatch):
+def test_the_home_directory_is_that_of_the_user_of_the_crontab(bare_cli, here, monkeypatch):
     monkeypatch.setattr("everbell.compat.crontab.files.user_of", lambda _: "daemon")
-    assert cli("import", "crontab", "mine") == 0
-    assert jobs(cli)["every-night"]["action"]["cwd"] == pwd.getpwnam("daemon").pw_dir
+    assert bare_cli("import", "crontab", "mine") == 0
+    assert jobs(bare_cli)["every-night"]["action"]["cwd"] == pwd.getpwnam("daemon").pw_dir
 
 
-def test_an_edited_line_changes_its_job_and_prune_removes_jobs_of_deleted_lines(cli, here):
+def test_an_edited_line_changes_its_job_and_prune_removes_jobs_of_deleted_lines(bare_cli, here):
     args = ("import", "crontab", "mine", "--no-notes", "-o", "table")
-    cli(*args)
+    bare_cli(*args)
     (here / "mine").write_text(
         "PATH=/usr/bin:/bin\n# Every night\n30 4 * * * backup --all > /dev/null\n"
     )
-    assert cli(*args) == 0
-    assert "0 added, 1 changed, 0 removed, 0 unchanged" in cli.out
-    assert cli(*args, "--prune", "--dry-run") == 0
-    assert "remove\tmail-s-report-ops\t" in cli.out
-    assert cli(*args, "--prune") == 2
-    assert "- default/mail-s-report-ops" in cli.err
-    assert cli(*args, "--prune", "--yes") == 0
-    assert set(jobs(cli)) == {"every-night"}
+    assert bare_cli(*args) == 0
+    assert "0 added, 1 changed, 0 removed, 0 unchanged" in bare_cli.out
+    assert bare_cli(*args, "--prune", "--dry-run") == 0
+    assert "remove\tmail-s-report-ops\t" in bare_cli.out
+    assert bare_cli(*args, "--prune") == 2
+    assert "- default/mail-s-report-ops" in bare_cli.err
+    assert bare_cli(*args, "--prune", "--yes") == 0
+    assert set(jobs(bare_cli)) == {"every-night"}
 
 
-def test_crontabs_of_two_users_do_not_touch_each_other(cli, here, monkeypatch):
+def test_crontabs_of_two_users_do_not_touch_each_other(bare_cli, here, monkeypatch):
     def import_(user, text, *more):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
-        assert cli("import", "crontab", "-", "--user", user, "--as-node", *more, "-o", "table") == 0
+        assert (
+            bare_cli("import", "crontab", "-", "--user", user, "--as-node", *more, "-o", "table")
+            == 0
+        )
 
     import_("nobody", "0 1 * * * /srv/one/backup.sh\n")
     import_("daemon", "0 2 * * * /srv/two/backup.sh\n")
-    assert "this one is named `backup.sh-daemon`" in cli.err
-    both = jobs(cli)
+    assert "this one is named `backup.sh-daemon`" in bare_cli.err
+    both = jobs(bare_cli)
     assert {name: job["owner"] for name, job in both.items()} == {
         "backup.sh": owner("nobody", "stdin"),
         "backup.sh-daemon": owner("daemon", "stdin"),
     }
     import_("daemon", "0 2 * * * /srv/two/backup.sh\n", "--prune")
-    assert "0 added, 0 changed, 0 removed, 1 unchanged" in cli.out
+    assert "0 added, 0 changed, 0 removed, 1 unchanged" in bare_cli.out
     import_("daemon", "0 3 * * * other\n", "--prune", "--yes")
-    assert set(jobs(cli)) == {"backup.sh", "other"}
+    assert set(jobs(bare_cli)) == {"backup.sh", "other"}
 
 
-def test_what_an_earlier_version_imported_is_not_imported_twice(cli, here):
+def test_what_an_earlier_version_imported_is_not_imported_twice(bare_cli, here):
     args = ("import", "crontab", "mine", "--no-notes", "-o", "table")
-    assert cli(*args) == 0
-    found = list(jobs(cli).values())
+    assert bare_cli(*args) == 0
+    found = list(jobs(bare_cli).values())
     (here / "old.json").write_text(json.dumps({
         "owner": "crontab:mine",
         "jobs": [{"name": one["name"], "schedule": one["schedule"], "action": one["action"]}
                  for one in found],
     }))  # fmt: skip
     for one in found:
-        assert cli("job", "delete", one["name"], "--yes") == 0
-    assert cli("apply", "-f", "old.json") == 0
-    assert cli(*args) == 0
-    assert {one["owner"] for one in jobs(cli).values()} == {owner("", here / "mine")}
-    assert len(jobs(cli)) == len(found)
+        assert bare_cli("job", "delete", one["name"], "--yes") == 0
+    assert bare_cli("apply", "-f", "old.json") == 0
+    assert bare_cli(*args) == 0
+    assert {one["owner"] for one in jobs(bare_cli).values()} == {owner("", here / "mine")}
+    assert len(jobs(bare_cli)) == len(found)
 
 
-def test_a_crontab_with_a_long_path_is_imported(cli, here):
+def test_a_crontab_with_a_long_path_is_imported(bare_cli, here):
     path = (here / "mine").rename(here / ("x" * 220))
-    assert cli("import", "crontab", str(path)) == 0, cli.err
-    assert len(jobs(cli)) == 2
+    assert bare_cli("import", "crontab", str(path)) == 0, bare_cli.err
+    assert len(jobs(bare_cli)) == 2
 
 
-def test_one_file_has_one_owner_whatever_its_path_is_typed_as(cli, here):
+def test_one_file_has_one_owner_whatever_its_path_is_typed_as(bare_cli, here):
     (here / "sub").mkdir()
     for path in ("mine", "./mine", "sub/../mine", str(here / "mine")):
-        assert cli("import", "crontab", path, "-o", "table") == 0, cli.err
-    assert "2 unchanged" in cli.out
-    assert {one["owner"] for one in jobs(cli).values()} == {owner("", here / "mine")}
+        assert bare_cli("import", "crontab", path, "-o", "table") == 0, bare_cli.err
+    assert "2 unchanged" in bare_cli.out
+    assert {one["owner"] for one in jobs(bare_cli).values()} == {owner("", here / "mine")}
 
 
-def test_a_moved_crontab_keeps_its_jobs_and_a_copy_does_not_run_twice(cli, here):
-    assert cli("import", "crontab", "mine", "-o", "table") == 0
-    first = jobs(cli)
+def test_a_moved_crontab_keeps_its_jobs_and_a_copy_does_not_run_twice(bare_cli, here):
+    assert bare_cli("import", "crontab", "mine", "-o", "table") == 0
+    first = jobs(bare_cli)
     (here / "mine").rename(here / "moved")
-    assert cli("import", "crontab", "moved", "--no-notes") == 6
+    assert bare_cli("import", "crontab", "moved", "--no-notes") == 6
     imported = "`every-night` and 1 other job were imported from the same crontab as"
-    assert f"{imported} {owner('', here / 'mine')}" in cli.err
-    assert "add --take-over; to run both copies, add --no-take-over" in cli.err
-    assert cli("import", "crontab", "moved", "--take-over", "-o", "table") == 0
-    assert "0 added, 2 changed" in cli.out
-    moved = jobs(cli)
+    assert f"{imported} {owner('', here / 'mine')}" in bare_cli.err
+    assert "add --take-over; to run both copies, add --no-take-over" in bare_cli.err
+    assert bare_cli("import", "crontab", "moved", "--take-over", "-o", "table") == 0
+    assert "0 added, 2 changed" in bare_cli.out
+    moved = jobs(bare_cli)
     assert {one["owner"] for one in moved.values()} == {owner("", here / "moved")}
     assert {one["id"] for one in moved.values()} == {one["id"] for one in first.values()}
     (here / "copy").write_text(MINE)
     for _ in range(2):
-        assert cli("import", "crontab", "copy", "--no-take-over", "-o", "table") == 0
-    assert "2 unchanged" in cli.out
-    assert len(jobs(cli)) == 4
+        assert bare_cli("import", "crontab", "copy", "--no-take-over", "-o", "table") == 0
+    assert "2 unchanged" in bare_cli.out
+    assert len(jobs(bare_cli)) == 4
 
 
-def test_an_empty_crontab_removes_no_jobs_but_a_comment_does(cli, here, monkeypatch):
+def test_an_empty_crontab_removes_no_jobs_but_a_comment_does(bare_cli, here, monkeypatch):
     def prune(text):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
-        return cli("import", "crontab", "-", "--prune", "--yes", "-o", "table")
+        return bare_cli("import", "crontab", "-", "--prune", "--yes", "-o", "table")
 
     assert prune(MINE) == 0
     assert prune("\n") == 2
-    assert "stdin is empty: did the command before it fail?" in cli.err
-    assert len(jobs(cli)) == 2
+    assert "stdin is empty: did the command before it fail?" in bare_cli.err
+    assert len(jobs(bare_cli)) == 2
     assert prune("# none\n") == 0
-    assert jobs(cli) == {}
+    assert jobs(bare_cli) == {}
 
 
-def test_the_next_run_is_shown_however_far_away(cli, here):
+def test_the_next_run_is_shown_however_far_away(bare_cli, here):
     (here / "rare").write_text("0 4 29 2 * leap\n")
-    assert cli("import", "crontab", "rare", "--dry-run", "--tz", "UTC", "-o", "table") == 0
-    assert re.search(r"^add\tleap\t0 4 29 2 \*\t\d{4}-02-29T04:00:00Z$", cli.out, re.MULTILINE)
+    assert bare_cli("import", "crontab", "rare", "--dry-run", "--tz", "UTC", "-o", "table") == 0
+    assert re.search(r"^add\tleap\t0 4 29 2 \*\t\d{4}-02-29T04:00:00Z$", bare_cli.out, re.MULTILINE)
 
 
 def test_standard_input_of_a_command_arrives_as_cron_gives_it():
@@ -218,150 +223,153 @@ def test_standard_input_of_a_command_arrives_as_cron_gives_it():
     assert done.stdout == "a b.x\n100%\n"
 
 
-def test_bad_lines_stop_the_import_unless_they_are_to_be_skipped(cli, here):
+def test_bad_lines_stop_the_import_unless_they_are_to_be_skipped(bare_cli, here):
     (here / "bad").write_text("0 1 * * * good\n0 24 * * * bad\n")
-    assert cli("import", "crontab", "bad", "--no-notes") == 2
-    lines = cli.err.splitlines()
+    assert bare_cli("import", "crontab", "bad", "--no-notes") == 2
+    lines = bare_cli.err.splitlines()
     assert lines[0].startswith("error: bad:2: ")
     assert lines[1:3] == ["  0 24 * * * bad", "    ^"]
     assert "add --skip-bad" in lines[-1]
-    assert jobs(cli) == {}
-    assert cli("import", "crontab", "bad", "--skip-bad") == 0
-    assert set(jobs(cli)) == {"good"}
+    assert jobs(bare_cli) == {}
+    assert bare_cli("import", "crontab", "bad", "--skip-bad") == 0
+    assert set(jobs(bare_cli)) == {"good"}
 
 
-def test_a_line_with_a_typo_is_not_pruned(cli, here):
+def test_a_line_with_a_typo_is_not_pruned(bare_cli, here):
     (here / "typo").write_text("0 1 * * * good\n45 3 * * * other\n")
-    assert cli("import", "crontab", "typo") == 0
+    assert bare_cli("import", "crontab", "typo") == 0
     (here / "typo").write_text("0 1 * * * good\n65 3 * * * other\n")
-    assert cli("import", "crontab", "typo", "--skip-bad", "--prune", "--yes") == 0
-    assert "no job is removed" in cli.err
-    assert set(jobs(cli)) == {"good", "other"}
+    assert bare_cli("import", "crontab", "typo", "--skip-bad", "--prune", "--yes") == 0
+    assert "no job is removed" in bare_cli.err
+    assert set(jobs(bare_cli)) == {"good", "other"}
 
 
-def test_a_directory_is_read_as_etc_cron_d(cli, here):
+def test_a_directory_is_read_as_etc_cron_d(bare_cli, here):
     folder = here / "cron.d"
     folder.mkdir()
     (folder / "tool").write_text("0 1 * * * nobody /usr/bin/clean\n")
     (folder / "other").write_text("0 1 * * * nobody /usr/bin/clean\n")
     (folder / "tool.dpkg-old").write_text("0 1 * * * nobody gone\n")
-    assert cli("import", "crontab", "cron.d", "--as-node", "--overlap", "allow", "-o", "table") == 0
-    assert "note: tool.dpkg-old is skipped" in cli.err
-    stored = jobs(cli)
+    assert (
+        bare_cli("import", "crontab", "cron.d", "--as-node", "--overlap", "allow", "-o", "table")
+        == 0
+    )
+    assert "note: tool.dpkg-old is skipped" in bare_cli.err
+    stored = jobs(bare_cli)
     assert set(stored) == {"tool-clean", "other-clean"}
     assert stored["tool-clean"]["action"]["user"] is None
     assert stored["tool-clean"]["overlap"] == "allow"
     # A file of such a directory is a system crontab too, with names as before.
-    assert cli("import", "crontab", "cron.d/tool", "--as-node", "--dry-run") == 6
-    assert f"the same crontab as {owner('', folder)}" in cli.err
+    assert bare_cli("import", "crontab", "cron.d/tool", "--as-node", "--dry-run") == 6
+    assert f"the same crontab as {owner('', folder)}" in bare_cli.err
     again = ("import", "crontab", "cron.d/tool", "--as-node", "--take-over")
-    assert cli(*again) == 0
-    assert jobs(cli)["tool-clean"]["owner"] == owner("", folder / "tool")
+    assert bare_cli(*again) == 0
+    assert jobs(bare_cli)["tool-clean"]["owner"] == owner("", folder / "tool")
 
 
-def test_an_unknown_user_is_reported_with_the_line(cli, here):
+def test_an_unknown_user_is_reported_with_the_line(bare_cli, here):
     (here / "s").write_text("# x\n0 1 * * * no-such-user-1 tool\n")
-    assert cli("import", "crontab", "s", "--system") == 2
-    assert "s:2: " in cli.err
-    assert "no user 'no-such-user-1'" in cli.err
-    assert jobs(cli) == {}
+    assert bare_cli("import", "crontab", "s", "--system") == 2
+    assert "s:2: " in bare_cli.err
+    assert "no user 'no-such-user-1'" in bare_cli.err
+    assert jobs(bare_cli) == {}
 
 
 @pytest.mark.parametrize("text", ["", "# nothing\n"])
-def test_a_crontab_without_lines_is_refused(cli, here, text):
+def test_a_crontab_without_lines_is_refused(bare_cli, here, text):
     (here / "empty").write_text(text)
-    assert cli("import", "crontab", "empty") == 2
-    assert "has no lines to import" in cli.err
+    assert bare_cli("import", "crontab", "empty") == 2
+    assert "has no lines to import" in bare_cli.err
 
 
-def test_a_line_for_the_boot_becomes_a_tag(cli, here):
+def test_a_line_for_the_boot_becomes_a_tag(bare_cli, here):
     (here / "boot").write_text("@reboot warm-up\n")
-    assert cli("import", "crontab", "boot") == 0
-    assert cli("job", "edit", "warm-up", "--tag", "@reboot", "--tag", "cache") == 0
-    assert cli("import", "crontab", "boot") == 0
-    job = jobs(cli)["warm-up"]
+    assert bare_cli("import", "crontab", "boot") == 0
+    assert bare_cli("job", "edit", "warm-up", "--tag", "@reboot", "--tag", "cache") == 0
+    assert bare_cli("import", "crontab", "boot") == 0
+    job = jobs(bare_cli)["warm-up"]
     assert (job["schedule"], job["tags"]) == (None, ["@reboot", "cache"])
     (here / "boot").write_text("@daily warm-up\n")
-    assert cli("import", "crontab", "boot") == 0
-    job = jobs(cli)["warm-up"]
+    assert bare_cli("import", "crontab", "boot") == 0
+    job = jobs(bare_cli)["warm-up"]
     assert (job["schedule"], job["tags"]) == ("@daily", ["cache"])
 
 
-def test_a_missing_file_is_reported(cli, here):
+def test_a_missing_file_is_reported(bare_cli, here):
     for args in (("import", "crontab", "none"), ("apply", "-f", "none.toml")):
-        assert cli(*args) == 2
-        assert "error: can't read none" in cli.err
+        assert bare_cli(*args) == 2
+        assert "error: can't read none" in bare_cli.err
 
 
 # --- apply and export ----------------------------------------------------------------------------
 
 
-def test_apply_plans_does_and_is_done(cli, here):
+def test_apply_plans_does_and_is_done(bare_cli, here):
     args = ("apply", "-f", "jobs.toml", "-o", "table")
-    assert cli(*args, "--plan") == 8
-    assert "+ default/nightly" in cli.out
-    assert "plan: 2 added, 0 changed, 0 removed, 0 unchanged" in cli.out
-    assert jobs(cli) == {}
-    assert cli(*args) == 0
-    assert "2 added" in cli.out
-    assert cli(*args, "--plan") == 0
-    assert cli.out == "plan: 0 added, 0 changed, 0 removed, 2 unchanged\n"
+    assert bare_cli(*args, "--plan") == 8
+    assert "+ default/nightly" in bare_cli.out
+    assert "plan: 2 added, 0 changed, 0 removed, 0 unchanged" in bare_cli.out
+    assert jobs(bare_cli) == {}
+    assert bare_cli(*args) == 0
+    assert "2 added" in bare_cli.out
+    assert bare_cli(*args, "--plan") == 0
+    assert bare_cli.out == "plan: 0 added, 0 changed, 0 removed, 2 unchanged\n"
 
 
-def test_a_plan_shows_fields_fire_times_and_load(cli, here):
-    cli("apply", "-f", "jobs.toml")
+def test_a_plan_shows_fields_fire_times_and_load(bare_cli, here):
+    bare_cli("apply", "-f", "jobs.toml")
     edited = FILE.replace("0 2 * * *", "CRON_TZ=Asia/Tokyo 0 4 * * *").split("[[jobs]]")
     (here / "jobs.toml").write_text("[[jobs]]".join(edited[:2]))
-    assert cli("apply", "-f", "jobs.toml", "--plan", "--days", "3", "-o", "table") == 8
-    assert '    schedule: "0 2 * * *" -> "CRON_TZ=Asia/Tokyo 0 4 * * *"' in cli.out
-    assert "3 removed, 3 new, 0 kept" in cli.out
-    assert "- default/hourly" in cli.out
-    assert "72 removed, 0 new, 0 kept" in cli.out
-    assert "starts per hour 1.04 -> 0.04, busiest minute" in cli.out
-    assert cli("apply", "-f", "jobs.toml", "--no-prune", "--json") == 0
-    assert json.loads(cli.out)["data"]["removed"] == 0
-    assert set(jobs(cli)) == {"nightly", "hourly"}
+    assert bare_cli("apply", "-f", "jobs.toml", "--plan", "--days", "3", "-o", "table") == 8
+    assert '    schedule: "0 2 * * *" -> "CRON_TZ=Asia/Tokyo 0 4 * * *"' in bare_cli.out
+    assert "3 removed, 3 new, 0 kept" in bare_cli.out
+    assert "- default/hourly" in bare_cli.out
+    assert "72 removed, 0 new, 0 kept" in bare_cli.out
+    assert "starts per hour 1.04 -> 0.04, busiest minute" in bare_cli.out
+    assert bare_cli("apply", "-f", "jobs.toml", "--no-prune", "--json") == 0
+    assert json.loads(bare_cli.out)["data"]["removed"] == 0
+    assert set(jobs(bare_cli)) == {"nightly", "hourly"}
 
 
 @pytest.mark.parametrize("form", ["toml", "yaml", "json"])
-def test_what_is_exported_applies_to_nothing(cli, here, form, monkeypatch):
-    cli("import", "crontab", "mine")
-    cli("apply", "-f", "jobs.toml")
+def test_what_is_exported_applies_to_nothing(bare_cli, here, form, monkeypatch):
+    bare_cli("import", "crontab", "mine")
+    bare_cli("apply", "-f", "jobs.toml")
     data = '{"a": "\\u007f\\n\\"", "b": [1.5, true, {}]}'
     when = ("--every", "10m", "--start-at", "2030-01-01T00:00:00Z", "--disabled")
-    cli("job", "create", "rich", *when, "--data", data, "--", "printf", "%s\t\\", "'")
-    stored = jobs(cli)
+    bare_cli("job", "create", "rich", *when, "--data", data, "--", "printf", "%s\t\\", "'")
+    stored = jobs(bare_cli)
     assert len(stored) == 5
-    assert cli("export", "--format", form) == 0
-    (here / f"all.{form}").write_text(cli.out)
-    assert cli("apply", "-f", f"all.{form}", "--plan") == 0, cli.out
-    assert cli("export", "--owner", "shop", "--project", "default", "--format", form) == 0
-    text = cli.out
+    assert bare_cli("export", "--format", form) == 0
+    (here / f"all.{form}").write_text(bare_cli.out)
+    assert bare_cli("apply", "-f", f"all.{form}", "--plan") == 0, bare_cli.out
+    assert bare_cli("export", "--owner", "shop", "--project", "default", "--format", form) == 0
+    text = bare_cli.out
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
-    assert cli("apply", "-f", "-", "--plan") == 0
-    assert jobs(cli) == stored
+    assert bare_cli("apply", "-f", "-", "--plan") == 0
+    assert jobs(bare_cli) == stored
 
 
 @pytest.mark.parametrize("name", ["jobs.yaml", "jobs.json", "jobs.toml"])
-def test_an_export_can_be_applied_whatever_the_file_is_named(cli, here, name):
+def test_an_export_can_be_applied_whatever_the_file_is_named(bare_cli, here, name):
     for jobs_now in (0, 1):
-        assert cli("export") == 0
-        (here / name).write_text(cli.out)
-        assert cli("apply", "-f", name, "-o", "table") == 0, cli.err
-        assert f"{jobs_now} unchanged" in cli.out
-        cli("job", "create", "x", "--every", "1h", "--", "true")
+        assert bare_cli("export") == 0
+        (here / name).write_text(bare_cli.out)
+        assert bare_cli("apply", "-f", name, "-o", "table") == 0, bare_cli.err
+        assert f"{jobs_now} unchanged" in bare_cli.out
+        bare_cli("job", "create", "x", "--every", "1h", "--", "true")
 
 
-def test_a_fresh_store_gets_what_was_exported(cli, here, tmp_path, monkeypatch):
-    cli("apply", "-f", "jobs.toml")
-    cli("export")
+def test_a_fresh_store_gets_what_was_exported(bare_cli, here, tmp_path, monkeypatch):
+    bare_cli("apply", "-f", "jobs.toml")
+    bare_cli("export")
     other = tmp_path / "other"
     other.mkdir()
-    (other / "all.toml").write_text(cli.out)
+    (other / "all.toml").write_text(bare_cli.out)
     monkeypatch.chdir(other)
-    cli("init")
-    assert cli("apply", "-f", "all.toml") == 0
-    assert set(jobs(cli)) == {"nightly", "hourly"}
+    bare_cli("init")
+    assert bare_cli("apply", "-f", "all.toml") == 0
+    assert set(jobs(bare_cli)) == {"nightly", "hourly"}
 
 
 @pytest.mark.parametrize(
@@ -380,18 +388,18 @@ def test_a_fresh_store_gets_what_was_exported(cli, here, tmp_path, monkeypatch):
         ("a.toml", FILE.replace("0 2 *", "0 24 *"), "a.toml, line 5: job `nightly`"),
     ],
 )
-def test_a_bad_file_is_reported_with_the_position(cli, here, name, text, expected):
+def test_a_bad_file_is_reported_with_the_position(bare_cli, here, name, text, expected):
     (here / name).write_text(text)
-    assert cli("apply", "-f", name) == 2
-    assert expected in cli.err
-    assert jobs(cli) == {}
+    assert bare_cli("apply", "-f", name) == 2
+    assert expected in bare_cli.err
+    assert jobs(bare_cli) == {}
 
 
-def test_each_problem_of_a_file_has_its_own_line_and_hint(cli, here):
+def test_each_problem_of_a_file_has_its_own_line_and_hint(bare_cli, here):
     bad = FILE.replace("0 2 *", "0 25 *").replace("@hourly", "@hourlyy")
     (here / "bad.toml").write_text(bad)
-    assert cli("apply", "-f", "bad.toml") == 2
-    assert cli.err.splitlines() == [
+    assert bare_cli("apply", "-f", "bad.toml") == 2
+    assert bare_cli.err.splitlines() == [
         "error: 2 problems; nothing was changed",
         "  bad.toml, line 5: job `nightly`: schedule: the hour field has 25 (at position 2)",
         "    use 0 to 23",
@@ -411,46 +419,48 @@ def test_each_problem_of_a_file_has_its_own_line_and_hint(cli, here):
         ("owner\n", "see https://toml.io"),
     ],
 )
-def test_the_hint_fits_the_error_in_toml(cli, here, text, hint):
+def test_the_hint_fits_the_error_in_toml(bare_cli, here, text, hint):
     (here / "bad.toml").write_text(text)
-    assert cli("apply", "-f", "bad.toml") == 2
-    assert f"hint: {hint}" in cli.err
+    assert bare_cli("apply", "-f", "bad.toml") == 2
+    assert f"hint: {hint}" in bare_cli.err
 
 
-def test_apply_without_a_terminal_removes_nothing_without_confirmation(cli, here):
-    assert cli("apply", "-f", "jobs.toml") == 0
+def test_apply_without_a_terminal_removes_nothing_without_confirmation(bare_cli, here):
+    assert bare_cli("apply", "-f", "jobs.toml") == 0
     (here / "none.toml").write_text('owner = "shop"\njobs = []\n')
-    assert cli("apply", "-f", "none.toml") == 2
+    assert bare_cli("apply", "-f", "none.toml") == 2
     removal = "Remove 2 jobs with all runs?"
-    assert cli.err.splitlines() == [
+    assert bare_cli.err.splitlines() == [
         "- default/nightly",
         "- default/hourly",
         f"error: confirmation needed, but this is not a terminal: {removal}",
         "hint: add --yes",
     ]
-    assert set(jobs(cli)) == {"nightly", "hourly"}
-    assert cli("apply", "-f", "none.toml", "--yes") == 0
-    assert jobs(cli) == {}
+    assert set(jobs(bare_cli)) == {"nightly", "hourly"}
+    assert bare_cli("apply", "-f", "none.toml", "--yes") == 0
+    assert jobs(bare_cli) == {}
 
 
-def test_prune_needs_an_owner(cli, here):
+def test_prune_needs_an_owner(bare_cli, here):
     (here / "a.yaml").write_text("jobs: []")
-    assert cli("apply", "-f", "a.yaml", "--prune") == 2
-    assert "--prune needs an owner" in cli.err
+    assert bare_cli("apply", "-f", "a.yaml", "--prune") == 2
+    assert "--prune needs an owner" in bare_cli.err
 
 
-def test_export_as_crontab_names_what_cron_can_not_do(cli, here):
-    cli("import", "crontab", "mine", "--tz", "Europe/Stockholm")
-    cli("job", "create", "odd", "--every", "7m", "--", "true")
-    assert cli("export", "--crontab") == 0
-    assert "# omitted: odd: cron doesn't support the schedule `@every 7m`" in cli.out
-    assert "CRON_TZ=Europe/Stockholm" in cli.out
-    again = parse_crontab(cli.out, Source(name="again"))
+def test_export_as_crontab_names_what_cron_can_not_do(bare_cli, here):
+    bare_cli("import", "crontab", "mine", "--tz", "Europe/Stockholm")
+    bare_cli("job", "create", "odd", "--every", "7m", "--", "true")
+    assert bare_cli("export", "--crontab") == 0
+    assert "# omitted: odd: cron doesn't support the schedule `@every 7m`" in bare_cli.out
+    assert "CRON_TZ=Europe/Stockholm" in bare_cli.out
+    again = parse_crontab(bare_cli.out, Source(name="again"))
     assert again.errors == ()
     assert [one.schedule for one in again.entries] == ["30 2 * * *", "0 9 * * 1-5"]
     assert again.entries[1].stdin == "Good morning\n100%\n"
     if shutil.which("crontab"):
-        done = subprocess.run(["crontab", "-n", "-"], input=cli.out, text=True, capture_output=True)
+        done = subprocess.run(
+            ["crontab", "-n", "-"], input=bare_cli.out, text=True, capture_output=True
+        )
         assert "error" not in done.stderr
 
 

@@ -135,11 +135,11 @@ def test_lines_of_toml(read):
 
 
 @pytest.fixture
-def apply(ready, tmp_path):
+def apply(cli, tmp_path):
     def apply(*jobs):
         listed = "".join(f"- {{{job}, {RUN}}}\n" for job in jobs)
         (tmp_path / "a.yaml").write_text(f"owner: shop\njobs:\n{listed}")
-        return ready("apply", "-f", "a.yaml", "-o", "table")
+        return cli("apply", "-f", "a.yaml", "-o", "table")
 
     return apply
 
@@ -150,46 +150,46 @@ def stored(cli):
 
 
 @pytest.mark.slow
-def test_an_error_names_file_line_and_key_and_nothing_is_applied(ready, apply):
+def test_an_error_names_file_line_and_key_and_nothing_is_applied(cli, apply):
     assert apply("name: a, data: NO", "name: b, overlap: never") == 2
-    assert "a.yaml, line 4: job `b`: overlap" in ready.err
-    assert "warning: a.yaml, line 3: `data: NO` is read as false" in ready.err
-    assert stored(ready) == {}
+    assert "a.yaml, line 4: job `b`: overlap" in cli.err
+    assert "warning: a.yaml, line 3: `data: NO` is read as false" in cli.err
+    assert stored(cli) == {}
 
 
 @pytest.mark.slow
-def test_renamed_jobs_keep_their_identity(ready, apply):
+def test_renamed_jobs_keep_their_identity(cli, apply):
     assert apply("name: a", "name: b, then: [{job: a}]") == 0
-    before = stored(ready)
+    before = stored(cli)
     assert apply("name: x, renamed_from: a", "name: b, then: [{job: a}]") == 2
-    assert "line 4: job `b`: then" in ready.err
+    assert "line 4: job `b`: then" in cli.err
     assert apply("name: x, renamed_from: a", "name: y, renamed_from: a", "name: b") == 2
     assert apply("name: x, renamed_from: a", "name: a", "name: b") == 2
     assert apply("name: b, renamed_from: a") == 2
     renamed = ("name: x, renamed_from: a", "name: y, renamed_from: b, then: [{job: x}]")
-    assert apply(*renamed) == 0, ready.err
-    assert "0 added, 2 changed, 0 removed" in ready.out
-    ids = {name: job["id"] for name, job in stored(ready).items()}
+    assert apply(*renamed) == 0, cli.err
+    assert "0 added, 2 changed, 0 removed" in cli.out
+    ids = {name: job["id"] for name, job in stored(cli).items()}
     assert ids == {"x": before["a"]["id"], "y": before["b"]["id"]}
     assert apply(*renamed, "name: z, renamed_from: unknown") == 0
-    assert "1 added, 0 changed, 0 removed, 2 unchanged" in ready.out
+    assert "1 added, 0 changed, 0 removed, 2 unchanged" in cli.out
 
 
 @pytest.mark.slow
-def test_the_time_zone_of_the_server_is_the_default(ready, apply, tmp_path, monkeypatch):
+def test_the_time_zone_of_the_server_is_the_default(cli, apply, tmp_path, monkeypatch):
     monkeypatch.setenv("EVERBELL_SERVER_TIMEZONE", "Asia/Tokyo")
-    assert apply("name: a", "name: b, timezone: UTC") == 0, ready.err
-    assert ready("job", "create", "c", "--", "true") == 0
-    zones = {name: job["timezone"] for name, job in stored(ready).items()}
+    assert apply("name: a", "name: b, timezone: UTC") == 0, cli.err
+    assert cli("job", "create", "c", "--", "true") == 0
+    zones = {name: job["timezone"] for name, job in stored(cli).items()}
     assert zones == {"a": "Asia/Tokyo", "b": "UTC", "c": "Asia/Tokyo"}
-    assert ready("job", "create", "d", "--at", "tomorrow 09:00", "--", "true") == 0, ready.err
-    assert stored(ready)["d"]["next_run"].endswith("T00:00:00Z")
-    assert ready("export", "--format", "yaml") == 0
-    (tmp_path / "all.yaml").write_text(ready.out)
-    assert ready("apply", "-f", "all.yaml", "--plan", "--take-over") == 0, ready.out
+    assert cli("job", "create", "d", "--at", "tomorrow 09:00", "--", "true") == 0, cli.err
+    assert stored(cli)["d"]["next_run"].endswith("T00:00:00Z")
+    assert cli("export", "--format", "yaml") == 0
+    (tmp_path / "all.yaml").write_text(cli.out)
+    assert cli("apply", "-f", "all.yaml", "--plan", "--take-over") == 0, cli.out
     monkeypatch.setenv("EVERBELL_SERVER_TIMEZONE", "Asia/Tokio")
-    assert ready("job", "list") == 2
-    assert "`server.timezone`" in ready.err
+    assert cli("job", "list") == 2
+    assert "`server.timezone`" in cli.err
 
 
 @pytest.mark.parametrize(

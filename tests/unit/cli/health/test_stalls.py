@@ -18,8 +18,7 @@ def sql(statement, *values):
 
 
 @pytest.mark.parametrize("is_readable", [True, False])
-def test_every_command_shows_a_stalled_job(ready, is_readable):
-    cli = ready
+def test_every_command_shows_a_stalled_job(cli, is_readable):
     assert cli("job", "create", "fine", "--every", "1h", "--", "true") == 0
     assert cli("job", "create", "stuck", "--every", "1h", "--", "true") == 0
     sql("UPDATE jobs SET next_slot_us = ? WHERE name = 'stuck'", int((time.time() - 700) * 1e6))
@@ -37,8 +36,7 @@ def test_every_command_shows_a_stalled_job(ready, is_readable):
     assert data(cli)["stalled"] == []
 
 
-def test_a_retry_keeps_the_slot_and_fills_it(ready):
-    cli = ready
+def test_a_retry_keeps_the_slot_and_fills_it(cli):
     assert cli("job", "create", "a", "--cron", "* * * * *", "--", "true") == 0
     fill = ("backfill", "a", "--from", "5m ago", "--max", "1", "--json")
     assert cli(*fill, "--yes") == 0
@@ -55,24 +53,24 @@ def test_a_retry_keeps_the_slot_and_fills_it(ready):
     assert data(cli)["done"] == 1
 
 
-def test_a_hold_warns_about_pending_retries_unless_it_pauses_them(ready):
-    assert ready("job", "create", "a", "--", "true") == 0
-    assert ready("job", "run", "a") == 0
+def test_a_hold_warns_about_pending_retries_unless_it_pauses_them(cli):
+    assert cli("job", "create", "a", "--", "true") == 0
+    assert cli("job", "run", "a") == 0
     sql("UPDATE runs SET state = 'claimed', attempt = 2")
-    assert ready("hold", "job", "a") == 0
-    assert "1 retry is pending" in ready.err
-    assert ready("hold", "all", "--pause-retries") == 0
-    assert "pending" not in ready.err
-    assert ready("hold", "list", "--json") == 0
-    assert [one["pause_retries"] for one in data(ready)] == [False, True]
+    assert cli("hold", "job", "a") == 0
+    assert "1 retry is pending" in cli.err
+    assert cli("hold", "all", "--pause-retries") == 0
+    assert "pending" not in cli.err
+    assert cli("hold", "list", "--json") == 0
+    assert [one["pause_retries"] for one in data(cli)] == [False, True]
 
 
 @pytest.fixture
-def chain(ready):
-    assert ready("job", "create", "load", "--", "true") == 0
-    assert ready("job", "create", "extract", "--then", "load", "--", "true") == 0
-    assert ready("alert", "create", "pager", "--to", "https://example.com/", "--job", "load") == 0
-    return ready
+def chain(cli):
+    assert cli("job", "create", "load", "--", "true") == 0
+    assert cli("job", "create", "extract", "--then", "load", "--", "true") == 0
+    assert cli("alert", "create", "pager", "--to", "https://example.com/", "--job", "load") == 0
+    return cli
 
 
 def test_a_renamed_job_keeps_its_chains_and_alerts(chain):
@@ -92,13 +90,13 @@ def test_delete_and_doctor_name_what_refers_to_a_job(chain):
     assert " ".join(chain.out.split()).count("refers to job `load`, which doesn't exist") == 2
 
 
-def test_apply_names_what_refers_to_a_job_that_it_removes(ready, tmp_path):
+def test_apply_names_what_refers_to_a_job_that_it_removes(cli, tmp_path):
     def apply(name):
         job = {"name": name, "action": {"kind": "command", "argv": ["true"]}}
         (tmp_path / "jobs.json").write_text(json.dumps({"owner": "git", "jobs": [job]}))
-        assert ready("apply", "-f", "jobs.json", "--yes") == 0, ready.err
+        assert cli("apply", "-f", "jobs.json", "--yes") == 0, cli.err
 
     apply("load")
-    assert ready("job", "create", "extract", "--then", "load", "--", "true") == 0
+    assert cli("job", "create", "extract", "--then", "load", "--", "true") == 0
     apply("ingest")
-    assert "`load` is removed, but `extract` still refers to it" in ready.out + ready.err
+    assert "`load` is removed, but `extract` still refers to it" in cli.out + cli.err

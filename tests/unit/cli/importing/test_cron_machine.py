@@ -55,9 +55,9 @@ def imported(cli, text, *words):
         (CRONIE, {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin"}),
     ],
 )
-def test_a_job_gets_the_variables_of_this_machines_cron(ready, machine, texts, expected):
+def test_a_job_gets_the_variables_of_this_machines_cron(cli, machine, texts, expected):
     machine(texts)
-    (first, second), said = imported(ready, "@daily env\nhttps_proxy=own\n@daily true\n")
+    (first, second), said = imported(cli, "@daily env\nhttps_proxy=own\n@daily true\n")
     env = {"SHELL": "/bin/sh", "HOME": ME.pw_dir, "LOGNAME": ME.pw_name, "USER": ME.pw_name}
     assert first["action"]["env"] == env | expected | {"https_proxy": "http://p:3128"}
     assert second["action"]["env"]["https_proxy"] == "own"
@@ -75,9 +75,9 @@ def test_a_job_gets_the_variables_of_this_machines_cron(ready, machine, texts, e
         ("MAILFROM=a@example.com\n@daily true", (), "MAILFROM is ignored"),
     ],
 )
-def test_what_a_job_will_lack_is_a_warning(ready, machine, line, words, warning):
+def test_what_a_job_will_lack_is_a_warning(cli, machine, line, words, warning):
     machine(DEBIAN | {"etc/security/pam_env.conf": "# a comment\nPAGER DEFAULT=less\n"})
-    assert warning in imported(ready, f"{line}\n", *words)[1]
+    assert warning in imported(cli, f"{line}\n", *words)[1]
 
 
 @pytest.mark.parametrize(
@@ -102,25 +102,25 @@ def test_a_line_with_a_stray_character_is_not_blamed_on_seconds():
 
 
 @pytest.mark.system  # it checks more as root
-def test_the_files_of_the_spool_are_the_crontabs_of_their_users(ready):
+def test_the_files_of_the_spool_are_the_crontabs_of_their_users(cli):
     spool = Path("spool/cron/crontabs")
     spool.mkdir(parents=True)
     for user in ("daemon", "nobody", "tmp.Xy12"):
         (spool / user).write_text(f"@daily echo {user}\n")
-    assert ready("import", "crontab", "spool/cron", "--run-on", "host=web1") == 0
-    assert ready("job", "list", "--json") == 0
-    users = [job["action"]["user"] for job in json.loads(ready.out)["data"]]
+    assert cli("import", "crontab", "spool/cron", "--run-on", "host=web1") == 0
+    assert cli("job", "list", "--json") == 0
+    users = [job["action"]["user"] for job in json.loads(cli.out)["data"]]
     assert users == ([ME.pw_name] * 2 if os.getuid() else ["daemon", "nobody"])
 
 
-def test_a_system_file_that_cron_refuses_is_not_imported(ready, monkeypatch):
+def test_a_system_file_that_cron_refuses_is_not_imported(cli, monkeypatch):
     monkeypatch.setattr(files, "ETC", Path.cwd())
     Path("cron.d").mkdir()
     Path("cron.d/open").write_text("@daily root true\n")
     Path("cron.d/open").chmod(0o666)
     for name in ("cron.d", "cron.d/open"):
-        assert ready("import", "crontab", name) == 2
-        assert "a user other than root can write it" in ready.err
+        assert cli("import", "crontab", name) == 2
+        assert "a user other than root can write it" in cli.err
 
 
 LINES = """\
@@ -137,27 +137,24 @@ GREETING=""
 
 @pytest.mark.parametrize("texts", [DEBIAN, UBUNTU])
 @pytest.mark.parametrize("is_system", [False, True])
-def test_import_and_export_give_the_same_lines(ready, machine, texts, is_system):
+def test_import_and_export_give_the_same_lines(cli, machine, texts, is_system):
     machine(texts)
     text = LINES.format(user=f"{ME.pw_name} " * is_system)
-    imported(ready, text, *["--system"] * is_system)
-    assert (
-        ready("export", "--crontab", *(["--system"] if is_system else ["--user", ME.pw_name])) == 0
-    )
-    assert [it for it in ready.out.splitlines()[2:] if it] == text.splitlines()
+    imported(cli, text, *["--system"] * is_system)
+    assert cli("export", "--crontab", *(["--system"] if is_system else ["--user", ME.pw_name])) == 0
+    assert [it for it in cli.out.splitlines()[2:] if it] == text.splitlines()
 
 
-def test_an_export_keeps_users_and_variables_apart(ready):
+def test_an_export_keeps_users_and_variables_apart(cli):
     here = ("--run-on", f"host={socket.gethostname()}")
-    imported(ready, "TOKEN=a\nPATH=/opt\n@daily daemon first\n", "--system", *here)
+    imported(cli, "TOKEN=a\nPATH=/opt\n@daily daemon first\n", "--system", *here)
     assert (
-        ready("job", "create", "other", "--cron", "@daily", "--env", "LOGNAME=root", "--", "ls")
-        == 0
+        cli("job", "create", "other", "--cron", "@daily", "--env", "LOGNAME=root", "--", "ls") == 0
     )
-    assert ready("export", "--crontab", "--system") == 0
-    assert ready.out.endswith(
+    assert cli("export", "--crontab", "--system") == 0
+    assert cli.out.endswith(
         f"PATH=/usr/bin:/bin\n# other\n@daily {ME.pw_name} unset TOKEN; LOGNAME=root ls\n"
     )
-    assert ready("export", "--crontab", "--user", "daemon") == 0
-    assert ready.out.endswith("\nPATH=/opt\nTOKEN=a\n@daily first\n")
-    assert (ready("export", "--crontab", "--user", "nobody"), ready.out) == (2, "")
+    assert cli("export", "--crontab", "--user", "daemon") == 0
+    assert cli.out.endswith("\nPATH=/opt\nTOKEN=a\n@daily first\n")
+    assert (cli("export", "--crontab", "--user", "nobody"), cli.out) == (2, "")

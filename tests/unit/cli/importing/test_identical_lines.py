@@ -44,14 +44,14 @@ main(sys.argv[2:])
 
 
 @pytest.fixture
-def machine(ready, cron_root, tmp_path, monkeypatch):
+def machine(cli, cron_root, tmp_path, monkeypatch):
     """A machine with Debian's cron, whose service is the working directory."""
     monkeypatch.setattr(import_machine, "_runner", lambda *_: {"roles": ["worker"]})
     service = service_unit.NODE._replace(unit=cron_root / "no.service", home=tmp_path)
     monkeypatch.setattr(service_unit, "NODE", service)
     monkeypatch.setattr(service_uninstall_plan, "_stop_steps", lambda *_, **__: [])
     monkeypatch.setattr(service_uninstall_plan, "_remove_steps", lambda *_, **__: [])
-    machine = fake_machine(ready, cron_root, monkeypatch)
+    machine = fake_machine(cli, cron_root, monkeypatch)
     machine.install("debian")
     return machine
 

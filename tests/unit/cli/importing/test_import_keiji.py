@@ -45,20 +45,20 @@ def home(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def jobs(cli, home):
+def jobs(bare_cli, home):
     """Return the stored jobs by name."""
-    assert cli("init", ".") == 0
+    assert bare_cli("init", ".") == 0
 
     def listed():
-        assert cli("job", "list", "--json") == 0
-        return {job["name"]: job for job in json.loads(cli.out)["data"]}
+        assert bare_cli("job", "list", "--json") == 0
+        return {job["name"]: job for job in json.loads(bare_cli.out)["data"]}
 
     return listed
 
 
-def test_tasks_become_jobs_with_the_same_ids(cli, home, jobs):
-    assert cli("import", "keiji") == 0
-    assert "`broken` failed in keiji, so its job is disabled" in cli.err
+def test_tasks_become_jobs_with_the_same_ids(bare_cli, home, jobs):
+    assert bare_cli("import", "keiji") == 0
+    assert "`broken` failed in keiji, so its job is disabled" in bare_cli.err
     found = jobs()
     assert {name: (job["schedule"], job["enabled"]) for name, job in found.items()} == {
         "pull": ("@every 5m", True),
@@ -72,23 +72,23 @@ def test_tasks_become_jobs_with_the_same_ids(cli, home, jobs):
     assert pull["description"] == "fetches"
 
 
-def test_a_second_import_changes_nothing_even_after_a_job_was_renamed(cli, jobs):
-    assert cli("import", "keiji") == 0
-    assert cli("job", "edit", "pull", "--name", "fetch") == 0
-    assert cli("import", "keiji") == 0
-    assert "4 unchanged" in cli.out
+def test_a_second_import_changes_nothing_even_after_a_job_was_renamed(bare_cli, jobs):
+    assert bare_cli("import", "keiji") == 0
+    assert bare_cli("job", "edit", "pull", "--name", "fetch") == 0
+    assert bare_cli("import", "keiji") == 0
+    assert "4 unchanged" in bare_cli.out
     assert set(jobs()) == {"fetch", "weekly", "broken", "off"}
 
 
-def test_a_dry_run_stores_nothing(cli, jobs):
-    assert cli("import", "keiji", "--dry-run", "--tz", "UTC") == 0
-    assert "pull" in cli.out
+def test_a_dry_run_stores_nothing(bare_cli, jobs):
+    assert bare_cli("import", "keiji", "--dry-run", "--tz", "UTC") == 0
+    assert "pull" in bare_cli.out
     assert jobs() == {}
 
 
-def test_a_database_that_is_missing_or_something_else(cli, jobs, tmp_path):
-    assert cli("import", "keiji", "nowhere.db") == 2
-    assert "can't read nowhere.db" in cli.err
+def test_a_database_that_is_missing_or_something_else(bare_cli, jobs, tmp_path):
+    assert bare_cli("import", "keiji", "nowhere.db") == 2
+    assert "can't read nowhere.db" in bare_cli.err
     assert not (tmp_path / "nowhere.db").exists()
 
 
@@ -103,7 +103,7 @@ def test_an_unknown_schedule_is_an_error():
         job_body({**task, "schedule": "every now and then"}, "UTC")
 
 
-def test_a_file_whose_name_begins_like_a_url_is_read_as_a_file(ready, tmp_path):
+def test_a_file_whose_name_begins_like_a_url_is_read_as_a_file(cli, tmp_path):
     (tmp_path / "postgres.db").touch()
-    assert ready("import", "keiji", "postgres.db") == 2
-    assert "no such table" in ready.err
+    assert cli("import", "keiji", "postgres.db") == 2
+    assert "no such table" in cli.err

@@ -20,8 +20,8 @@ pytestmark = pytest.mark.requires("root")
 
 
 @pytest.fixture
-def machine(ready, cron_root, monkeypatch):
-    return fake_machine(ready, cron_root, monkeypatch)
+def machine(cli, cron_root, monkeypatch):
+    return fake_machine(cli, cron_root, monkeypatch)
 
 
 @pytest.fixture

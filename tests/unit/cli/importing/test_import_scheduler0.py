@@ -52,18 +52,21 @@ def listed(cli, what, *options):
     return json.loads(cli.out)["data"]
 
 
-def test_projects_jobs_and_api_keys_are_imported(cli, directory):
-    assert cli("init", ".") == 0
-    assert cli("import", "scheduler0", directory, "--dry-run") == 0
-    assert "plan: 3 added" in cli.out
-    assert (listed(cli, "job"), len(listed(cli, "project"))) == ([], 1)
+def test_projects_jobs_and_api_keys_are_imported(bare_cli, directory):
+    assert bare_cli("init", ".") == 0
+    assert bare_cli("import", "scheduler0", directory, "--dry-run") == 0
+    assert "plan: 3 added" in bare_cli.out
+    assert (listed(bare_cli, "job"), len(listed(bare_cli, "project"))) == ([], 1)
 
-    assert cli("import", "scheduler0", directory, "--tz", "Asia/Tokyo") == 0
-    assert "3 added" in cli.out
-    assert "not imported: `scheduler0-3`: action/url does not begin with http" in cli.err
-    assert "`scheduler0-2`: Scheduler0 reads `*/5 * * * *` with seconds first, so it is" in cli.err
-    assert "1 API key added" in cli.err
-    jobs = {job["name"]: job for job in listed(cli, "job")}
+    assert bare_cli("import", "scheduler0", directory, "--tz", "Asia/Tokyo") == 0
+    assert "3 added" in bare_cli.out
+    assert "not imported: `scheduler0-3`: action/url does not begin with http" in bare_cli.err
+    assert (
+        "`scheduler0-2`: Scheduler0 reads `*/5 * * * *` with seconds first, so it is"
+        in bare_cli.err
+    )
+    assert "1 API key added" in bare_cli.err
+    jobs = {job["name"]: job for job in listed(bare_cli, "job")}
     assert {
         name: (job["project"], job["schedule"], job["timezone"]) for name, job in jobs.items()
     } == {
@@ -74,21 +77,21 @@ def test_projects_jobs_and_api_keys_are_imported(cli, directory):
     first = jobs["scheduler0-1"]
     assert (first["data"], first["callback_url"]) == ('{"a": 1}', URL)
     assert (first["action"]["batch"], first["action"]["format"]) == (True, "scheduler0")
-    *_, credential = listed(cli, "credential")
+    *_, credential = listed(bare_cli, "credential")
     assert (credential["api_key"], credential["scopes"]) == (KEY, ["read", "run", "write"])
 
 
-def test_a_second_import_changes_nothing_even_after_a_job_was_renamed(cli, directory):
-    assert cli("init", ".") == 0
-    assert cli("import", "scheduler0", directory) == 0
-    assert cli("job", "edit", "scheduler0-1", "--name", "calendar") == 0
-    assert cli("import", "scheduler0", directory) == 0
-    assert "0 added, 0 changed, 0 removed, 3 unchanged" in cli.out
-    assert "API key" not in cli.err
-    assert len(listed(cli, "job")) == 3
+def test_a_second_import_changes_nothing_even_after_a_job_was_renamed(bare_cli, directory):
+    assert bare_cli("init", ".") == 0
+    assert bare_cli("import", "scheduler0", directory) == 0
+    assert bare_cli("job", "edit", "scheduler0-1", "--name", "calendar") == 0
+    assert bare_cli("import", "scheduler0", directory) == 0
+    assert "0 added, 0 changed, 0 removed, 3 unchanged" in bare_cli.out
+    assert "API key" not in bare_cli.err
+    assert len(listed(bare_cli, "job")) == 3
 
 
-def test_a_directory_without_a_database(cli, tmp_path):
-    assert cli("init", ".") == 0
-    assert cli("import", "scheduler0", str(tmp_path / "nowhere")) == 2
-    assert "has no Scheduler0 database" in cli.err
+def test_a_directory_without_a_database(bare_cli, tmp_path):
+    assert bare_cli("init", ".") == 0
+    assert bare_cli("import", "scheduler0", str(tmp_path / "nowhere")) == 2
+    assert "has no Scheduler0 database" in bare_cli.err

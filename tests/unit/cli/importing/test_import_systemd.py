@@ -35,7 +35,7 @@ def imported(cli, *words):
     return {job["name"]: job for job in json.loads(cli.out)["data"]}, said
 
 
-def test_a_timer_becomes_a_job_and_the_rest_is_listed(ready):
+def test_a_timer_becomes_a_job_and_the_rest_is_listed(cli):
     file = write("env", '# a comment\nDB="shop one"\n')
     units(
         "OnCalendar=Mon..Fri 02:00 Europe/Berlin\nRandomizedDelaySec=10min\nWakeSystem=yes",
@@ -43,7 +43,7 @@ def test_a_timer_becomes_a_job_and_the_rest_is_listed(ready):
         "ExecStart=/bin/dump \\\n# a comment\n  ${DB} %N\nTimeoutStartSec=1h\n"
         "Nice=5\nProtectHome=yes\nStandardOutput=journal\n[Unit]\nConditionACPower=true",
     )
-    jobs, said = imported(ready)
+    jobs, said = imported(cli)
     job, action = jobs["dump"], jobs["dump"]["action"]
     assert (job["schedule"], job["timezone"]) == ("0 2 * * mon-fri", "Europe/Berlin")
     assert (job["jitter"], job["timeout"], job["misfire"]["window"]) == (600, 3600, 300)
@@ -70,17 +70,17 @@ def test_a_timer_becomes_a_job_and_the_rest_is_listed(ready):
         ),
     ],
 )
-def test_arguments_are_read_as_systemd_reads_them(ready, line, arguments):
+def test_arguments_are_read_as_systemd_reads_them(cli, line, arguments):
     units(service=f"Environment=ONE=one 'TWO=two two'\nExecStart=/bin/echo {line}")
-    assert imported(ready)[0]["dump"]["action"]["argv"][1:] == arguments
+    assert imported(cli)[0]["dump"]["action"]["argv"][1:] == arguments
 
 
-def test_several_steps_run_in_order_until_one_fails(ready):
+def test_several_steps_run_in_order_until_one_fails(cli):
     units(
         service="ExecStartPost=echo never\nExecStart=echo '$(id) `id`' ; /bin/false\n"
         "ExecStartPre=-/bin/false\nExecStartPre=:echo $HOME"
     )
-    script = imported(ready)[0]["dump"]["action"]["text"]
+    script = imported(cli)[0]["dump"]["action"]["text"]
     done = subprocess.run(["/bin/sh", "-c", script], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (1, "$HOME\n$(id) `id`\n")
 
@@ -100,13 +100,13 @@ def test_files_of_variables_are_read_as_systemd_reads_them():
         ("OnBootSec=1\nOnCalendar=daily\nOnCalendar=\nOnCalendar=hourly", ["0 * * * *"], []),
     ],
 )
-def test_each_kind_of_time_is_carried_over(ready, timer, schedules, tags):
+def test_each_kind_of_time_is_carried_over(cli, timer, schedules, tags):
     units(timer)
-    jobs, _ = imported(ready)
+    jobs, _ = imported(cli)
     assert ([it["schedule"] for it in jobs.values()], jobs["dump"]["tags"]) == (schedules, tags)
 
 
-def test_installed_timers_have_drop_ins_instances_and_a_state(ready, monkeypatch):
+def test_installed_timers_have_drop_ins_instances_and_a_state(cli, monkeypatch):
     bases = [Path("units", it).absolute() for it in ("etc", "lib")]
     monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", bases)
     monkeypatch.setattr(
@@ -121,7 +121,7 @@ def test_installed_timers_have_drop_ins_instances_and_a_state(ready, monkeypatch
     write(f"{etc}/dump@.timer.d/time.conf", "[Timer]\nOnCalendar=\nOnCalendar=03:00")
     write(f"{etc}/db-.service.d/a.conf", "[Service]\nExecStart=\nExecStart=/bin/other")
     Path("units", etc, "masked.timer").symlink_to("/dev/null")
-    jobs, _ = imported(ready, f"units/{lib}")
+    jobs, _ = imported(cli, f"units/{lib}")
     assert {
         it: (job["enabled"], job["schedule"], *job["action"]["argv"]) for it, job in jobs.items()
     } == {
@@ -129,35 +129,35 @@ def test_installed_timers_have_drop_ins_instances_and_a_state(ready, monkeypatch
         "dump-a-b": (True, "0 3 * * *", "/bin/dump", "a/b"),
     }
     Path("units", etc, "timers.target.wants/dump@a-b.timer").unlink()
-    assert imported(ready, "dump@a-b.timer")[0] == jobs, "disabling the timer leaves its job"
+    assert imported(cli, "dump@a-b.timer")[0] == jobs, "disabling the timer leaves its job"
 
 
-def test_importing_again_follows_the_timer_and_keeps_additions(ready):
+def test_importing_again_follows_the_timer_and_keeps_additions(cli):
     units("OnCalendar=Fri *-*-13")
-    assert imported(ready)[0]["dump"]["exclude"] == ["sun,mon,tue,wed,thu,sat"]
+    assert imported(cli)[0]["dump"]["exclude"] == ["sun,mon,tue,wed,thu,sat"]
     more = ("--exclude", "sun,mon,tue,wed,thu,sat", "--exclude", "--12-25", "--tag", "db")
-    assert ready("job", "edit", "dump", *more) == 0
+    assert cli("job", "edit", "dump", *more) == 0
     units("OnCalendar=daily\nPersistent=true")
-    jobs, _ = imported(ready)
+    jobs, _ = imported(cli)
     job = jobs["dump"]
     assert (job["exclude"], job["tags"], job["misfire"]["window"]) == (["--12-25"], ["db"], 604_800)
-    assert imported(ready)[0] == jobs
+    assert imported(cli)[0] == jobs
 
 
-def test_another_job_of_that_name_is_not_replaced(ready):
+def test_another_job_of_that_name_is_not_replaced(cli):
     units()
-    assert ready("job", "create", "dump", "--", "other") == 0
-    assert ready("import", "systemd", "units") != 0
-    assert "--prefix" in ready.err
-    assert set(imported(ready, "units/dump.service", "--prefix", "db")[0]) == {"dump", "db-dump"}
+    assert cli("job", "create", "dump", "--", "other") == 0
+    assert cli("import", "systemd", "units") != 0
+    assert "--prefix" in cli.err
+    assert set(imported(cli, "units/dump.service", "--prefix", "db")[0]) == {"dump", "db-dump"}
 
 
-def test_jobs_keep_the_user_of_their_service(ready):
+def test_jobs_keep_the_user_of_their_service(cli):
     units(service=f"{TRUE}\nUser=daemon")
     units(service=f"{TRUE}\nDynamicUser=yes", name="dynamic")
-    assert ready("import", "systemd", "units", "--run-on", "host=web1") == 0
-    assert ready("job", "list", "--json") == 0
-    assert [it["action"]["user"] for it in json.loads(ready.out)["data"]] == ["daemon", "nobody"]
+    assert cli("import", "systemd", "units", "--run-on", "host=web1") == 0
+    assert cli("job", "list", "--json") == 0
+    assert [it["action"]["user"] for it in json.loads(cli.out)["data"]] == ["daemon", "nobody"]
 
 
 @pytest.mark.parametrize(
@@ -180,36 +180,36 @@ def test_jobs_keep_the_user_of_their_service(ready):
     ],
 )
 @pytest.mark.system
-def test_a_bad_timer_stops_the_import_unless_it_is_skipped(ready, timer, service, said):
+def test_a_bad_timer_stops_the_import_unless_it_is_skipped(cli, timer, service, said):
     units(timer, service)
     units(name="good")
-    assert ready("import", "systemd", "units") == 2
-    assert said in ready.err
-    assert ready("job", "get", "good") != 0
-    assert list(imported(ready, "units", "--skip-bad")[0]) == ["good"]
+    assert cli("import", "systemd", "units") == 2
+    assert said in cli.err
+    assert cli("job", "get", "good") != 0
+    assert list(imported(cli, "units", "--skip-bad")[0]) == ["good"]
 
 
-def test_importing_a_renamed_job_again_warns_that_it_runs_twice(ready):
+def test_importing_a_renamed_job_again_warns_that_it_runs_twice(cli):
     units()
-    imported(ready)
-    assert ready("job", "edit", "dump", "--name", "nightly") == 0
-    assert "`nightly` has the same command and schedule as `dump`" in imported(ready)[1]
+    imported(cli)
+    assert cli("job", "edit", "dump", "--name", "nightly") == 0
+    assert "`nightly` has the same command and schedule as `dump`" in imported(cli)[1]
 
 
-def test_a_timer_without_a_time_names_its_unknown_settings(ready):
+def test_a_timer_without_a_time_names_its_unknown_settings(cli):
     units("OnCalender=daily")
-    assert ready("import", "systemd", "units") == 2
-    assert "not understood: OnCalender=" in ready.err
+    assert cli("import", "systemd", "units") == 2
+    assert "not understood: OnCalender=" in cli.err
 
 
-def test_good_exit_codes_are_carried_over_and_other_rules_stay(ready):
+def test_good_exit_codes_are_carried_over_and_other_rules_stay(cli):
     units(service=f"{TRUE}\nSuccessExitStatus=9\nSuccessExitStatus=\nSuccessExitStatus=24 TEMPFAIL")
-    jobs, said = imported(ready)
+    jobs, said = imported(cli)
     assert jobs["dump"]["expect"]["codes"] == [0, 24, 75]
     assert "SuccessExitStatus" not in said
-    assert ready("job", "edit", "dump", "--fail-on-text", "ERROR") == 0
+    assert cli("job", "edit", "dump", "--fail-on-text", "ERROR") == 0
     units(service=f"{TRUE}\nSuccessExitStatus=NOTRUNNING")
-    expect = imported(ready)[0]["dump"]["expect"]
+    expect = imported(cli)[0]["dump"]["expect"]
     assert (expect["codes"], expect["no_text"]) == ([0, 7], ["ERROR"])
 
 
@@ -223,22 +223,22 @@ def test_good_exit_codes_are_carried_over_and_other_rules_stay(ready):
         ("ExecCondition", 255, (255, "")),
     ],
 )
-def test_the_next_step_follows_a_good_exit_code(ready, key, code, result):
+def test_the_next_step_follows_a_good_exit_code(cli, key, code, result):
     steps = f"{key}=/bin/sh -c 'exit {code}'\nExecStart=/bin/echo next"
     units(service=f"{steps}\nSuccessExitStatus=24 25")
-    job = imported(ready)[0]["dump"]
+    job = imported(cli)[0]["dump"]
     done = subprocess.run(["sh", "-c", job["action"]["text"]], capture_output=True, text=True)
     assert (done.returncode, done.stdout) == result
     assert "expect" not in job
 
 
-def test_a_setting_that_can_break_the_job_says_what_will_happen(ready):
+def test_a_setting_that_can_break_the_job_says_what_will_happen(cli):
     units(
         service=f"{TRUE}\nNice=10\nSuccessExitStatus=2 SIGHUP\nCacheDirectory=a\n"
         "SetCredential=db:hunter2"
         "\n[Unit]\nWants=network-online.target prune.service\nConditionUnheardOf=1"
     )
-    said = imported(ready)[1]
+    said = imported(cli)[1]
     for text in (
         "SuccessExitStatus=SIGHUP is not carried over: a run that ends in that way fails",
         "Wants=prune.service is not carried over: that service no longer starts",
@@ -264,18 +264,18 @@ def test_a_setting_that_can_break_the_job_says_what_will_happen(ready):
     ],
 )
 @pytest.mark.requires("systemd-analyze")
-def test_conditions_decide_as_in_systemd(ready, setting, check, code, output):
+def test_conditions_decide_as_in_systemd(cli, setting, check, code, output):
     def run(action):
         argv = action.get("argv") or ["/bin/sh", "-c", action["text"]]
         return subprocess.run(argv, capture_output=True, text=True, check=False)
 
     section = "Service" if setting.startswith("Exec") else "Unit"
     units(service=f"ExecStart=/bin/echo ran\n[{section}]\n{setting}")
-    job = imported(ready)[0]["dump"]
+    job = imported(cli)[0]["dump"]
     assert (job["check"] and run(job["check"]).returncode) == check
     assert (run(job["action"]).returncode, run(job["action"]).stdout) == (code, output)
     units()
-    assert imported(ready)[0]["dump"]["check"] is None
+    assert imported(cli)[0]["dump"]["check"] is None
 
 
 @pytest.mark.parametrize(
@@ -286,24 +286,24 @@ def test_conditions_decide_as_in_systemd(ready, setting, check, code, output):
     ],
 )
 @pytest.mark.requires("systemd-analyze")
-def test_the_check_names_the_conditions_that_are_not_met(ready, paths, unmet):
+def test_the_check_names_the_conditions_that_are_not_met(cli, paths, unmet):
     units(service="\nConditionPathExists=".join([f"{TRUE}\n[Unit]", *paths.split()]))
-    argv = imported(ready)[0]["dump"]["check"]["argv"]
+    argv = imported(cli)[0]["dump"]["check"]["argv"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (1, f"ConditionPathExists={unmet} not met\n")
-    assert ready("job", "get", "dump") == 0
-    assert f"systemd's {', '.join(argv[4:])}\n" in ready.out
+    assert cli("job", "get", "dump") == 0
+    assert f"systemd's {', '.join(argv[4:])}\n" in cli.out
 
 
-def test_a_timer_of_an_unknown_user_can_be_skipped(ready):
+def test_a_timer_of_an_unknown_user_can_be_skipped(cli):
     units(service=f"{TRUE}\nUser=no-such-user")
     units(name="good")
-    assert ready("import", "systemd", "units", "--skip-bad") == 0
-    assert ("no user 'no-such-user'" in ready.err, "1 added" in ready.out) == (True, True)
+    assert cli("import", "systemd", "units", "--skip-bad") == 0
+    assert ("no user 'no-such-user'" in cli.err, "1 added" in cli.out) == (True, True)
 
 
 @pytest.fixture
-def home(ready):
+def home(cli):
     """Write the enabled timer `dump` into a home; as root, into that of another account."""
     with tempfile.TemporaryDirectory() as homes:
         Path(homes).chmod(0o755)
@@ -330,12 +330,12 @@ def jobs_of(cli, *words):
 
 @pytest.mark.parametrize("below", ["", "dump.timer", "timers.target.wants"])
 @pytest.mark.system  # it checks more as root
-def test_a_users_timer_runs_as_that_user_with_their_environment(ready, home, monkeypatch, below):
+def test_a_users_timer_runs_as_that_user_with_their_environment(cli, home, monkeypatch, below):
     directory, account = home("daemon", "ExecStart=/bin/echo %u %h %C %t $TOOLS")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(directory.parents[1]))
     (directory.parents[1] / "environment.d").mkdir()
     (directory.parents[1] / "environment.d/a.conf").write_text("TOOLS=${NONE:-/opt}/$USER\n")
-    jobs = jobs_of(ready, directory / below)
+    jobs = jobs_of(cli, directory / below)
     action, name, runtime = jobs["dump"]["action"], account.pw_name, f"/run/user/{account.pw_uid}"
     assert (action["user"], action["cwd"]) == (name, account.pw_dir)
     words = [name, account.pw_dir, f"{account.pw_dir}/.cache", runtime, f"/opt/{name}"]
@@ -348,105 +348,105 @@ def test_a_users_timer_runs_as_that_user_with_their_environment(ready, home, mon
     [("User=root", "can't run as User=root"), ("EnvironmentFile=/etc/shadow", "ermission denied")],
 )
 @pytest.mark.system  # it checks more as root
-def test_a_users_timer_gets_nothing_that_only_root_has(ready, home, setting, said):
+def test_a_users_timer_gets_nothing_that_only_root_has(cli, home, setting, said):
     directory, _ = home("daemon", f"{TRUE}\n{setting}")
-    assert ready("import", "systemd", str(directory)) == 2
-    assert said in ready.err
+    assert cli("import", "systemd", str(directory)) == 2
+    assert said in cli.err
 
 
 @pytest.mark.system  # it checks more as root
-def test_a_users_timer_never_replaces_that_of_another_account(ready, home):
+def test_a_users_timer_never_replaces_that_of_another_account(cli, home):
     units()
-    system = jobs_of(ready, "units")["dump"]
+    system = jobs_of(cli, "units")["dump"]
     directory, account = home("daemon")
-    jobs = jobs_of(ready, directory / "dump.timer")
+    jobs = jobs_of(cli, directory / "dump.timer")
     assert jobs.keys() == {"dump", f"{account.pw_name}-dump"}
     assert jobs["dump"] == system
-    assert jobs_of(ready, directory / "dump.timer", "units") == jobs
+    assert jobs_of(cli, directory / "dump.timer", "units") == jobs
 
 
-def test_a_systemd_without_the_verb_fails_the_check(ready, tmp_path, monkeypatch):
+def test_a_systemd_without_the_verb_fails_the_check(cli, tmp_path, monkeypatch):
     (tmp_path / "systemd-analyze").symlink_to("/bin/false")  # as version 239 answers
     monkeypatch.setattr("everbell.compat.systemd.jobs.PATH", f"{tmp_path}:/usr/bin:/bin")
     units(service=f"{TRUE}\n[Unit]\nConditionPathExists=/etc")
-    jobs, said = imported(ready)
+    jobs, said = imported(cli)
     check = jobs["dump"]["check"]
     assert subprocess.run(check["argv"], env=check["env"], check=False).returncode == 2
     assert "each run fails" in said
 
 
-def test_a_path_that_the_sandbox_hides_is_reported(ready, monkeypatch):
+def test_a_path_that_the_sandbox_hides_is_reported(cli, monkeypatch):
     monkeypatch.setattr("everbell.cli.importing.import_systemd.is_sandboxed", lambda _: True)
     units(service=f"{TRUE}\n[Unit]\nConditionPathExists=/tmp/flag")
-    assert "the service's sandbox hides that path" in imported(ready)[1]
+    assert "the service's sandbox hides that path" in imported(cli)[1]
 
 
-def test_a_condition_in_the_wrong_section_is_ignored_as_in_systemd(ready):
+def test_a_condition_in_the_wrong_section_is_ignored_as_in_systemd(cli):
     units(service=f"{TRUE}\nConditionPathExists=/none\nAssertPathExists=/none")
-    jobs, said = imported(ready)
+    jobs, said = imported(cli)
     assert (jobs["dump"]["check"], jobs["dump"]["action"].get("argv")) == (None, ["/bin/true"])
     assert "[Service] ConditionPathExists=/none" in said
 
 
-def test_two_timers_with_one_name_are_refused(ready):
+def test_two_timers_with_one_name_are_refused(cli):
     units()
     units(name="other/dump")
-    assert ready("import", "systemd", "units", "units/other") == 2
-    assert list(imported(ready, "units", "units/dump.timer")[0]) == ["dump"]
+    assert cli("import", "systemd", "units", "units/other") == 2
+    assert list(imported(cli, "units", "units/dump.timer")[0]) == ["dump"]
 
 
-def test_files_of_variables_can_have_any_wildcard(ready):
+def test_files_of_variables_can_have_any_wildcard(cli):
     folder = write("env1", "DB=shop\n").parent
     units(service=f"{TRUE}\nEnvironmentFile=-{folder}/env[0-9]")
-    assert imported(ready)[0]["dump"]["action"]["env"]["DB"] == "shop"
+    assert imported(cli)[0]["dump"]["action"]["env"]["DB"] == "shop"
 
 
-def test_exit_codes_that_the_service_no_longer_accepts_are_reported(ready):
+def test_exit_codes_that_the_service_no_longer_accepts_are_reported(cli):
     units(service=f"{TRUE}\nSuccessExitStatus=1")
-    imported(ready)
+    imported(cli)
     units()
-    assert "`dump` keeps the exit codes 0, 1 as success" in imported(ready)[1]
+    assert "`dump` keeps the exit codes 0, 1 as success" in imported(cli)[1]
 
 
-def test_a_timeout_that_outlasts_its_setting_is_named(ready):
+def test_a_timeout_that_outlasts_its_setting_is_named(cli):
     units(service=f"{TRUE}\nTimeoutStartSec=1h")
-    imported(ready)
+    imported(cli)
     units(service=f"{TRUE}\nTimeoutStartSec=infinity")
-    assert "keeps its timeout" in imported(ready)[1]
+    assert "keeps its timeout" in imported(cli)[1]
 
 
-def test_restart_no_loses_nothing(ready):
+def test_restart_no_loses_nothing(cli):
     units(service=f"{TRUE}\nRestart=no")
-    _, said = imported(ready)
+    _, said = imported(cli)
     assert "Restart" not in said
 
 
 @pytest.mark.parametrize(("calendar", "zone"), [("daily", "Asia/Tokyo"), ("daily UTC", "UTC")])
-def test_a_job_keeps_its_zone_unless_one_is_named(ready, monkeypatch, calendar, zone):
+def test_a_job_keeps_its_zone_unless_one_is_named(cli, monkeypatch, calendar, zone):
     monkeypatch.setenv("TZ", "UTC")
     units()
-    assert ready("import", "systemd", "units", "--tz", "Asia/Tokyo") == 0
+    assert cli("import", "systemd", "units", "--tz", "Asia/Tokyo") == 0
     units(f"OnCalendar={calendar}")
-    assert ready("import", "systemd", "units") == 0
-    ready("job", "get", "dump", "--json")
-    assert json.loads(ready.out)["data"]["timezone"] == zone
+    assert cli("import", "systemd", "units") == 0
+    cli("job", "get", "dump", "--json")
+    assert json.loads(cli.out)["data"]["timezone"] == zone
 
 
-def test_the_first_import_names_a_slot_within_its_random_delay(ready):
+def test_the_first_import_names_a_slot_within_its_random_delay(cli):
     units("OnCalendar=hourly\nRandomizedDelaySec=1h")
-    _, said = imported(ready)
+    _, said = imported(cli)
     assert "the original of `dump` may or may not have run its slot of 2" in said
-    _, said = imported(ready)
+    _, said = imported(cli)
     assert "its slot" not in said
 
 
-def test_each_timer_of_a_directory_is_imported_or_named(ready):
+def test_each_timer_of_a_directory_is_imported_or_named(cli):
     for name in ("dump", "unused@", "used@"):
         units(name=name)
     write("timers.target.wants/used@shop.timer", "")
     Path("units/masked.timer").symlink_to(os.devnull)
 
-    jobs, said = imported(ready)
+    jobs, said = imported(cli)
 
     assert len(jobs) == 2
     assert "masked.timer: not imported, because it is masked" in said

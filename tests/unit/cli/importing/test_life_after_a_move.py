@@ -127,9 +127,9 @@ class Life:
 
 
 @pytest.fixture
-def life(ready, cron_root, monkeypatch):
+def life(cli, cron_root, monkeypatch):
     monkeypatch.setattr(import_machine, "_runner", lambda *_: {"roles": ["worker"]})
-    return Life(fake_machine(ready, cron_root, monkeypatch), monkeypatch)
+    return Life(fake_machine(cli, cron_root, monkeypatch), monkeypatch)
 
 
 @pytest.mark.parametrize("seed", range(2 * EFFORT))
@@ -166,11 +166,11 @@ def test_the_uninstall_unblocks_timers_and_promises_no_line_that_is_gone(life):
     assert "gamma" in re.search(r"only a similar line .*", life.said)[0]
 
 
-def test_the_advice_for_one_original_leaves_another_that_a_person_has_kept(life, ready):
+def test_the_advice_for_one_original_leaves_another_that_a_person_has_kept(life, cli):
     for what, task in (("returns", "gamma"), ("disable", "gamma"), ("returns", "alpha")):
         life.change(what, task)
-    assert ready("doctor", "--moved") == 1
-    life.machine(*shlex.split(re.search(r"`everbell ([^`]+)` switches", ready.err)[1]), "--yes")
+    assert cli("doctor", "--moved") == 1
+    life.machine(*shlex.split(re.search(r"`everbell ([^`]+)` switches", cli.err)[1]), "--yes")
     assert life.outside() == {"gamma": 1}
 
 
@@ -195,10 +195,10 @@ def test_a_new_timer_does_not_take_the_job_of_a_similar_one(life):
     assert databases(life.machine) == {"shop-backup": "shop", "backup": "main"}
 
 
-def test_a_new_timer_does_not_take_a_moved_job_with_its_name(life, ready):
+def test_a_new_timer_does_not_take_a_moved_job_with_its_name(life, cli):
     life.machine("job", "edit", "delta", "--name", "backup", "--env", "DB=delta")
     timer_with_database(life.machine, "backup", "main")
-    assert ready("import", "systemd", "backup") != 0
+    assert cli("import", "systemd", "backup") != 0
     life.machine(*MOVE)
     assert databases(life.machine) == {"backup": "delta", "backup-timer": "main"}
 

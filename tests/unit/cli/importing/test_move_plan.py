@@ -16,10 +16,10 @@ LONG = "/usr/bin/flock -n /tmp/purge.lock /bin/echo purge-sessions"
 
 
 @pytest.fixture
-def machine(ready, cron_root, monkeypatch):
+def machine(cli, cron_root, monkeypatch):
     node = {"roles": ["worker"], "labels": ["user=root"], "state": "up", "drained": ""}
     monkeypatch.setattr("everbell.cli.importing.moving.move.runner_on", lambda *_: node)
-    return fake_machine(ready, cron_root, monkeypatch)
+    return fake_machine(cli, cron_root, monkeypatch)
 
 
 def lines_with(text, words):

@@ -21,9 +21,9 @@ DROP_IN = f"{UNITS}/report.timer.d/zz-moved-to-everbell.conf"
 
 
 @pytest.fixture
-def machine(ready, cron_root, monkeypatch):
+def machine(cli, cron_root, monkeypatch):
     """A machine that seems to have a node of root."""
-    machine = fake_machine(ready, cron_root, monkeypatch)
+    machine = fake_machine(cli, cron_root, monkeypatch)
     machine.node = {"roles": ["worker"], "labels": ["user=root"]}
     for name in ("moving.move.runner_on", "import_machine._runner"):
         monkeypatch.setattr(

@@ -14,23 +14,23 @@ pytestmark = pytest.mark.parametrize("text", ADDED)
 
 
 @pytest.mark.parametrize("option", ["--schedule", "--override"])
-def test_only_added_syntax_is_refused_while_a_node_of_1_7_lives(ready, text, option):
-    with Interfaces(ready, ("shop",)) as ways:
-        assert ready("job", "create", "j", "--schedule", "@daily", *OPTIONS) == 0
-        ways.start_node(format=VERSIONS.index("1.7."))
+def test_only_added_syntax_is_refused_while_a_node_of_1_7_lives(cli, text, option):
+    with Interfaces(cli, ("shop",)) as interfaces:
+        assert cli("job", "create", "j", "--schedule", "@daily", *OPTIONS) == 0
+        interfaces.start_node(format=VERSIONS.index("1.7."))
 
-        assert ready("job", "edit", "j", option, "every 10 minutes from 06:00 to 20:59") == 0
-        assert ready("job", "edit", "j", option, text) != 0
+        assert cli("job", "edit", "j", option, "every 10 minutes from 06:00 to 20:59") == 0
+        assert cli("job", "edit", "j", option, text) != 0
 
-        assert "older version" in ready.err
+        assert "older version" in cli.err
 
 
-def test_a_new_job_gets_the_note_about_the_default_zone(ready, text, monkeypatch):
+def test_a_new_job_gets_the_note_about_the_default_zone(cli, text, monkeypatch):
     monkeypatch.setattr(default_zone, "local_zone", lambda: "Asia/Tokyo")
 
-    assert ready("job", "create", "j", "--schedule", text, *OPTIONS) == 0
+    assert cli("job", "create", "j", "--schedule", text, *OPTIONS) == 0
 
-    assert "--tz Asia/Tokyo" in ready.err
+    assert "--tz Asia/Tokyo" in cli.err
 
 
 def test_an_exported_crontab_omits_the_job(text):

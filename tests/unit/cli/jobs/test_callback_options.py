@@ -11,19 +11,19 @@ ALL_OPTIONS = ("--template", "--tls-ca", TLS["ca"], "--tls-client", TLS["client"
 
 
 @pytest.fixture
-def ways(ready):
-    with Interfaces(ready, ("shop",)) as interfaces:
+def interfaces(cli):
+    with Interfaces(cli, ("shop",)) as interfaces:
         interfaces.set_secrets("shop", SECRETS)
-        assert ready("job", "create", "j", "--project", "shop", "--http", URL) == 0
+        assert cli("job", "create", "j", "--project", "shop", "--http", URL) == 0
         yield interfaces
 
 
-def edit(ways, *options):
-    return ways.cli("job", "edit", "j", "--project", "shop", *options)
+def edit(interfaces, *options):
+    return interfaces.cli("job", "edit", "j", "--project", "shop", *options)
 
 
-def stored_action(ways):
-    return ways.jobs("shop")["j"].definition.action
+def stored_action(interfaces):
+    return interfaces.jobs("shop")["j"].definition.action
 
 
 @pytest.mark.parametrize(
@@ -35,52 +35,54 @@ def stored_action(ways):
         ("--tls-client none --tls-ca none", True, None),
     ],
 )
-def test_an_edit_removes_only_what_it_names(ways, options, template, tls):
-    edit(ways, *ALL_OPTIONS)
+def test_an_edit_removes_only_what_it_names(interfaces, options, template, tls):
+    edit(interfaces, *ALL_OPTIONS)
 
-    assert edit(ways, *options.split()) == 0
+    assert edit(interfaces, *options.split()) == 0
 
-    assert stored_action(ways) == HttpAction(url=URL, template=template, tls=tls)
+    assert stored_action(interfaces) == HttpAction(url=URL, template=template, tls=tls)
 
 
-def test_a_form_removes_only_what_is_emptied(ways):
-    edit(ways, *ALL_OPTIONS)
+def test_a_form_removes_only_what_is_emptied(interfaces):
+    edit(interfaces, *ALL_OPTIONS)
 
-    ways.open(f"jobs/{ways.jobs('shop')['j'].id}/edit")
-    page = ways.press("Save", tls_ca="")
+    interfaces.open(f"jobs/{interfaces.jobs('shop')['j'].id}/edit")
+    page = interfaces.press("Save", tls_ca="")
 
-    assert stored_action(ways) == HttpAction(url=URL, template=True, tls=Tls(client=TLS["client"]))
+    assert stored_action(interfaces) == HttpAction(
+        url=URL, template=True, tls=Tls(client=TLS["client"])
+    )
     assert TLS["client"] in page.text
 
 
 @pytest.mark.parametrize("value", ["client.pem", "-----BEGIN PRIVATE KEY-----"])
-def test_a_file_or_a_key_is_refused_and_not_repeated(ways, value):
-    assert edit(ways, f"--tls-client={value}") == 2
+def test_a_file_or_a_key_is_refused_and_not_repeated(interfaces, value):
+    assert edit(interfaces, f"--tls-client={value}") == 2
 
-    assert "everbell secret set" in ways.cli.err
-    assert value not in ways.cli.err
+    assert "everbell secret set" in interfaces.cli.err
+    assert value not in interfaces.cli.err
 
 
 @pytest.mark.parametrize("field", ["tls_ca", "tls_client"])
-def test_a_form_stores_no_key(ways, field):
-    ways.open(f"jobs/{ways.jobs('shop')['j'].id}/edit")
+def test_a_form_stores_no_key(interfaces, field):
+    interfaces.open(f"jobs/{interfaces.jobs('shop')['j'].id}/edit")
 
-    page = ways.press("Save", **{field: "-----BEGIN PRIVATE KEY-----"})
+    page = interfaces.press("Save", **{field: "-----BEGIN PRIVATE KEY-----"})
 
     assert list(page.invalid) == [field]
-    assert stored_action(ways).tls is None
+    assert stored_action(interfaces).tls is None
 
 
 @pytest.mark.parametrize(
     ("option", "field"),
     [("--template", "action.template"), (f"--tls-ca={TLS['ca']}", "action.tls")],
 )
-def test_the_fields_are_refused_while_a_node_cannot_read_them(ways, option, field):
-    ways.start_node(format=VERSIONS.index("1.6."))
+def test_the_fields_are_refused_while_a_node_cannot_read_them(interfaces, option, field):
+    interfaces.start_node(format=VERSIONS.index("1.6."))
 
-    assert edit(ways, option) != 0
+    assert edit(interfaces, option) != 0
 
-    assert field in ways.cli.err
+    assert field in interfaces.cli.err
 
 
 @pytest.mark.parametrize(
@@ -94,40 +96,40 @@ def test_the_fields_are_refused_while_a_node_cannot_read_them(ways, option, fiel
         ("1 --retry-delay 2h", "after 1h (the cap shortens the delay of 2h)"),
     ],
 )
-def test_job_get_lists_the_waits(ways, options, words):
-    edit(ways, "--retries", *options.split())
+def test_job_get_lists_the_waits(interfaces, options, words):
+    edit(interfaces, "--retries", *options.split())
 
-    ways.cli("job", "get", "j", "--project", "shop")
+    interfaces.cli("job", "get", "j", "--project", "shop")
 
-    assert f" {words}\n" in ways.cli.out
+    assert f" {words}\n" in interfaces.cli.out
 
 
 @pytest.mark.parametrize("value", ["0.5", "nan"])
-def test_an_invalid_multiplier_is_refused(ways, value):
-    assert edit(ways, "--retry-multiplier", value) == 2
+def test_an_invalid_multiplier_is_refused(interfaces, value):
+    assert edit(interfaces, "--retry-multiplier", value) == 2
 
 
 @pytest.mark.parametrize("field", ["tls_ca", "tls_client"])
 @pytest.mark.parametrize(
     ("button", "others"), [("Save", {}), ("Save", {"timeout": "soon"}), ("Preview", {})]
 )
-def test_a_form_shows_the_stored_value_in_place_of_a_pasted_key(ways, field, button, others):
-    edit(ways, *ALL_OPTIONS)
-    ways.open(f"jobs/{ways.jobs('shop')['j'].id}/edit")
+def test_a_form_shows_the_stored_value_in_place_of_a_pasted_key(interfaces, field, button, others):
+    edit(interfaces, *ALL_OPTIONS)
+    interfaces.open(f"jobs/{interfaces.jobs('shop')['j'].id}/edit")
     key = "-----BEGIN RSA PRIVATE KEY-----\n" + "MIIEvQ" * 1000
 
-    page = ways.press(button, **{field: key}, **others)
-    ways.press("Save", timeout="")
+    page = interfaces.press(button, **{field: key}, **others)
+    interfaces.press("Save", timeout="")
 
     assert "MIIEvQ" not in page.html
     assert field in page.invalid
-    assert stored_action(ways).tls == Tls(**TLS)
+    assert stored_action(interfaces).tls == Tls(**TLS)
 
 
-def test_the_day_before_is_refused_while_a_node_would_send_it_as_text(ways):
-    ways.start_node(format=VERSIONS.index("1.7."))
+def test_the_day_before_is_refused_while_a_node_would_send_it_as_text(interfaces):
+    interfaces.start_node(format=VERSIONS.index("1.7."))
 
-    assert edit(ways, "--template", "--http=https://shop.example/${run.slot:date}") == 0
-    assert edit(ways, "--http=https://shop.example/${run.slot:day_before}") != 0
+    assert edit(interfaces, "--template", "--http=https://shop.example/${run.slot:date}") == 0
+    assert edit(interfaces, "--http=https://shop.example/${run.slot:day_before}") != 0
 
-    assert "older version" in ways.cli.err
+    assert "older version" in interfaces.cli.err

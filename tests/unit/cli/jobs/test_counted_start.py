@@ -23,46 +23,48 @@ def apply(cli, *jobs):
 @pytest.mark.parametrize(
     ("command", "action"), [("job create a --schedule", ["--", "true"]), ("schedule explain", [])]
 )
-def test_a_command_takes_the_advised_start(ready, command, action, text):
+def test_a_command_takes_the_advised_start(cli, command, action, text):
     words = [*command.split(), text]
-    assert ready(*words, *action) == 2
+    assert cli(*words, *action) == 2
 
-    option = re.search("constant date.*`(.+)`", ready.err)[1]
+    option = re.search("constant date.*`(.+)`", cli.err)[1]
 
-    assert ready(*words, *option.split(), *action) == 0
+    assert cli(*words, *option.split(), *action) == 0
 
 
 @pytest.mark.parametrize("names", ["a", "ab"])
-def test_a_file_takes_the_advised_start(ready, names):
+def test_a_file_takes_the_advised_start(cli, names):
     jobs = [JOB | {"name": name} for name in names]
-    assert apply(ready, *jobs) == 2
+    assert apply(cli, *jobs) == 2
 
-    field, value = re.search("set `(.+)` to `(.+)`", ready.err).groups()
+    field, value = re.search("set `(.+)` to `(.+)`", cli.err).groups()
 
-    assert apply(ready, *(job | {field: json.loads(value)} for job in jobs)) == 0
+    assert apply(cli, *(job | {field: json.loads(value)} for job in jobs)) == 0
 
 
-def test_the_form_takes_the_advised_start_and_the_page_shows_it_in_the_zone(ready):
+def test_the_form_takes_the_advised_start_and_the_page_shows_it_in_the_zone(cli):
     typed = {"name": "a", "project": "shop", "kind": "command", "argv": "/bin/true"}
-    with Interfaces(ready, ("shop",)) as ways:
-        ways.open("jobs/new")
-        page = ways.press("Create job", when="cron", cron=DAYS, timezone="Asia/Tokyo", **typed)
+    with Interfaces(cli, ("shop",)) as interfaces:
+        interfaces.open("jobs/new")
+        page = interfaces.press(
+            "Create job", when="cron", cron=DAYS, timezone="Asia/Tokyo", **typed
+        )
         text = html.unescape(re.sub("<.*?>|`", "", page.html))
         [start] = set(re.findall(r'enter (\S+) as "Not before"', text))
 
-        page = ways.press("Create job", start=start)
+        page = interfaces.press("Create job", start=start)
 
         assert "set start_at" not in text
-        assert list(ways.jobs("shop")) == ["a"]
+        assert list(interfaces.jobs("shop")) == ["a"]
         assert f"{start} 00:00:00 JST" in page.html
 
 
-def test_a_start_is_confirmed_with_the_date_that_counts(ready):
+def test_a_start_is_confirmed_with_the_date_that_counts(cli):
     options = ("--tz", "America/New_York", "--start-at", "2090-02-01T00:00:00Z")
 
-    assert ready("job", "create", "a", "--schedule", DAYS, *options, "--", "true") == 0
+    assert cli("job", "create", "a", "--schedule", DAYS, *options, "--", "true") == 0
 
-    assert "from 2090-01-31 19:00:00 EST" in ready.out + ready.err
+    assert "from 2090-01-31 19:00:00 EST" in cli.out + cli.err
 
 
 @pytest.mark.parametrize(
@@ -76,10 +78,10 @@ def test_a_start_is_confirmed_with_the_date_that_counts(ready):
         ("0 3 * * *", {"start_at": "2090-01-01"}, False),
     ],
 )
-def test_only_a_start_that_moves_the_next_run_gets_a_warning(ready, schedule, change, is_moved):
+def test_only_a_start_that_moves_the_next_run_gets_a_warning(cli, schedule, change, is_moved):
     job = JOB | {"schedule": schedule, "start_at": "2020-01-01"}
-    assert apply(ready, job) == 0
+    assert apply(cli, job) == 0
 
-    assert apply(ready, job | change) == 0
+    assert apply(cli, job | change) == 0
 
-    assert ready.err.count("job `a` has a changed start") == is_moved
+    assert cli.err.count("job `a` has a changed start") == is_moved

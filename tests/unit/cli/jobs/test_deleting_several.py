@@ -31,11 +31,11 @@ def query(sql):
 
 
 @pytest.fixture(autouse=True)
-def _old_jobs(ready, monkeypatch):
+def _old_jobs(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_API_MAX_BATCH", "3")
     monkeypatch.setattr(parts, "PART_JOBS", 3)
     monkeypatch.setattr(apply_parts, "PART_CHANGES", 2)
-    assert apply(ready, OLD_NAMES) == 0
+    assert apply(cli, OLD_NAMES) == 0
     for job_id in (1, 2, 3):
         query(history_script(job_id, job_cleanups.BATCH_ROWS + 1))
 
@@ -48,7 +48,7 @@ REMOVALS = {
 
 
 @pytest.mark.parametrize("way", REMOVALS)
-def test_no_job_runs_during_a_clean_up(ready, monkeypatch, way):
+def test_no_job_runs_during_a_clean_up(cli, monkeypatch, way):
     delete_batch = job_cleanups.delete_batch
     enabled_counts = set()
 
@@ -58,13 +58,13 @@ def test_no_job_runs_during_a_clean_up(ready, monkeypatch, way):
 
     monkeypatch.setattr(job_cleanups, "delete_batch", count_and_delete)
 
-    assert REMOVALS[way](ready) == 0
+    assert REMOVALS[way](cli) == 0
 
     assert enabled_counts == {0}
     assert query("SELECT count(*) FROM runs") == 0
 
 
-def test_after_a_timeout_the_printed_command_deletes_the_other_jobs(ready, monkeypatch):
+def test_after_a_timeout_the_printed_command_deletes_the_other_jobs(cli, monkeypatch):
     call = Api.call
 
     def time_out(api, operation, *words, **fields):
@@ -75,28 +75,28 @@ def test_after_a_timeout_the_printed_command_deletes_the_other_jobs(ready, monke
 
     with monkeypatch.context() as patch:
         patch.setattr(Api, "call", time_out)
-        assert REMOVALS["job delete"](ready) != 0
-    check, finish = (text.split("`")[0].split() for text in ready.err.split("`everbell ")[1:])
+        assert REMOVALS["job delete"](cli) != 0
+    check, finish = (text.split("`")[0].split() for text in cli.err.split("`everbell ")[1:])
 
     assert query(ENABLED_OLD_JOBS) == 0
-    assert ready(*check) != 0
-    assert "it was deleted" in ready.err
-    assert ready(*finish, "--yes") == 0
+    assert cli(*check) != 0
+    assert "it was deleted" in cli.err
+    assert cli(*finish, "--yes") == 0
     assert query("SELECT count(*) FROM jobs") == 0
 
 
-def test_more_jobs_than_a_batch_holds_are_deleted(ready, monkeypatch):
+def test_more_jobs_than_a_batch_holds_are_deleted(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_API_MAX_BATCH", "1")
 
-    assert REMOVALS["job delete"](ready) == 0
+    assert REMOVALS["job delete"](cli) == 0
 
     assert query("SELECT count(*) FROM jobs") == 0
 
 
-def test_a_refused_deletion_leaves_the_other_jobs_enabled_with_their_work(ready, monkeypatch):
+def test_a_refused_deletion_leaves_the_other_jobs_enabled_with_their_work(cli, monkeypatch):
     first_slot = "SELECT min(slot_us) FROM runs WHERE job_id = 2"
     query(f"UPDATE runs SET state = 'queued' WHERE job_id = 2 AND slot_us = ({first_slot})")
-    assert ready("job", "run", "c", "--at", "in 1h") == 0
+    assert cli("job", "run", "c", "--at", "in 1h") == 0
     call = Api.call
     enabled_before = query(ENABLED_OLD_JOBS)
 
@@ -107,6 +107,6 @@ def test_a_refused_deletion_leaves_the_other_jobs_enabled_with_their_work(ready,
 
     monkeypatch.setattr(Api, "call", refuse)
 
-    assert REMOVALS["job delete"](ready) != 0
+    assert REMOVALS["job delete"](cli) != 0
     assert query(ENABLED_OLD_JOBS) == enabled_before
     assert query("SELECT count(*) FROM runs WHERE state = 'queued'") == 2

@@ -73,10 +73,10 @@ def shown_rows(cli, name):
     return [row for row in cli.out.splitlines() if not row.startswith(INCIDENTAL_ROWS)]
 
 
-def test_job_get_shows_each_field_unless_it_is_listed_with_a_reason(ready):
-    names = import_jobs(ready, [*map(job_with, EXAMPLES), *map(job_without, EXAMPLES)])
+def test_job_get_shows_each_field_unless_it_is_listed_with_a_reason(cli):
+    names = import_jobs(cli, [*map(job_with, EXAMPLES), *map(job_without, EXAMPLES)])
 
-    rows = {key: shown_rows(ready, name) for key, name in names.items()}
+    rows = {key: shown_rows(cli, name) for key, name in names.items()}
 
     omitted = {
         field

@@ -42,7 +42,7 @@ def test_paths_start_at_pwd_if_they_name_the_same_file(
 
 
 @pytest.fixture
-def home(ready, tmp_path, monkeypatch):
+def home(cli, tmp_path, monkeypatch):
     """A directory with the link through which the shell has entered the node's directory."""
     home = tmp_path / "home"
     home.mkdir()
@@ -53,22 +53,22 @@ def home(ready, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("verb", ["create new", "edit old"])
 @pytest.mark.parametrize(("typed", "path"), [("--cwd . -- true", "app"), ("./task", "app/task")])
-def test_a_completed_path_is_printed(ready, home, verb, typed, path):
+def test_a_completed_path_is_printed(cli, home, verb, typed, path):
     (home / "app/task").symlink_to("/bin/true")
-    ready("job", "create", "old", "--", "true")
+    cli("job", "create", "old", "--", "true")
 
-    assert ready(*f"job {verb} {typed}".split()) == 0
+    assert cli(*f"job {verb} {typed}".split()) == 0
 
-    assert f"`{home / path}`" in ready.err
+    assert f"`{home / path}`" in cli.err
 
 
-def test_a_full_directory_keeps_its_link_under_sudo(ready, home, monkeypatch):
+def test_a_full_directory_keeps_its_link_under_sudo(cli, home, monkeypatch):
     monkeypatch.delenv("PWD")
 
-    ready("job", "create", "a", "--json", "--cwd", str(home / "app"), "--", "/bin/true")
+    cli("job", "create", "a", "--json", "--cwd", str(home / "app"), "--", "/bin/true")
 
-    assert json.loads(ready.out)["data"]["action"]["cwd"] == str(home / "app")
-    assert "stands for" not in ready.err
+    assert json.loads(cli.out)["data"]["action"]["cwd"] == str(home / "app")
+    assert "stands for" not in cli.err
 
 
 @pytest.mark.parametrize(("mode", "expected"), [(0o700, "."), (0o711, "home/app")])

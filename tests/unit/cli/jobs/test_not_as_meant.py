@@ -43,12 +43,12 @@ def apply(cli, fields, words):
 
 @pytest.mark.parametrize("is_edit", [False, True])
 @pytest.mark.parametrize("words", TRAPS)
-def test_only_the_change_that_adds_a_trap_gets_its_note(ready, words, is_edit):
+def test_only_the_change_that_adds_a_trap_gets_its_note(cli, words, is_edit):
     if is_edit:
-        assert apply(ready, {}, words) == []
+        assert apply(cli, {}, words) == []
 
-    assert len(apply(ready, TRAPS[words], words)) == 1
-    assert apply(ready, TRAPS[words] | {"jitter": 1}, words) == []
+    assert len(apply(cli, TRAPS[words], words)) == 1
+    assert apply(cli, TRAPS[words] | {"jitter": 1}, words) == []
 
 
 @pytest.mark.parametrize(
@@ -64,85 +64,85 @@ def test_only_the_change_that_adds_a_trap_gets_its_note(ready, words, is_edit):
         "-- sh -c 'echo \"&>\"'",
     ],
 )
-def test_similar_jobs_get_no_note(ready, options):
-    assert notes(ready, f"job create a {options}", "warning:") == []
-    assert not any(words in ready.err for words in TRAPS)
+def test_similar_jobs_get_no_note(cli, options):
+    assert notes(cli, f"job create a {options}", "warning:") == []
+    assert not any(words in cli.err for words in TRAPS)
 
 
-def test_the_advised_anchor_gives_a_run_at_the_start(ready):
-    [note] = notes(ready, f"job create a --every 36h --start-at {START} -- true", "anchor")
-    assert stored(ready)["next_run"] == "2090-01-10T21:00:00Z"
+def test_the_advised_anchor_gives_a_run_at_the_start(cli):
+    [note] = notes(cli, f"job create a --every 36h --start-at {START} -- true", "anchor")
+    assert stored(cli)["next_run"] == "2090-01-10T21:00:00Z"
 
-    assert notes(ready, f"job edit a {quoted(note)[-1]}", "one interval after") == []
+    assert notes(cli, f"job edit a {quoted(note)[-1]}", "one interval after") == []
 
-    assert stored(ready)["next_run"] == START
+    assert stored(cli)["next_run"] == START
 
 
 @pytest.mark.parametrize(("interval", "days"), [("every day", 1), ("@every 168h", 7)])
-def test_the_advice_for_whole_days_runs_at_the_start_and_keeps_its_time(ready, interval, days):
+def test_the_advice_for_whole_days_runs_at_the_start_and_keeps_its_time(cli, interval, days):
     options = f"--schedule '{interval}' --tz Europe/Berlin --start-at 2090-03-25T12:00"
-    [note] = notes(ready, f"job create a {options} -- true", "one interval after")
+    [note] = notes(cli, f"job create a {options} -- true", "one interval after")
 
-    assert notes(ready, f"job edit a --schedule '{quoted(note)[-1]}'", "one interval after") == []
+    assert notes(cli, f"job edit a --schedule '{quoted(note)[-1]}'", "one interval after") == []
 
-    assert stored(ready)["next_run"] == "2090-03-25T11:00:00Z"
-    assert ready("job", "next", "a", "-o", "json") == 0
+    assert stored(cli)["next_run"] == "2090-03-25T11:00:00Z"
+    assert cli("job", "next", "a", "-o", "json") == 0
     in_summer = date(2090, 3, 25) + timedelta(days=days)
-    assert f"{in_summer}T10:00:00Z" in ready.out
+    assert f"{in_summer}T10:00:00Z" in cli.out
 
 
 @pytest.mark.parametrize(
     ("text", "count"),
     [("abc\n\n", 1), ("abc\r\n\r\n", 1), ("\nabc", 1), ("abc\r\n", 0), ("abc\ndef\n\n", 0)],
 )
-def test_a_token_with_a_blank_line_gets_a_warning(ready, text, count):
+def test_a_token_with_a_blank_line_gets_a_warning(cli, text, count):
     Path("token").write_bytes(text.encode())
 
-    assert len(notes(ready, "secret set T --file token", "blank line")) == count
-    assert len(notes(ready, "secret rotate T --file token", "blank line")) == count
+    assert len(notes(cli, "secret set T --file token", "blank line")) == count
+    assert len(notes(cli, "secret rotate T --file token", "blank line")) == count
 
 
 @pytest.mark.parametrize(
     "options",
     ["", "--prefix p --timeout 1h --delivery at-least-once --no-take-over"],
 )
-def test_the_advised_dry_run_reads_the_crontab_as_the_import_did(ready, options):
+def test_the_advised_dry_run_reads_the_crontab_as_the_import_did(cli, options):
     Path("my tab").write_text("0 3 * * * root true\n")
     command = f"import crontab 'my tab' --system --as-node {options}"
-    [advice] = notes(ready, command, "lists the differences")
+    [advice] = notes(cli, command, "lists the differences")
 
-    assert ready(*shlex.split(quoted(advice)[0])[1:]) == 0
+    assert cli(*shlex.split(quoted(advice)[0])[1:]) == 0
 
-    assert "1 unchanged" in ready.out + ready.err
+    assert "1 unchanged" in cli.out + cli.err
 
 
-def test_the_advised_zone_has_summer_time(ready):
+def test_the_advised_zone_has_summer_time(cli):
     create = "job create a --schedule '0 9 * * *' --tz EST --start-at 2090-07-01 -- true"
-    [note] = notes(ready, create, "summer")
-    assert stored(ready)["next_run"] == "2090-07-01T14:00:00Z"
+    [note] = notes(cli, create, "summer")
+    assert stored(cli)["next_run"] == "2090-07-01T14:00:00Z"
 
-    assert notes(ready, f"job edit a --tz {quoted(note)[-1]}", "summer") == []
+    assert notes(cli, f"job edit a --tz {quoted(note)[-1]}", "summer") == []
 
-    assert stored(ready)["next_run"] == "2090-07-01T13:00:00Z"
+    assert stored(cli)["next_run"] == "2090-07-01T13:00:00Z"
 
 
-def test_both_readings_of_a_payday_can_be_written_as_advised(ready):
+def test_both_readings_of_a_payday_can_be_written_as_advised(cli):
     create = f"job create a --schedule '{PAYDAY}' --start-at {START} -- true"
-    [note] = notes(ready, create, "not a date")
+    [note] = notes(cli, create, "not a date")
     *_, confirmed, dates, option = quoted(note)
     counted = PAYDAY.replace("15th", confirmed)
     dated = PAYDAY.replace("15th and last business day", dates)
 
-    assert notes(ready, f"job edit a --schedule '{counted}'", "not a date") == []
-    assert stored(ready)["next_run"] == "2090-01-20T09:00:00Z"
-    assert notes(ready, f"job edit a --schedule '{dated}' {option}", "not a date") == []
-    assert stored(ready)["next_run"] == "2090-01-13T09:00:00Z"  # the 15th is a Sunday
+    assert notes(cli, f"job edit a --schedule '{counted}'", "not a date") == []
+    assert stored(cli)["next_run"] == "2090-01-20T09:00:00Z"
+    assert notes(cli, f"job edit a --schedule '{dated}' {option}", "not a date") == []
+    assert stored(cli)["next_run"] == "2090-01-13T09:00:00Z"  # the 15th is a Sunday
 
 
 @pytest.mark.parametrize(("operator", "log"), [("&>", "new\n"), ("&>>", "old\nnew\n")])
-def test_the_advised_redirection_keeps_the_failure_and_the_output(ready, operator, log):
+def test_the_advised_redirection_keeps_the_failure_and_the_output(cli, operator, log):
     Path("FILE").write_text("old\n")
-    [note] = notes(ready, f"job create a -- sh -c 'false {operator} FILE'", "dash")
+    [note] = notes(cli, f"job create a -- sh -c 'false {operator} FILE'", "dash")
 
     line = f"(echo new >&2; false) {quoted(note)[-1]}"
     result = subprocess.run(["sh", "-c", line], check=False)
@@ -155,21 +155,21 @@ def test_the_advised_redirection_keeps_the_failure_and_the_output(ready, operato
     ("option", "first", "last"),
     [("--schedule", "@daily", "@weekly"), ("--every", "1h", "2h"), ("--at", "2091-01-01", START)],
 )
-def test_the_last_of_a_repeated_option_counts_with_a_warning(ready, option, first, last):
-    [warning] = notes(ready, f"job create a {option} {first} {option}={last} -- true", "warning:")
+def test_the_last_of_a_repeated_option_counts_with_a_warning(cli, option, first, last):
+    [warning] = notes(cli, f"job create a {option} {first} {option}={last} -- true", "warning:")
 
     assert option in warning
-    assert last in stored(ready)["schedule"]
+    assert last in stored(cli)["schedule"]
 
 
-def test_repeated_schedules_can_be_joined_as_advised(ready):
+def test_repeated_schedules_can_be_joined_as_advised(cli):
     create = f"job create a --schedule '0 8 * * 2' --schedule '0 10 * * 6' --start-at {START} true"
-    [warning] = notes(ready, create, "warning:")
+    [warning] = notes(cli, create, "warning:")
 
-    assert notes(ready, f"job edit a {quoted(warning)[-1]}", "only the last") == []
+    assert notes(cli, f"job edit a {quoted(warning)[-1]}", "only the last") == []
 
-    assert stored(ready)["schedule"] == "0 8 * * 2; 0 10 * * 6"
-    assert stored(ready)["next_run"] == "2090-01-10T08:00:00Z"
+    assert stored(cli)["schedule"] == "0 8 * * 2; 0 10 * * 6"
+    assert stored(cli)["next_run"] == "2090-01-10T08:00:00Z"
 
 
 @pytest.mark.parametrize("options", ["", "--dry-run"])
@@ -186,23 +186,23 @@ def test_repeated_schedules_can_be_joined_as_advised(ready):
         ("* * * * * echo sleep", "next minute", 0),
     ],
 )
-def test_an_import_gives_each_note_once(ready, text, words, count, options):
+def test_an_import_gives_each_note_once(cli, text, words, count, options):
     Path("tab").write_text(f"{text}\n")
 
-    assert len(notes(ready, f"import crontab tab {options}", words)) == count
+    assert len(notes(cli, f"import crontab tab {options}", words)) == count
 
 
-def test_the_advised_overlap_survives_the_next_import(ready):
+def test_the_advised_overlap_survives_the_next_import(cli):
     Path("tab").write_text("# a\n* * * * * sleep 60\n")
-    [hint] = notes(ready, "import crontab tab", "--overlap allow")
+    [hint] = notes(cli, "import crontab tab", "--overlap allow")
 
-    assert ready(*quoted(hint)[-1].replace("JOB", "a").split()[1:]) == 0
+    assert cli(*quoted(hint)[-1].replace("JOB", "a").split()[1:]) == 0
 
-    assert notes(ready, "import crontab tab", "next minute") == []
-    assert stored(ready)["overlap"] == "allow"
+    assert notes(cli, "import crontab tab", "next minute") == []
+    assert stored(cli)["overlap"] == "allow"
 
 
-def test_a_manual_run_with_two_times_gets_the_warning(ready):
-    assert ready("job", "create", "a", "--", "true") == 0
+def test_a_manual_run_with_two_times_gets_the_warning(cli):
+    assert cli("job", "create", "a", "--", "true") == 0
 
-    assert len(notes(ready, "job run a --at 1h --at 2h", "--at is given 2 times")) == 1
+    assert len(notes(cli, "job run a --at 1h --at 2h", "--at is given 2 times")) == 1

@@ -60,11 +60,11 @@ ALERT_OPTIONS |= {"notify.per_hour": "per-hour", "timezone": "tz"}
 
 
 @pytest.fixture
-def ways(ready, monkeypatch):
+def interfaces(cli, monkeypatch):
     now_us = SystemClock().now_us()  # a job that stops repeating starts at the time of the change
     monkeypatch.setattr(SystemClock, "now_us", lambda _: now_us)
     Path("everbell.toml").write_text(job_values.SETTINGS)
-    with Interfaces(ready, ENTRANCES) as interfaces:
+    with Interfaces(cli, ENTRANCES) as interfaces:
         for project in ENTRANCES:
             interfaces.set_secrets(project, job_values.SECRETS)
             for name in OTHER_JOBS:
@@ -72,14 +72,14 @@ def ways(ready, monkeypatch):
         yield interfaces
 
 
-def create(ways, project, body):
-    answer = ways.api("POST", "/jobs", body | {"project": project})
+def create(interfaces, project, body):
+    answer = interfaces.api("POST", "/jobs", body | {"project": project})
     assert answer.status == 201, answer.text
     return answer.data["id"]
 
 
-def stored(ways, project, name="j"):
-    return as_text(as_body(ways.jobs(project)[name]))
+def stored(interfaces, project, name="j"):
+    return as_text(as_body(interfaces.jobs(project)[name]))
 
 
 def as_text(body):
@@ -88,13 +88,13 @@ def as_text(body):
     return json.dumps(body | {"start_url_number": 1}, indent=1, sort_keys=True)
 
 
-def patch(ways, project, body, name="j"):
-    return ways.api("PATCH", f"/jobs/{ways.jobs(project)[name].id}", body)
+def patch(interfaces, project, body, name="j"):
+    return interfaces.api("PATCH", f"/jobs/{interfaces.jobs(project)[name].id}", body)
 
 
-def open_form(ways, project, name="j"):
+def open_form(interfaces, project, name="j"):
     """Open the form of a job or an alert, and return the values of each field."""
-    page = ways.open(f"jobs/{ways.jobs(project)[name].id}/edit")
+    page = interfaces.open(f"jobs/{interfaces.jobs(project)[name].id}/edit")
     [form] = [form for form in page.forms if "Save" in form["buttons"]]
     texts = {}
     for field, text in form["fields"]:
@@ -102,14 +102,16 @@ def open_form(ways, project, name="j"):
     return texts
 
 
-def random_job(ways, project, kind, chance, name="j", share=0.6):
+def random_job(interfaces, project, kind, chance, name="j", share=0.6):
     """Create a job with many awkward values. Those that don't fit the others are left out."""
-    job_id = create(ways, project, smallest_job(kind, name))
+    job_id = create(interfaces, project, smallest_job(kind, name))
     fields = fields_of(kind) + (["timezone", "description"] if kind == "notify" else COMMON_FIELDS)
     for field in fields:
         if chance.random() < share:
             change = Change(field, chance.choice(VALUES[field]))
-            ways.api("PUT", f"/jobs/{job_id}", change.applied_to(as_body(ways.jobs(project)[name])))
+            interfaces.api(
+                "PUT", f"/jobs/{job_id}", change.applied_to(as_body(interfaces.jobs(project)[name]))
+            )
 
 
 # --- the same change through each entrance --------------------------------------------------------
@@ -143,12 +145,12 @@ def wanted_body(change, before):
     return body
 
 
-def apply_file(ways, body):
+def apply_file(interfaces, body):
     Path("jobs.json").write_text(json.dumps({"jobs": [body]}))
-    return ways.cli("apply", "-f", "jobs.json", "--project", "file") == 0
+    return interfaces.cli("apply", "-f", "jobs.json", "--project", "file") == 0
 
 
-def edit_by_command(ways, change, is_alert):
+def edit_by_command(interfaces, change, is_alert):
     """Return whether the command line has accepted a change; None = it has no option for it."""
     option = (ALERT_OPTIONS if is_alert else OPTIONS).get(change.field)
     values = change.value if isinstance(change.value, list) else [change.value]
@@ -160,7 +162,10 @@ def edit_by_command(ways, change, is_alert):
     if change.field in {"dst.gap", "delivery", "leftovers"}:
         values = [change.value.replace("_", "-")]
     words = [f"--{option}={value}" for value in values]
-    return ways.cli("alert" if is_alert else "job", "edit", "j", "--project=command", *words) == 0
+    return (
+        interfaces.cli("alert" if is_alert else "job", "edit", "j", "--project=command", *words)
+        == 0
+    )
 
 
 def name_in_form(change, kind):
@@ -183,35 +188,35 @@ def can_be_typed(change):
     return not any(part in text for part in unusual)
 
 
-def edit_by_form(ways, change, kind, *, is_valid):
+def edit_by_form(interfaces, change, kind, *, is_valid):
     """Type what the form of the patched job shows. Return as ``edit_by_command`` does."""
     name = name_in_form(change, kind)
     if name is None or not (can_be_typed(change) if is_valid else change.field in INVALID):
         return None
-    text = open_form(ways, "api")[name] if is_valid else str(change.value)
+    text = open_form(interfaces, "api")[name] if is_valid else str(change.value)
     if change.field == "notify.to":  # the form hides URLs
         text = "\n".join(change.value)
-    open_form(ways, "form")
+    open_form(interfaces, "form")
     choice = {"when": "cron"} if name == "cron" else {}
-    return ways.press("Save", **choice, **{name: text}).status == 200
+    return interfaces.press("Save", **choice, **{name: text}).status == 200
 
 
-def notes_of_command(ways):
-    lines = ways.cli.err.splitlines()
+def notes_of_command(interfaces):
+    lines = interfaces.cli.err.splitlines()
     return {line.partition(": ")[2] for line in lines if line.startswith(("note: ", "warning: "))}
 
 
-def assert_same_warnings(ways, entrance, notes):
+def assert_same_warnings(interfaces, entrance, notes):
     """Compare what an entrance has just shown with the API's notes."""
     expected = {text.replace("--project api", f"--project {entrance}") for text in notes}
     if entrance == "form":
         # Pages have their own times and advice for these; see test_change_advice.py.
         expected = {re.sub("(has run for|loses a run).*", r"\1", text) for text in expected}
-        page = squeezed(ways.person.page.text)
+        page = squeezed(interfaces.person.page.text)
         assert [text for text in expected if squeezed(text) not in page] == []
         assert expected or "savedj;" not in page
     else:
-        assert notes_of_command(ways) == expected, entrance
+        assert notes_of_command(interfaces) == expected, entrance
 
 
 def squeezed(text):
@@ -235,38 +240,38 @@ def changes_for(kind, seed):
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.system
-def test_each_entrance_stores_the_same_change_or_all_refuse_it(ways, kind, seed):
+def test_each_entrance_stores_the_same_change_or_all_refuse_it(interfaces, kind, seed):
     for project in ENTRANCES:
-        create(ways, project, smallest_job(kind))
+        create(interfaces, project, smallest_job(kind))
     for change in changes_for(kind, seed):
         if change.field == "python.kwargs" and "null" in json.dumps(change.value):
             continue  # in a patch, null removes a key
-        before = as_body(ways.jobs("api")["j"])
+        before = as_body(interfaces.jobs("api")["j"])
         body = as_patch(change, before)
-        answer = patch(ways, "api", body)
+        answer = patch(interfaces, "api", body)
         is_accepted = answer.status == 200
         is_typed = is_accepted or change.value == INVALID.get(change.field)
-        in_file = wanted_body(change, as_body(ways.jobs("file")["j"]))
+        in_file = wanted_body(change, as_body(interfaces.jobs("file")["j"]))
         edits = {
-            "file": partial(apply_file, ways, in_file),
-            "command": partial(edit_by_command, ways, change, is_alert=kind == "notify"),
-            "form": partial(edit_by_form, ways, change, kind, is_valid=is_accepted),
+            "file": partial(apply_file, interfaces, in_file),
+            "command": partial(edit_by_command, interfaces, change, is_alert=kind == "notify"),
+            "form": partial(edit_by_form, interfaces, change, kind, is_valid=is_accepted),
         }
         for entrance, edit in edits.items():
             result = edit() if is_typed or entrance != "form" else None
             if result is None:
-                patch(ways, entrance, body)
+                patch(interfaces, entrance, body)
             else:
-                assert result == is_accepted, (entrance, change, ways.cli.err)
-            assert stored(ways, entrance) == stored(ways, "api"), (entrance, change)
+                assert result == is_accepted, (entrance, change, interfaces.cli.err)
+            assert stored(interfaces, entrance) == stored(interfaces, "api"), (entrance, change)
             if result:
-                assert_same_warnings(ways, entrance, json.loads(answer.text).get("notes", []))
+                assert_same_warnings(interfaces, entrance, json.loads(answer.text).get("notes", []))
 
 
-def claim_if_due(ways, monthly_job, now_us):
+def claim_if_due(interfaces, monthly_job, now_us):
     if monthly_job.next_slot_us == now_us:
         claim = decision(monthly_job, next_us=now_us + 31 * 86_400 * 1_000_000)
-        ways.run(ways.services.store.decide("n1", [claim], now_us))
+        interfaces.run(interfaces.services.store.decide("n1", [claim], now_us))
 
 
 def set_clock(monkeypatch, hour):
@@ -285,45 +290,48 @@ def set_clock(monkeypatch, hour):
         ("0 9 1 * *", "0 10 1 * *", None),
     ],
 )
-def test_each_entrance_warns_of_the_same_schedule(ready, monkeypatch, old, new, warning):
+def test_each_entrance_warns_of_the_same_schedule(cli, monkeypatch, old, new, warning):
     Path("everbell.toml").write_text(job_values.SETTINGS)
     set_clock(monkeypatch, 5)
     job = smallest_job("http") | {"schedule": old, "timezone": "UTC"}
-    with Interfaces(ready, ENTRANCES) as ways:
+    with Interfaces(cli, ENTRANCES) as interfaces:
         for project in ENTRANCES:
-            create(ways, project, job)
+            create(interfaces, project, job)
         six_us = set_clock(monkeypatch, 6)
         for project in ENTRANCES:
-            claim_if_due(ways, ways.jobs(project)["j"], six_us)
+            claim_if_due(interfaces, interfaces.jobs(project)["j"], six_us)
         set_clock(monkeypatch, 7)
-        notes = json.loads(patch(ways, "api", {"schedule": new}).text).get("notes", [])
+        notes = json.loads(patch(interfaces, "api", {"schedule": new}).text).get("notes", [])
         assert [warning in text for text in notes] == ([True] if warning else [])
-        assert apply_file(ways, job | {"schedule": new})
-        assert_same_warnings(ways, "file", notes)
-        assert edit_by_command(ways, Change("schedule", new), is_alert=False)
-        assert_same_warnings(ways, "command", notes)
-        open_form(ways, "form")
-        preview = ways.press("Preview", when="cron", cron=new).text
+        assert apply_file(interfaces, job | {"schedule": new})
+        assert_same_warnings(interfaces, "file", notes)
+        assert edit_by_command(interfaces, Change("schedule", new), is_alert=False)
+        assert_same_warnings(interfaces, "command", notes)
+        open_form(interfaces, "form")
+        preview = interfaces.press("Preview", when="cron", cron=new).text
         assert (warning in preview) if warning else ("After you save" not in preview)
-        assert ways.jobs("form")["j"].definition.schedule == old
-        ways.press("Save")
-        assert_same_warnings(ways, "form", notes)
+        assert interfaces.jobs("form")["j"].definition.schedule == old
+        interfaces.press("Save")
+        assert_same_warnings(interfaces, "form", notes)
 
 
-def test_each_entrance_names_a_dropped_exclusion(ways):
+def test_each_entrance_names_a_dropped_exclusion(interfaces):
     job = smallest_job("http") | {"schedule": "0 9 1 * *"}
     for project in ENTRANCES:
-        create(ways, project, job | {"exclude": ["2001-12-24", "2999-12-23", "2999-12-24"]})
+        create(interfaces, project, job | {"exclude": ["2001-12-24", "2999-12-23", "2999-12-24"]})
     change = Change("exclude", ["2999-12-23"])
     note = "job `j` no longer has these exclusions: `2999-12-24`"
 
-    assert note in patch(ways, "api", {"exclude": change.value}).text
-    assert apply_file(ways, change.applied_to(job))
-    assert_same_warnings(ways, "file", [note])
-    assert ways.cli("job", "edit", "j", "--project=command", "-q", "--exclude", *change.value) == 0
-    assert_same_warnings(ways, "command", [note])
-    assert edit_by_form(ways, change, "http", is_valid=True)
-    assert_same_warnings(ways, "form", [note])
+    assert note in patch(interfaces, "api", {"exclude": change.value}).text
+    assert apply_file(interfaces, change.applied_to(job))
+    assert_same_warnings(interfaces, "file", [note])
+    assert (
+        interfaces.cli("job", "edit", "j", "--project=command", "-q", "--exclude", *change.value)
+        == 0
+    )
+    assert_same_warnings(interfaces, "command", [note])
+    assert edit_by_form(interfaces, change, "http", is_valid=True)
+    assert_same_warnings(interfaces, "form", [note])
 
 
 WORDS = {
@@ -340,30 +348,32 @@ USUAL_KIND_CHANGES += [("command", "http"), ("http", "external"), ("script", "co
 
 
 @pytest.mark.parametrize(("old", "new"), deep_except(USUAL_KIND_CHANGES, among=KIND_CHANGES))
-def test_another_kind_keeps_what_processes_share_and_warns_of_a_lost_user(ways, old, new):
+def test_another_kind_keeps_what_processes_share_and_warns_of_a_lost_user(interfaces, old, new):
     Path("date.sh").write_text(REQUIRED["script"]["text"])
     job = smallest_job(old)
     job["action"] |= {
         name: SHARED[name] for name in SHARED.keys() & _fields_of_action(job["action"])
     }
     for project in ENTRANCES:
-        create(ways, project, job | {"overlap": "queue"})
+        create(interfaces, project, job | {"overlap": "queue"})
     action = smallest_job(new)["action"]
     is_kept = {old, new} == {"command", "script"}
-    said = {"api": patch(ways, "api", {"action": action}).text}
+    said = {"api": patch(interfaces, "api", {"action": action}).text}
     overlap = {} if new == "external" else {"overlap": "queue"}
-    assert apply_file(ways, job | overlap | {"action": action | (SHARED if is_kept else {})})
-    said["file"] = ways.cli.err
+    assert apply_file(interfaces, job | overlap | {"action": action | (SHARED if is_kept else {})})
+    said["file"] = interfaces.cli.err
     if new in WORDS:
         leaves = "--no-container" if (old, new) == ("container", "command") else ""
-        assert ways.cli(*shlex.split(f"job edit j --project command {leaves} {WORDS[new]}")) == 0
-        said["command"] = ways.cli.err
-    shown = open_form(ways, "api")
-    open_form(ways, "form")
+        assert (
+            interfaces.cli(*shlex.split(f"job edit j --project command {leaves} {WORDS[new]}")) == 0
+        )
+        said["command"] = interfaces.cli.err
+    shown = open_form(interfaces, "api")
+    open_form(interfaces, "form")
     typed = {name: shown[name] for name, field in FIELDS.items() if new in field.kinds}
-    said["form"] = ways.press("Save", kind=new, **typed).text
+    said["form"] = interfaces.press("Save", kind=new, **typed).text
     for entrance, text in said.items():
-        assert stored(ways, entrance) == stored(ways, "file"), entrance
+        assert stored(interfaces, entrance) == stored(interfaces, "file"), entrance
         has_lost_user = "user" in job["action"] and not is_kept
         assert ("no longer runs as the user" in text) == has_lost_user, entrance
 
@@ -371,22 +381,22 @@ def test_another_kind_keeps_what_processes_share_and_warns_of_a_lost_user(ways, 
 @pytest.mark.parametrize(
     ("setting", "kind", "expected"), [(2, "http", 2), (500, "http", 100), (0, "notify", 100)]
 )
-def test_a_first_retry_keeps_the_number_that_applied(ready, setting, kind, expected):
+def test_a_first_retry_keeps_the_number_that_applied(cli, setting, kind, expected):
     Path("everbell.toml").write_text(f"[execution]\nretry_max = {setting}\n")
-    with Interfaces(ready, ENTRANCES) as ways:
+    with Interfaces(cli, ENTRANCES) as interfaces:
         for project in ENTRANCES:
-            create(ways, project, smallest_job(kind))
-        patch(ways, "api", {"retry": {"delay": "5m"}})
-        assert ready("job", "edit", "j", "--project", "command", "--retry-delay", "5m") == 0
-        assert ways.jobs("api")["j"].definition.retry.max == expected
-        assert stored(ways, "command") == stored(ways, "api")
+            create(interfaces, project, smallest_job(kind))
+        patch(interfaces, "api", {"retry": {"delay": "5m"}})
+        assert cli("job", "edit", "j", "--project", "command", "--retry-delay", "5m") == 0
+        assert interfaces.jobs("api")["j"].definition.retry.max == expected
+        assert stored(interfaces, "command") == stored(interfaces, "api")
         if kind == "notify":
             return
-        open_form(ways, "form")
-        ways.press("Save", delay="5m", retries="7")
-        open_form(ways, "form")
-        ways.press("Save", retries="")
-        assert stored(ways, "form") == stored(ways, "api")
+        open_form(interfaces, "form")
+        interfaces.press("Save", delay="5m", retries="7")
+        open_form(interfaces, "form")
+        interfaces.press("Save", retries="")
+        assert stored(interfaces, "form") == stored(interfaces, "api")
 
 
 # --- a form changes what was edited ---------------------------------------------------------------
@@ -395,18 +405,18 @@ def test_a_first_retry_keeps_the_number_that_applied(ready, setting, kind, expec
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.system
-def test_a_form_changes_only_the_edited_field(ways, kind, seed):
-    random_job(ways, "form", kind, random.Random(f"{kind} {seed}"), share=0.8)
-    before = ways.jobs("form")["j"]
-    open_form(ways, "form")
-    assert "Saved j" in ways.press("Save").text
-    assert stored(ways, "form") == as_text(as_body(before))
-    assert ways.jobs("form")["j"].version == before.version
-    open_form(ways, "form")
-    assert ways.press("Save", name="").status == 422
-    assert "Saved k" in ways.press("Save", name="k").text
+def test_a_form_changes_only_the_edited_field(interfaces, kind, seed):
+    random_job(interfaces, "form", kind, random.Random(f"{kind} {seed}"), share=0.8)
+    before = interfaces.jobs("form")["j"]
+    open_form(interfaces, "form")
+    assert "Saved j" in interfaces.press("Save").text
+    assert stored(interfaces, "form") == as_text(as_body(before))
+    assert interfaces.jobs("form")["j"].version == before.version
+    open_form(interfaces, "form")
+    assert interfaces.press("Save", name="").status == 422
+    assert "Saved k" in interfaces.press("Save", name="k").text
     renamed = as_body(before) | {"name": "k"}
-    assert stored(ways, "form", "k") == as_text(renamed)
+    assert stored(interfaces, "form", "k") == as_text(renamed)
 
 
 LISTS = [field for field, values in VALUES.items() if isinstance(values[0], list)]
@@ -415,30 +425,32 @@ LISTS = [field for field in LISTS if field not in {"retry.on", "notify.on", "pyt
 
 @pytest.mark.parametrize("kind", ["command", "script", "http", "notify"])
 @pytest.mark.system
-def test_an_edited_list_keeps_its_other_items(ways, kind):
+def test_an_edited_list_keeps_its_other_items(interfaces, kind):
     """An empty line at the end makes the form read the text again, as a new item would."""
     common = COMMON_FIELDS if kind == "command" else ()
-    job_id = create(ways, "form", smallest_job(kind))
+    job_id = create(interfaces, "form", smallest_job(kind))
     for field in (*fields_of(kind), *common):
         is_table = field.endswith((".env", ".headers"))
         for value in VALUES[field] if field in LISTS or is_table else ():
             change = Change(field, value)
-            assert ways.api("PUT", f"/jobs/{job_id}", change.applied_to(smallest_job(kind))).data
-            before = stored(ways, "form")
+            assert interfaces.api(
+                "PUT", f"/jobs/{job_id}", change.applied_to(smallest_job(kind))
+            ).data
+            before = stored(interfaces, "form")
             name = name_in_form(change, kind)
-            [text] = open_form(ways, "form")[name]
+            [text] = open_form(interfaces, "form")[name]
             is_shell_line = field == "command.argv" and value[0] == "/bin/sh"
             if not is_shell_line:  # it is one item, and keeps every character
-                assert ways.press("Save", **{name: f"{text}\n"}).status == 200, change
-                assert stored(ways, "form") == before, change
+                assert interfaces.press("Save", **{name: f"{text}\n"}).status == 200, change
+                assert stored(interfaces, "form") == before, change
 
 
 # --- exports --------------------------------------------------------------------------------------
 
 
-def meanings(ways, project):
+def meanings(interfaces, project):
     """Return the jobs of a project, with the names of the followers that would really start."""
-    jobs = ways.jobs(project)
+    jobs = interfaces.jobs(project)
     names = {key: job.name for job in jobs.values() for key in (str(job.id), job.uuid, job.name)}
     bodies = {name: as_body(job) for name, job in jobs.items()}
     for body in bodies.values():
@@ -450,45 +462,47 @@ def meanings(ways, project):
 @pytest.mark.parametrize("entrance", ["command", "api"])
 @pytest.mark.system
 def test_an_export_means_the_same_on_another_server(
-    ways, installation, tmp_path, monkeypatch, entrance, seed
+    interfaces, installation, tmp_path, monkeypatch, entrance, seed
 ):
     chance = random.Random(seed)
     for kind in KINDS:
-        random_job(ways, "file", kind, chance, name=kind, share=0.3)
-    report, mail = (ways.jobs("file")[name] for name in OTHER_JOBS)
+        random_job(interfaces, "file", kind, chance, name=kind, share=0.3)
+    report, mail = (interfaces.jobs("file")[name] for name in OTHER_JOBS)
     then = [{"job": str(report.id)}, {"job": mail.uuid, "on": "failure"}]
-    create(ways, "file", smallest_job("http", "by-id") | {"then": then})
-    assert ways.cli("export", "--project", str(ways.ids["file"]), "--format", "json") == 0
-    exported = ways.cli.out
-    assert "like ids" not in ways.cli.err
+    create(interfaces, "file", smallest_job("http", "by-id") | {"then": then})
+    assert (
+        interfaces.cli("export", "--project", str(interfaces.ids["file"]), "--format", "json") == 0
+    )
+    exported = interfaces.cli.out
+    assert "like ids" not in interfaces.cli.err
 
     other = shutil.copytree(installation, tmp_path / "other")
     monkeypatch.chdir(other)
     Path("everbell.toml").write_text(job_values.SETTINGS + '[server]\ntimezone = "Asia/Tokyo"\n')
-    with Interfaces(ways.cli, ("file", "second")) as elsewhere:
+    with Interfaces(interfaces.cli, ("file", "second")) as elsewhere:
         elsewhere.set_secrets("file", job_values.SECRETS)
         if entrance == "api":
             answer = elsewhere.api("POST", "/apply", json.loads(exported))
             assert answer.status == 200, answer.text
         else:
             Path("jobs.json").write_text(exported)
-            assert ways.cli("apply", "-f", "jobs.json") == 0, ways.cli.err
-        assert meanings(elsewhere, "file") == meanings(ways, "file")
+            assert interfaces.cli("apply", "-f", "jobs.json") == 0, interfaces.cli.err
+        assert meanings(elsewhere, "file") == meanings(interfaces, "file")
         without_version = {"project": "second", "jobs": [smallest_job("http")]}
         assert elsewhere.api("POST", "/apply", without_version).status == 200
         assert elsewhere.jobs("second")["j"].definition.timezone == "Asia/Tokyo"
 
 
-def test_an_export_warns_of_names_that_look_like_ids(ways):
-    assert ways.api("POST", "/projects", {"name": "2024"}).status == 201
-    create(ways, "2024", smallest_job("http") | {"then": [{"job": "999"}]})
-    assert ways.cli("export") == 0
-    assert "names of projects as ids first: 2024" in ways.cli.err
-    assert "another job may start: 999 after j" in ways.cli.err
+def test_an_export_warns_of_names_that_look_like_ids(interfaces):
+    assert interfaces.api("POST", "/projects", {"name": "2024"}).status == 201
+    create(interfaces, "2024", smallest_job("http") | {"then": [{"job": "999"}]})
+    assert interfaces.cli("export") == 0
+    assert "names of projects as ids first: 2024" in interfaces.cli.err
+    assert "another job may start: 999 after j" in interfaces.cli.err
 
 
-def test_a_change_may_name_the_project_by_its_id_as_text(ways):
-    create(ways, "api", smallest_job("http"))
-    project_id = ways.jobs("api")["j"].project_id
-    assert patch(ways, "api", {"project": str(project_id)}).status == 200
-    assert patch(ways, "api", {"project": str(project_id + 1)}).status == 422
+def test_a_change_may_name_the_project_by_its_id_as_text(interfaces):
+    create(interfaces, "api", smallest_job("http"))
+    project_id = interfaces.jobs("api")["j"].project_id
+    assert patch(interfaces, "api", {"project": str(project_id)}).status == 200
+    assert patch(interfaces, "api", {"project": str(project_id + 1)}).status == 422

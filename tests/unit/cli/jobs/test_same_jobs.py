@@ -333,20 +333,20 @@ def test_each_field_is_tried_or_listed_with_a_reason(interface, way):
 
 
 @pytest.fixture
-def ways(ready):
+def interfaces(cli):
     Path("date.sh").write_text("date\n")
     Path("perl.pl").write_text("#!/usr/bin/perl\n")
     Path("everbell.toml").write_text('[queues]\ndrivers = ["mail"]\n')
-    with Interfaces(ready, ("api", "file", "command", "form")) as it:
+    with Interfaces(cli, ("api", "file", "command", "form")) as it:
         for project in it.projects:
             assert it.api("PUT", f"/secrets/db-key?project={project}", {"value": "x"}).status < 300
         yield it
 
 
-def give(ways, case):
+def give(interfaces, case):
     """Give a job to each interface, in a project of its own. Return what they said."""
-    body, cli = case.body | {"name": "j"}, ways.cli
-    said = {"api": ways.api("POST", "/jobs", body | {"project": "api"}).json()}
+    body, cli = case.body | {"name": "j"}, interfaces.cli
+    said = {"api": interfaces.api("POST", "/jobs", body | {"project": "api"}).json()}
     Path("jobs.json").write_text(json.dumps({"jobs": [body]}))
     words = {
         "plan": ["apply", "-f", "jobs.json", "--plan", "--project", "file", "--json"],
@@ -361,39 +361,43 @@ def give(ways, case):
         said[way] = {"text": cli.err} if is_refused else json.loads(cli.out)
     if case.form is None:
         return said, None
-    ways.open("jobs/new")
+    interfaces.open("jobs/new")
     typed = {"name": "j", "project": "form", "when": "none", "kind": "command"} | case.form
-    return said, ways.press("Create job", **typed)
+    return said, interfaces.press("Create job", **typed)
 
 
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.system
-def test_jobs_and_warnings_are_the_same(ways, name):
+def test_jobs_and_warnings_are_the_same(interfaces, name):
     case = CASES[name]
-    ways.start_node()
-    said, page = give(ways, case)
+    interfaces.start_node()
+    said, page = give(interfaces, case)
     notes = said["api"].get("notes", [])
     assert [name in plain(it) for it in notes] == ([True] if name in WARNED else []), said["api"]
     assert {way: it.get("notes", []) for way, it in said.items()} == dict.fromkeys(said, notes)
-    stored = {way: as_body(ways.jobs(way)["j"]) for way in ways.projects if ways.jobs(way)}
+    stored = {
+        way: as_body(interfaces.jobs(way)["j"])
+        for way in interfaces.projects
+        if interfaces.jobs(way)
+    }
     assert len(stored) == 2 + (case.options is not None) + (case.form is not None), page.text
     assert stored == dict.fromkeys(stored, stored["api"])
     wanted, found = values_of(case.body), values_of(stored["api"])
     assert {key: found[key] for key in wanted if key != "check"}.items() <= wanted.items()
     if case.options is not None:
         again = [word for word in shlex.split(case.options) if word != "--disabled"]
-        assert ways.cli("job", "edit", "j", "--project", "command", *again) == 0
-        assert as_body(ways.jobs("command")["j"]) == stored["api"]
+        assert interfaces.cli("job", "edit", "j", "--project", "command", *again) == 0
+        assert as_body(interfaces.jobs("command")["j"]) == stored["api"]
     if page is not None:
         assert warnings_in(page) == list(map(plain, notes))
-        assert ways.cli("job", "edit", "j", "--project", "form", "--tag", "t", "--json") == 0
-        assert json.loads(ways.cli.out).get("notes", []) == notes
+        assert interfaces.cli("job", "edit", "j", "--project", "form", "--tag", "t", "--json") == 0
+        assert json.loads(interfaces.cli.out).get("notes", []) == notes
 
 
 @pytest.mark.parametrize("name", BAD)
 @pytest.mark.system
-def test_errors_are_the_same(ways, name):
-    said, page = give(ways, BAD[name])
+def test_errors_are_the_same(interfaces, name):
+    said, page = give(interfaces, BAD[name])
     [problem] = said.pop("api")["errors"]
     texts = {way: answer["text"] for way, answer in said.items()} | {"form": page.text}
     for way, text in texts.items():
@@ -403,21 +407,23 @@ def test_errors_are_the_same(ways, name):
         hint = problem["hint"].replace("--project api", f"--project {project}")
         assert plain(hint) in plain(text)
     assert (page.status, len(page.invalid)) == (422, 1)
-    assert not any(map(ways.jobs, ways.projects))
+    assert not any(map(interfaces.jobs, interfaces.projects))
 
 
-def test_an_edit_moves_no_command_into_or_out_of_a_container_by_accident(ways):
+def test_an_edit_moves_no_command_into_or_out_of_a_container_by_accident(interfaces):
     def edited(words):
-        assert ways.cli("job", "edit", "j", "--project", "api", *words.split()) == 0, ways.cli.err
-        job = as_body(ways.jobs("api")["j"])
+        assert interfaces.cli("job", "edit", "j", "--project", "api", *words.split()) == 0, (
+            interfaces.cli.err
+        )
+        job = as_body(interfaces.jobs("api")["j"])
         action = job["action"]
         return action.get("container"), action.get("service"), *action["argv"], job["run_on"]
 
-    assert ways.cli("job", "create", "j", "--project", "api", "--", "true") == 0
+    assert interfaces.cli("job", "create", "j", "--project", "api", "--", "true") == 0
     assert edited("--container a") == ("a", "", "true", "containers=yes")
     assert edited("-- ./other") == ("a", "", "./other", "containers=yes")
     assert edited("--service s/db") == ("", "s/db", "./other", "containers=yes")
     assert edited("--no-container -- true") == (None, None, "true", "")
-    assert ways.cli("job", "create", "start", "--project", "api", "--container", "a") == 0
-    [problem] = input_problems(ways.jobs("api")["start"].definition, RunInput(args=("rm",)))
+    assert interfaces.cli("job", "create", "start", "--project", "api", "--container", "a") == 0
+    [problem] = input_problems(interfaces.jobs("api")["start"].definition, RunInput(args=("rm",)))
     assert problem.pointer == "/args"

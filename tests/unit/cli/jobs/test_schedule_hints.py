@@ -59,12 +59,12 @@ def times(cli, *words):
 
 
 @pytest.mark.parametrize("text", MEANT)
-def test_a_hint_leads_to_the_right_times(cli, text):
-    assert cli("schedule", "next", text) == 2
-    schedule, *options = re.findall("`(.*?)`", cli.err.partition("hint: ")[2])
+def test_a_hint_leads_to_the_right_times(bare_cli, text):
+    assert bare_cli("schedule", "next", text) == 2
+    schedule, *options = re.findall("`(.*?)`", bare_cli.err.partition("hint: ")[2])
     typed = [FILLED_IN.get(word, word) for word in " ".join(options).split()]
 
-    assert times(cli, schedule, *typed) == times(cli, *shlex.split(MEANT[text])) != []
+    assert times(bare_cli, schedule, *typed) == times(bare_cli, *shlex.split(MEANT[text])) != []
 
 
 def test_each_row_has_an_example(monkeypatch):
@@ -93,10 +93,10 @@ def test_each_row_has_an_example(monkeypatch):
         ("on the 25th at 8am or the Friday before, and on the 10th", "--on-day-off"),
     ],
 )
-def test_a_hint_does_not_drop_a_part_of_the_wish(cli, text, wrong):
-    assert cli("schedule", "next", text) == 2
+def test_a_hint_does_not_drop_a_part_of_the_wish(bare_cli, text, wrong):
+    assert bare_cli("schedule", "next", text) == 2
 
-    assert wrong not in cli.err.partition("hint: ")[2]
+    assert wrong not in bare_cli.err.partition("hint: ")[2]
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_a_hint_does_not_drop_a_part_of_the_wish(cli, text, wrong):
         "every 30 minutes starting from 8am until 6pm on weekdays",
     ],
 )
-def test_a_doubtful_exception_or_start_gets_only_the_names_of_the_options(cli, text):
-    assert cli("schedule", "next", text) == 2
+def test_a_doubtful_exception_or_start_gets_only_the_names_of_the_options(bare_cli, text):
+    assert bare_cli("schedule", "next", text) == 2
 
-    assert re.findall("`(.*?)`", cli.err.partition("hint: ")[2]) == ["--exclude", "--start-at"]
+    assert re.findall("`(.*?)`", bare_cli.err.partition("hint: ")[2]) == ["--exclude", "--start-at"]

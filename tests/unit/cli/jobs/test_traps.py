@@ -21,16 +21,16 @@ def data(cli, *words):
     return json.loads(cli.out)["data"]
 
 
-def test_the_advice_after_at_gives_back_a_nightly_job(ready):
-    ready("job", "create", "backup", "--schedule", "0 3 * * *", "--", "true")
+def test_the_advice_after_at_gives_back_a_nightly_job(cli):
+    cli("job", "create", "backup", "--schedule", "0 3 * * *", "--", "true")
 
-    said = stderr(ready, "job", "edit", "backup", "--at", "02:00")
+    said = stderr(cli, "job", "edit", "backup", "--at", "02:00")
     undo, daily = re.findall(r"`everbell (job edit [^`]+)`", said)
 
     assert "warning: the job no longer repeats" in said
     for advice, schedule in ((undo, "0 3 * * *"), (daily, "daily at 02:00")):
-        ready(*shlex.split(advice))
-        assert data(ready, "job", "get", "backup")["schedule"] == schedule
+        cli(*shlex.split(advice))
+        assert data(cli, "job", "get", "backup")["schedule"] == schedule
 
 
 @pytest.mark.parametrize(
@@ -41,54 +41,54 @@ def test_the_advice_after_at_gives_back_a_nightly_job(ready):
         ("--every day --at 04:00", 2),
     ],
 )
-def test_each_route_to_a_single_run_offers_the_daily_schedule(ready, options, code):
-    said = stderr(ready, "job", "create", "backup", *options.split(), "--", "true", code=code)
+def test_each_route_to_a_single_run_offers_the_daily_schedule(cli, options, code):
+    said = stderr(cli, "job", "create", "backup", *options.split(), "--", "true", code=code)
 
     assert '--schedule "daily at 04:00"' in said
 
 
-def test_a_date_gets_no_note(ready):
-    assert "once" not in stderr(ready, "job", "create", "a", "--at", "tomorrow 09:00", "--", "true")
+def test_a_date_gets_no_note(cli):
+    assert "once" not in stderr(cli, "job", "create", "a", "--at", "tomorrow 09:00", "--", "true")
 
 
-def test_a_schedule_after_the_command_is_named(ready):
-    said = stderr(ready, "job", "create", "backup", "--", "true", "--schedule", "@daily")
+def test_a_schedule_after_the_command_is_named(cli):
+    said = stderr(cli, "job", "create", "backup", "--", "true", "--schedule", "@daily")
 
     assert "--schedule comes after `--`" in said
 
 
-def test_an_import_warns_once_and_never_catches_up_a_reboot(ready):
+def test_an_import_warns_once_and_never_catches_up_a_reboot(cli):
     Path("night").write_text(NIGHT)
 
-    first = stderr(ready, "import", "crontab", "night")
-    policies = [job["misfire"]["policy"] for job in data(ready, "job", "list")]
-    again = stderr(ready, "import", "crontab", "night")
+    first = stderr(cli, "import", "crontab", "night")
+    policies = [job["misfire"]["policy"] for job in data(cli, "job", "list")]
+    again = stderr(cli, "import", "crontab", "night")
 
     assert first.count(TOGETHER) == 1
     assert sorted(policies) == ["latest", "latest", "skip"]
     assert TOGETHER not in again
 
 
-def test_a_later_import_keeps_the_policy_that_the_advice_has_set(ready):
+def test_a_later_import_keeps_the_policy_that_the_advice_has_set(cli):
     Path("night").write_text(NIGHT)
-    ready("import", "crontab", "night")
+    cli("import", "crontab", "night")
 
-    ready("import", "crontab", "night", "--misfire", "skip")
-    ready("import", "crontab", "night")
+    cli("import", "crontab", "night", "--misfire", "skip")
+    cli("import", "crontab", "night")
 
-    assert {job["misfire"]["policy"] for job in data(ready, "job", "list")} == {"skip"}
+    assert {job["misfire"]["policy"] for job in data(cli, "job", "list")} == {"skip"}
 
 
-def test_lines_without_different_times_get_no_warning(ready):
+def test_lines_without_different_times_get_no_warning(cli):
     Path("day").write_text("*/5 * * * * poll\n0 0 * * * dump\n@daily report\n")
 
-    assert TOGETHER not in stderr(ready, "import", "crontab", "day")
+    assert TOGETHER not in stderr(cli, "import", "crontab", "day")
 
 
 @pytest.mark.parametrize(("limit", "is_warned"), [((), True), (("--limit", "night"), False)])
-def test_the_choices_of_a_release_warn_unless_a_limit_keeps_the_order(ready, limit, is_warned):
+def test_the_choices_of_a_release_warn_unless_a_limit_keeps_the_order(cli, limit, is_warned):
     for name, schedule in (("dump", "0 3 * * *"), ("copy", "0 4 * * *")):
-        ready("job", "create", name, "--schedule", schedule, *limit, "--", "true")
+        cli("job", "create", name, "--schedule", schedule, *limit, "--", "true")
 
-    assert (TOGETHER in stderr(ready, "hold", "all")) == is_warned
-    assert (TOGETHER in stderr(ready, "hold", "release", code=2)) == is_warned
+    assert (TOGETHER in stderr(cli, "hold", "all")) == is_warned
+    assert (TOGETHER in stderr(cli, "hold", "release", code=2)) == is_warned

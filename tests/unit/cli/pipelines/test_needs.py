@@ -5,13 +5,13 @@ import json
 import pytest
 
 
-def test_the_schedule_is_copied_with_the_exclusions_of_both(ready):
+def test_the_schedule_is_copied_with_the_exclusions_of_both(cli):
     first = ("--cron", "0 2 * * *", "--tz", "Europe/Oslo", "--exclude", "--12-25")
-    assert ready("job", "create", "a", *first, "--", "true") == 0
-    assert ready("job", "create", "b", "--needs", "a", "--exclude", "sun", "--", "true") == 0
-    assert "warning" not in ready.err
-    assert ready("job", "get", "b", "--json") == 0
-    job = json.loads(ready.out)["data"]
+    assert cli("job", "create", "a", *first, "--", "true") == 0
+    assert cli("job", "create", "b", "--needs", "a", "--exclude", "sun", "--", "true") == 0
+    assert "warning" not in cli.err
+    assert cli("job", "get", "b", "--json") == 0
+    job = json.loads(cli.out)["data"]
     assert (job["schedule"], job["timezone"]) == ("0 2 * * *", "Europe/Oslo")
     assert job["exclude"] == ["--12-25", "sun"]
 
@@ -19,34 +19,34 @@ def test_the_schedule_is_copied_with_the_exclusions_of_both(ready):
 @pytest.mark.parametrize(
     "when", [("H 2 * * *",), ("0 2 * * H(0-1)",), ("0~30 2 * * *",), ("@daily", "--jitter", "10m")]
 )
-def test_a_schedule_that_gives_each_job_other_times_is_not_copied(ready, when):
-    assert ready("job", "create", "a", "--cron", *when, "--", "true") == 0
-    assert ready("job", "create", "b", "--needs", "a", "--", "true") == 2
-    assert "gives each job other times" in ready.err
-    assert "add --schedule" in ready.err
+def test_a_schedule_that_gives_each_job_other_times_is_not_copied(cli, when):
+    assert cli("job", "create", "a", "--cron", *when, "--", "true") == 0
+    assert cli("job", "create", "b", "--needs", "a", "--", "true") == 2
+    assert "gives each job other times" in cli.err
+    assert "add --schedule" in cli.err
 
 
-def test_deleting_or_disabling_a_needed_job_names_those_that_need_it(ready):
-    assert ready("job", "create", "a", "--cron", "@daily", "--", "true") == 0
-    assert ready("job", "create", "b", "--needs", "a", "--", "true") == 0
-    assert ready("job", "disable", "a") == 0
-    assert "`b` needs `a`, which is disabled" in ready.err
-    assert ready("job", "delete", "a", "--yes") == 0
-    assert "`b` still refers to it" in ready.err
+def test_deleting_or_disabling_a_needed_job_names_those_that_need_it(cli):
+    assert cli("job", "create", "a", "--cron", "@daily", "--", "true") == 0
+    assert cli("job", "create", "b", "--needs", "a", "--", "true") == 0
+    assert cli("job", "disable", "a") == 0
+    assert "`b` needs `a`, which is disabled" in cli.err
+    assert cli("job", "delete", "a", "--yes") == 0
+    assert "`b` still refers to it" in cli.err
 
 
 @pytest.mark.parametrize("on_each", ["a", "b"])
-def test_the_times_of_a_job_on_each_machine_are_compared_too(ready, on_each):
+def test_the_times_of_a_job_on_each_machine_are_compared_too(cli, on_each):
     options = {"a": ["--cron", "7 2 * * *"], "b": ["--cron", "0 2 * * *", "--needs", "a"]}
     options[on_each] += ["--run-on", "each"]
     for name in "ab":
-        assert ready("job", "create", name, *options[name], "--", "true") == 0
-    assert "runs again 7m later" in ready.err
+        assert cli("job", "create", name, *options[name], "--", "true") == 0
+    assert "runs again 7m later" in cli.err
 
 
 @pytest.mark.parametrize(("needed", "cycle"), [("b", "c needs b needs c"), ("a", "c needs c")])
-def test_a_rename_hides_no_cycle(ready, needed, cycle):
-    assert ready("job", "create", "a", "--cron", "@daily", "--", "true") == 0
-    assert ready("job", "create", "b", "--needs", "a", "--", "true") == 0
-    assert ready("job", "edit", "a", "--name", "c", "--needs", needed) == 2
-    assert f"forms a cycle: {cycle}" in ready.err
+def test_a_rename_hides_no_cycle(cli, needed, cycle):
+    assert cli("job", "create", "a", "--cron", "@daily", "--", "true") == 0
+    assert cli("job", "create", "b", "--needs", "a", "--", "true") == 0
+    assert cli("job", "edit", "a", "--name", "c", "--needs", needed) == 2
+    assert f"forms a cycle: {cycle}" in cli.err

@@ -5,14 +5,14 @@ import sqlite3
 from contextlib import closing
 
 
-def test_keys_show_their_creator_and_are_named_when_a_person_leaves(ready):
-    assert ready("person", "invite", "ann", "--role", "admin") == 0
-    assert ready("person", "list", "--json") == 0
-    ann = json.loads(ready.out)["data"][0]["id"]
+def test_keys_show_their_creator_and_are_named_when_a_person_leaves(cli):
+    assert cli("person", "invite", "ann", "--role", "admin") == 0
+    assert cli("person", "list", "--json") == 0
+    ann = json.loads(cli.out)["data"][0]["id"]
     ids = {}
     for name in ("ci", "deploy", "old", "own"):
-        assert ready("credential", "create", "--name", name, "--json") == 0
-        ids[name] = json.loads(ready.out)["data"]["id"]
+        assert cli("credential", "create", "--name", name, "--json") == 0
+        ids[name] = json.loads(cli.out)["data"]["id"]
     creators = [
         ("person", "ann", None, "password", str(ann), "ci"),
         ("key", "ci", ids["ci"], "", "", "deploy"),
@@ -24,15 +24,15 @@ def test_keys_show_their_creator_and_are_named_when_a_person_leaves(ready):
             " creator_issuer = ?, creator_subject = ? WHERE name = ?",
             creators,
         )
-    assert ready("credential", "list", "-o", "csv") == 0
-    shown = [line.rpartition(",")[2] for line in ready.out.splitlines()[-4:]]
+    assert cli("credential", "list", "-o", "csv") == 0
+    shown = [line.rpartition(",")[2] for line in cli.out.splitlines()[-4:]]
     assert shown[:3] == ["ann", f"key ci (id {ids['ci']})", "unknown"]
     assert shown[3].startswith("local")
 
-    assert ready("credential", "revoke", "ci", "--yes") == 0
-    assert ready("sign-in", "revoke", "ann") != 0  # she has no session
-    without_session = ready.err
-    assert ready("person", "remove", "ann", "--yes") == 0
-    for text in (without_session, ready.err):
+    assert cli("credential", "revoke", "ci", "--yes") == 0
+    assert cli("sign-in", "revoke", "ann") != 0  # she has no session
+    without_session = cli.err
+    assert cli("person", "remove", "ann", "--yes") == 0
+    for text in (without_session, cli.err):
         assert "1 API key from ann still works" in text
         assert f"deploy (id {ids['deploy']})" in text

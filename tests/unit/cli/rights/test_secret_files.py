@@ -34,12 +34,12 @@ def test_the_hint_for_a_binary_certificate_gives_its_pem(tmp_path, monkeypatch):
     assert ssl.PEM_cert_to_DER_cert(pem) == certificate
 
 
-def test_the_hint_for_a_password_in_a_url_gives_a_header_that_is_accepted(ready):
-    assert ready("job", "create", "a", "--http", "https://admin:${secret.PW}@shop.example/") != 0
-    encode, header = re.findall("`((?:printf|Authorization).*?)`", ready.err)
+def test_the_hint_for_a_password_in_a_url_gives_a_header_that_is_accepted(cli):
+    assert cli("job", "create", "a", "--http", "https://admin:${secret.PW}@shop.example/") != 0
+    encode, header = re.findall("`((?:printf|Authorization).*?)`", cli.err)
 
     subprocess.check_call(["sh", "-c", f"{encode} > login"])
 
     assert Path("login").read_text() == "VVNFUjpQQVNTV09SRA=="
-    assert ready("secret", "set", "NAME", "--file", "login") == 0
-    assert ready("job", "create", "a", "--http", "https://shop.example/", "--header", header) == 0
+    assert cli("secret", "set", "NAME", "--file", "login") == 0
+    assert cli("job", "create", "a", "--http", "https://shop.example/", "--header", header) == 0

@@ -28,17 +28,17 @@ def create(cli, name, *options):
     assert cli("job", "create", name, *options, "--", "true") == 0, cli.err
 
 
-def test_the_list_of_a_night_says_what_runs_and_what_does_not(ready):
-    create(ready, "backup", "--cron", "30 2 * * *")
-    create(ready, "tokyo", "--cron", "0 12 * * *", "--tz", "Asia/Tokyo")
-    create(ready, "moved", "--cron", "0 9 * * *", "--override", "0 4 * * *")
-    create(ready, "off", "--cron", "0 3 * * *", "--disabled")
-    create(ready, "held", "--cron", "10 2 * * *")
-    create(ready, "tick", "--cron", "* * * * * *")
-    data(ready, "hold", "job", "held", "--reason", "repairs")
-    data(ready, "job", "run", "backup", "--at", f"{DAY} 03:15")
-    data(ready, "job", "run", "backup", "--at", f"{DAY} 05:00")
-    rows = data(ready, "job", "next", *NIGHT)
+def test_the_list_of_a_night_says_what_runs_and_what_does_not(cli):
+    create(cli, "backup", "--cron", "30 2 * * *")
+    create(cli, "tokyo", "--cron", "0 12 * * *", "--tz", "Asia/Tokyo")
+    create(cli, "moved", "--cron", "0 9 * * *", "--override", "0 4 * * *")
+    create(cli, "off", "--cron", "0 3 * * *", "--disabled")
+    create(cli, "held", "--cron", "10 2 * * *")
+    create(cli, "tick", "--cron", "* * * * * *")
+    data(cli, "hold", "job", "held", "--reason", "repairs")
+    data(cli, "job", "run", "backup", "--at", f"{DAY} 03:15")
+    data(cli, "job", "run", "backup", "--at", f"{DAY} 05:00")
+    rows = data(cli, "job", "next", *NIGHT)
     assert [(row["at"][11:16], row["job"], row["state"]) for row in rows] == [
         ("02:00", "tick", "planned"),
         ("02:10", "held", "held"),
@@ -49,51 +49,51 @@ def test_the_list_of_a_night_says_what_runs_and_what_does_not(ready):
     ]
     assert rows[0]["last"] == f"{DAY}T04:00:00Z"
     assert [rows[1]["note"], rows[4]["note"]] == ["on hold: repairs", "requested"]
-    assert [row["state"] for row in data(ready, "job", "next", "off", *NIGHT)] == ["disabled"]
-    assert len(data(ready, "job", "next", "tick", *NIGHT, "-n", "200")) == 200
-    assert "the list stops after 200" in ready.err
-    assert len(data(ready, "job", "next", *NIGHT, "-n", "6")) == 6
-    assert "stops" not in ready.err
+    assert [row["state"] for row in data(cli, "job", "next", "off", *NIGHT)] == ["disabled"]
+    assert len(data(cli, "job", "next", "tick", *NIGHT, "-n", "200")) == 200
+    assert "the list stops after 200" in cli.err
+    assert len(data(cli, "job", "next", *NIGHT, "-n", "6")) == 6
+    assert "stops" not in cli.err
 
 
-def test_the_list_has_the_slots_that_simulate_finds(ready):
-    create(ready, "sync", "--cron", "*/20 * * * *", "--exclude", "03:00-03:50")
-    [job] = data(ready, "simulate", "--down", "02:00-04:00", "--date", str(DAY))["jobs"]
+def test_the_list_has_the_slots_that_simulate_finds(cli):
+    create(cli, "sync", "--cron", "*/20 * * * *", "--exclude", "03:00-03:50")
+    [job] = data(cli, "simulate", "--down", "02:00-04:00", "--date", str(DAY))["jobs"]
     # It adds the slots before and after the outage.
     simulated = sum(job["counts"].values()) - 2
-    assert len(data(ready, "job", "next", *NIGHT)) == simulated == 4
+    assert len(data(cli, "job", "next", *NIGHT)) == simulated == 4
 
 
-def test_a_skipped_slot_is_marked_and_a_wrong_period_is_refused(ready):
-    create(ready, "once", "--at", f"{DAY} 03:00")
-    data(ready, "job", "skip-next", "once", "--reason", "audit")
-    [row] = data(ready, "job", "next", *NIGHT)
+def test_a_skipped_slot_is_marked_and_a_wrong_period_is_refused(cli):
+    create(cli, "once", "--at", f"{DAY} 03:00")
+    data(cli, "job", "skip-next", "once", "--reason", "audit")
+    [row] = data(cli, "job", "next", *NIGHT)
     assert (row["state"], row["note"]) == ("skipped", "skipped by hand: audit")
-    assert ready("job", "next", "--since", f"{DAY} 02:00", "--until", "tomorrow") != 0
-    assert "before" in ready.err
-    assert ready("job", "next", "--until", "2h ago") != 0
-    assert ready("job", "next", "once", "-n", "101") == 2
+    assert cli("job", "next", "--since", f"{DAY} 02:00", "--until", "tomorrow") != 0
+    assert "before" in cli.err
+    assert cli("job", "next", "--until", "2h ago") != 0
+    assert cli("job", "next", "once", "-n", "101") == 2
 
 
-def test_waiting_runs_are_cancelled_after_a_question_and_future_ones_stay(ready):
-    create(ready, "remind", "--overlap", "allow")
-    create(ready, "other")
+def test_waiting_runs_are_cancelled_after_a_question_and_future_ones_stay(cli):
+    create(cli, "remind", "--overlap", "allow")
+    create(cli, "other")
     for name in ("remind", "remind", "other"):
-        data(ready, "job", "run", name)
-    data(ready, "job", "run", "remind", "--at", "2d")
-    assert ready("run", "cancel", "--job", "remind") == 0
-    assert "is not running" in ready.err
-    assert "--state queued" in ready.err
+        data(cli, "job", "run", name)
+    data(cli, "job", "run", "remind", "--at", "2d")
+    assert cli("run", "cancel", "--job", "remind") == 0
+    assert "is not running" in cli.err
+    assert "--state queued" in cli.err
     waiting = ("run", "cancel", "--job", "remind", "--state", "queued")
-    assert ready(*waiting) == 2
-    assert "Cancel 2 waiting runs of `remind`?" in ready.err
-    assert [run["state"] for run in data(ready, *waiting, "--yes")] == ["cancelled"] * 2
-    assert "1 future run" in ready.err
-    [other] = data(ready, "run", "list", "--state", "queued")
-    assert len(data(ready, "run", "list", "--future")) == 1
-    assert ready("run", "cancel") == 2
-    assert ready("run", "cancel", other["id"], "--state", "queued") == 2
-    assert ready("run", "cancel", other["id"], "--job", "other") == 2
+    assert cli(*waiting) == 2
+    assert "Cancel 2 waiting runs of `remind`?" in cli.err
+    assert [run["state"] for run in data(cli, *waiting, "--yes")] == ["cancelled"] * 2
+    assert "1 future run" in cli.err
+    [other] = data(cli, "run", "list", "--state", "queued")
+    assert len(data(cli, "run", "list", "--future")) == 1
+    assert cli("run", "cancel") == 2
+    assert cli("run", "cancel", other["id"], "--state", "queued") == 2
+    assert cli("run", "cancel", other["id"], "--job", "other") == 2
 
 
 @pytest.mark.parametrize(("zone", "is_shown"), [("UTC", True), ("Europe/Berlin", False)])
@@ -113,20 +113,18 @@ def test_a_narrow_table_keeps_zones_that_differ(zone, is_shown):
         ((), False),
     ],
 )
-def test_create_says_when_the_default_zone_is_not_the_machines(
-    ready, monkeypatch, options, is_noted
-):
+def test_create_says_when_the_default_zone_is_not_the_machines(cli, monkeypatch, options, is_noted):
     monkeypatch.setenv("TZ", "Europe/Berlin")
-    create(ready, "backup", *options)
-    assert ("server.timezone" in ready.err) == is_noted
+    create(cli, "backup", *options)
+    assert ("server.timezone" in cli.err) == is_noted
 
 
-def test_cancel_with_a_job_stops_what_runs_and_leaves_what_waits(ready):
-    create(ready, "backup")
-    first = data(ready, "job", "run", "backup")["id"]
-    data(ready, "job", "run", "backup")
+def test_cancel_with_a_job_stops_what_runs_and_leaves_what_waits(cli):
+    create(cli, "backup")
+    first = data(cli, "job", "run", "backup")["id"]
+    data(cli, "job", "run", "backup")
     with closing(sqlite3.connect(next(Path().rglob("*.db")))) as database, database:
         oldest = "SELECT min(slot_us) FROM runs"
         database.execute(f"UPDATE runs SET state = 'running' WHERE slot_us = ({oldest})")
-    assert [run["id"] for run in data(ready, "run", "cancel", "--job", "backup")] == [first]
-    assert "has waiting runs" in ready.err
+    assert [run["id"] for run in data(cli, "run", "cancel", "--job", "backup")] == [first]
+    assert "has waiting runs" in cli.err

@@ -9,15 +9,16 @@ from support.failing import end_queued
 from support.interfaces import Interfaces
 
 
-def test_failed_work_is_shown_and_only_changed_after_a_confirmation(ready, monkeypatch):
+def test_failed_work_is_shown_and_only_changed_after_a_confirmation(cli, monkeypatch):
     monkeypatch.setattr(failed_work, "PAGE", 2)
-    cli = ready
-    with Interfaces(cli, ()) as ways:
+    with Interfaces(cli, ()) as interfaces:
         for name, number in (("remind", 5), ("off", 1)):
             assert cli("job", "create", name, "--", "true") == 0
             for data in range(number):
-                ways.api("POST", f"/jobs/{name}/runs", {"data": data})
-        first, *_ = ways.run(end_queued(ways.services.store, ways.services.clock.now_us()))
+                interfaces.api("POST", f"/jobs/{name}/runs", {"data": data})
+        first, *_ = interfaces.run(
+            end_queued(interfaces.services.store, interfaces.services.clock.now_us())
+        )
     assert cli("job", "disable", "off") == 0
     assert cli("status") == 0
     assert "6 failed runs are still not done" in cli.out
@@ -41,8 +42,7 @@ def test_failed_work_is_shown_and_only_changed_after_a_confirmation(ready, monke
     assert "has 1 failed run," in cli.err
 
 
-def test_tags_can_be_added_and_removed_without_losing_others(ready):
-    cli = ready
+def test_tags_can_be_added_and_removed_without_losing_others(cli):
     assert cli("job", "create", "j", "--tag", "@reboot", "--tag", "old", "--", "true") == 0
     assert cli("job", "edit", "j", "--add-tag", "prod", "--remove-tag", "old", "--json") == 0
     answer = json.loads(cli.out)
@@ -53,17 +53,19 @@ def test_tags_can_be_added_and_removed_without_losing_others(ready):
 
 
 @pytest.mark.parametrize(("status", "times"), [(429, 1), (503, 0)])
-def test_a_retry_gives_the_advice_about_429_once(ready, monkeypatch, status, times):
+def test_a_retry_gives_the_advice_about_429_once(cli, monkeypatch, status, times):
     monkeypatch.setattr(failed_work, "PAGE", 2)
     monkeypatch.setattr("everbell.cli.runs.failed.confirm", lambda *_, **__: None)
-    ready("job", "create", "hook", "--http", "http://example.com/")
-    with Interfaces(ready, ()) as ways:
+    cli("job", "create", "hook", "--http", "http://example.com/")
+    with Interfaces(cli, ()) as interfaces:
         for data in range(3):
-            ways.api("POST", "/jobs/hook/runs", {"data": data})
-        ways.run(end_queued(ways.services.store, ways.services.clock.now_us(), code=status))
-        page = ways.open("failed/retry")
+            interfaces.api("POST", "/jobs/hook/runs", {"data": data})
+        interfaces.run(
+            end_queued(interfaces.services.store, interfaces.services.clock.now_us(), code=status)
+        )
+        page = interfaces.open("failed/retry")
 
-    assert ready("failed", "retry") == 0
+    assert cli("failed", "retry") == 0
 
-    assert ready.err.count("callbacks.rates") == times
+    assert cli.err.count("callbacks.rates") == times
     assert page.text.count("callbacks.rates") == times

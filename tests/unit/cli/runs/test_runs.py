@@ -61,10 +61,10 @@ class FakeApi:
 
 
 @pytest.fixture
-def with_api(cli, monkeypatch):
+def with_api(bare_cli, monkeypatch):
     def use(api):
         monkeypatch.setattr(run_module, "connect", lambda _, **_options: api)
-        return cli
+        return bare_cli
 
     return use
 
@@ -188,18 +188,18 @@ def test_the_status_of_a_job_in_one_column():
     assert _status({**job, "parked": "3 failures"})["last_status"] == "parked"
 
 
-def test_a_slot_that_is_skipped_in_advance_is_not_the_latest_run(ready):
-    assert ready("job", "create", "a", "--every", "1d", "--", "true") == 0
-    assert ready("job", "run", "a", "-q") == 0
-    started = ready.out
-    assert ready("job", "skip-next", "a", "-q") == 0
-    skipped = ready.out
-    assert ready("run", "get", "--job", "a", "-q") == 0
-    assert ready.out == started
-    assert ready("run", "list", "--state", "skipped", "-q") == 0
-    assert ready.out == skipped
-    assert ready("logs", "a") == 0
-    assert started.strip() in ready.err
+def test_a_slot_that_is_skipped_in_advance_is_not_the_latest_run(cli):
+    assert cli("job", "create", "a", "--every", "1d", "--", "true") == 0
+    assert cli("job", "run", "a", "-q") == 0
+    started = cli.out
+    assert cli("job", "skip-next", "a", "-q") == 0
+    skipped = cli.out
+    assert cli("run", "get", "--job", "a", "-q") == 0
+    assert cli.out == started
+    assert cli("run", "list", "--state", "skipped", "-q") == 0
+    assert cli.out == skipped
+    assert cli("logs", "a") == 0
+    assert started.strip() in cli.err
 
 
 def test_logs_are_found_behind_many_runs_that_have_not_started(with_api):
@@ -232,9 +232,9 @@ def test_a_run_is_shown_after_its_parent_was_deleted(with_api):
     assert "2-1" in cli.out
 
 
-def test_the_hint_for_cancelling_names_the_project(ready):
-    assert ready("project", "create", "shop") == 0
-    assert ready("job", "create", "a", "-p", "shop", "--", "true") == 0
-    assert ready("job", "run", "a") == 0
-    assert ready("run", "cancel", "--job", "a") == 0
-    assert "--project shop --state queued" in ready.err
+def test_the_hint_for_cancelling_names_the_project(cli):
+    assert cli("project", "create", "shop") == 0
+    assert cli("job", "create", "a", "-p", "shop", "--", "true") == 0
+    assert cli("job", "run", "a") == 0
+    assert cli("run", "cancel", "--job", "a") == 0
+    assert "--project shop --state queued" in cli.err

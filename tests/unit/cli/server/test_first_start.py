@@ -37,32 +37,34 @@ def read_only(monkeypatch, tmp_path_factory):
     monkeypatch.setenv("EVERBELL_SECRET_KEY", KEY)
 
 
-def test_a_read_only_directory_needs_only_the_environment(cli, read_only, started, tmp_path):
+def test_a_read_only_directory_needs_only_the_environment(bare_cli, read_only, started, tmp_path):
     files = list(tmp_path.iterdir())
 
-    assert cli("start", "--init") == 0
+    assert bare_cli("start", "--init") == 0
 
     assert started[0].database.url.endswith("/a.db")
-    assert "api_secret" in cli.out
+    assert "api_secret" in bare_cli.out
     assert list(tmp_path.iterdir()) == files
 
 
 @pytest.mark.parametrize("missing", ["EVERBELL_DATABASE_URL", "EVERBELL_SECRET_KEY"])
-def test_a_read_only_directory_names_the_variables(cli, read_only, started, monkeypatch, missing):
+def test_a_read_only_directory_names_the_variables(
+    bare_cli, read_only, started, monkeypatch, missing
+):
     monkeypatch.delenv(missing)
 
-    assert cli("start", "--init") == 2
+    assert bare_cli("start", "--init") == 2
 
-    assert "can't write everbell.toml" in cli.err
-    assert missing in cli.err
-
-
-def test_a_named_configuration_is_never_skipped(cli, read_only, started):
-    assert cli("start", "--init", "--config", "mine.toml") == 2
-    assert "can't write mine.toml" in cli.err
+    assert "can't write everbell.toml" in bare_cli.err
+    assert missing in bare_cli.err
 
 
-def test_simultaneous_first_starts_create_one_admin_key(cli, monkeypatch, tmp_path):
+def test_a_named_configuration_is_never_skipped(bare_cli, read_only, started):
+    assert bare_cli("start", "--init", "--config", "mine.toml") == 2
+    assert "can't write mine.toml" in bare_cli.err
+
+
+def test_simultaneous_first_starts_create_one_admin_key(bare_cli, monkeypatch, tmp_path):
     env = {"EVERBELL_SECRET_KEY": KEY}
     monkeypatch.setenv("EVERBELL_SECRET_KEY", KEY)
     real_create = credentials.create
@@ -75,36 +77,36 @@ def test_simultaneous_first_starts_create_one_admin_key(cli, monkeypatch, tmp_pa
 
     monkeypatch.setattr(credentials, "create", create_after_rival)
 
-    assert cli("init") == 0
+    assert bare_cli("init") == 0
 
     assert "api_secret" in rivals[0].stdout
-    assert "api_secret" not in cli.out
-    cli("credential", "list", "--json")
-    assert len(json.loads(cli.out)["data"]) == 1
+    assert "api_secret" not in bare_cli.out
+    bare_cli("credential", "list", "--json")
+    assert len(json.loads(bare_cli.out)["data"]) == 1
 
 
-def test_a_new_sqlite_file_warns_once_about_database_url(cli, started, monkeypatch):
+def test_a_new_sqlite_file_warns_once_about_database_url(bare_cli, started, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", "postgres://shop:hunter2@127.0.0.1/shop")
 
-    cli("start", "--init")
-    first_messages = cli.err
-    cli("start", "--init")
+    bare_cli("start", "--init")
+    first_messages = bare_cli.err
+    bare_cli("start", "--init")
 
     assert "EVERBELL_DATABASE_URL" in first_messages
     assert "hunter2" not in first_messages
-    assert "DATABASE_URL" not in cli.err
+    assert "DATABASE_URL" not in bare_cli.err
     assert started[0].database.url.startswith("sqlite:")
 
 
 def test_a_key_in_a_file_names_its_variable_on_postgresql(
-    cli, started, postgres_server, monkeypatch, tmp_path
+    bare_cli, started, postgres_server, monkeypatch, tmp_path
 ):
     monkeypatch.setenv("EVERBELL_DATABASE_URL", postgres_server.url(postgres_server.new_database()))
 
-    assert cli("start", "--init") == 0
-    assert "EVERBELL_SECRET_KEY" in cli.err
+    assert bare_cli("start", "--init") == 0
+    assert "EVERBELL_SECRET_KEY" in bare_cli.err
 
     (tmp_path / ".everbell").unlink()
     for words in (["start", "--init"], ["start"]):
-        assert cli(*words) == 2
-        assert "EVERBELL_SECRET_KEY" in cli.err
+        assert bare_cli(*words) == 2
+        assert "EVERBELL_SECRET_KEY" in bare_cli.err

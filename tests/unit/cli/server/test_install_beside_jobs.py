@@ -21,30 +21,30 @@ def machine_without_service(tmp_path, monkeypatch):
     monkeypatch.setattr(service_install_plan, "_is_active", lambda *_: False)
 
 
-def test_it_names_the_file_with_jobs_and_the_guide(ready, tmp_path, pytestconfig):
+def test_it_names_the_file_with_jobs_and_the_guide(cli, tmp_path, pytestconfig):
     guide = "docs/how-to/service-from-a-directory.md"
-    assert ready(*JOB) == 0
+    assert cli(*JOB) == 0
 
-    assert ready(*PLAN) == 0
+    assert cli(*PLAN) == 0
 
-    assert f"{tmp_path / 'everbell.db'} weren't moved" in ready.err
-    assert guide in ready.err
+    assert f"{tmp_path / 'everbell.db'} weren't moved" in cli.err
+    assert guide in cli.err
     assert (pytestconfig.rootpath / guide).exists()
 
 
-def test_it_names_a_server_without_its_password(ready, monkeypatch):
+def test_it_names_a_server_without_its_password(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_DATABASE_URL", "postgresql://me:swordfish@127.0.0.1:1/jobs")
 
-    assert ready(*PLAN) == 0
+    assert cli(*PLAN) == 0
 
-    assert "127.0.0.1:1/jobs weren't moved" in ready.err
-    assert "swordfish" not in ready.err
+    assert "127.0.0.1:1/jobs weren't moved" in cli.err
+    assert "swordfish" not in cli.err
 
 
 @pytest.mark.parametrize("config", ["", "not TOML"])
-def test_a_directory_without_jobs_gets_no_warning(ready, tmp_path, config):
+def test_a_directory_without_jobs_gets_no_warning(cli, tmp_path, config):
     (tmp_path / "everbell.toml").write_text(config)
 
-    assert ready(*PLAN) == 0
+    assert cli(*PLAN) == 0
 
-    assert "starts empty" not in ready.err
+    assert "starts empty" not in cli.err

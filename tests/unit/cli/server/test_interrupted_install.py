@@ -16,7 +16,7 @@ SERVER = "https://cron.example.com"
 
 
 @pytest.fixture
-def verbs(cli, tmp_path, monkeypatch):
+def verbs(bare_cli, tmp_path, monkeypatch):
     """What systemctl was asked to do, on a machine below a temporary directory."""
     asked = []
     node = service_unit.NODE._replace(
@@ -40,24 +40,24 @@ def interrupt(*_):
     raise Killed
 
 
-def test_the_restart_for_a_new_unit_is_not_forgotten(cli, verbs, monkeypatch):
-    assert cli(*INSTALL) == 0, cli.err
+def test_the_restart_for_a_new_unit_is_not_forgotten(bare_cli, verbs, monkeypatch):
+    assert bare_cli(*INSTALL) == 0, bare_cli.err
     with monkeypatch.context() as patch:
         patch.setattr(service_install_plan, "_systemctl", interrupt)
         with pytest.raises(Killed):
-            cli(*INSTALL, "--no-sandbox")
+            bare_cli(*INSTALL, "--no-sandbox")
     for _ in range(2):
-        assert cli(*INSTALL, "--no-sandbox") == 0
+        assert bare_cli(*INSTALL, "--no-sandbox") == 0
         assert verbs.count("restart") == 1
 
 
 @pytest.mark.usefixtures("verbs")
-def test_the_directory_gets_its_owner(cli, monkeypatch):
+def test_the_directory_gets_its_owner(bare_cli, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(shutil, "chown", interrupt)
         with pytest.raises(Killed):
-            cli(*INSTALL)
-    assert cli(*INSTALL) == 0
+            bare_cli(*INSTALL)
+    assert bare_cli(*INSTALL) == 0
     assert service_unit.NODE.home.stat().st_uid == pwd.getpwnam("daemon").pw_uid
 
 
@@ -76,30 +76,30 @@ def agent(verbs, tmp_path, monkeypatch):
 
 
 @pytest.mark.usefixtures("agent")
-def test_a_running_agent_gets_its_new_unit(cli, verbs):
+def test_a_running_agent_gets_its_new_unit(bare_cli, verbs):
     for _ in range(2):
-        assert cli(*INSTALL, "--agent") == 0, cli.err
+        assert bare_cli(*INSTALL, "--agent") == 0, bare_cli.err
         assert verbs.count("restart") == 1
 
 
 @pytest.mark.usefixtures("agent")
-def test_an_agent_that_has_joined_still_gets_its_proxy(cli, monkeypatch):
+def test_an_agent_that_has_joined_still_gets_its_proxy(bare_cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_JOIN", Token(SERVER, "key", "used").text)
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.example.com")
-    assert cli(*INSTALL, "--agent") == 0, cli.err
+    assert bare_cli(*INSTALL, "--agent") == 0, bare_cli.err
     assert (
         "HTTPS_PROXY=http://proxy.example.com\n" in service_unit.AGENT.environment_file.read_text()
     )
 
 
 @pytest.mark.usefixtures("agent")
-def test_an_agent_that_has_joined_gets_another_address(cli, monkeypatch):
+def test_an_agent_that_has_joined_gets_another_address(bare_cli, monkeypatch):
     commands = []
     monkeypatch.setattr(
         service_install_plan, "run_as_service", lambda *words, **_: commands.append(words[2:])
     )
-    assert cli(*INSTALL, "--agent", "--server", "https://new.example.com") == 0, cli.err
+    assert bare_cli(*INSTALL, "--agent", "--server", "https://new.example.com") == 0, bare_cli.err
     monkeypatch.chdir(service_unit.AGENT.home)
     for words in commands:
-        assert cli(*words) == 0, cli.err
+        assert bare_cli(*words) == 0, bare_cli.err
     assert read_agent_file(service_unit.AGENT.home / FILE_NAME).url == "https://new.example.com"

@@ -9,12 +9,12 @@ from everbell.config import service
 
 
 @pytest.fixture
-def installed(cli, installation, tmp_path, monkeypatch):
+def installed(bare_cli, installation, tmp_path, monkeypatch):
     """The command line in an empty directory, on a machine with a service."""
     monkeypatch.setattr(service, "HOME", shutil.copytree(installation, tmp_path / "service"))
     (tmp_path / "elsewhere").mkdir()
     monkeypatch.chdir(tmp_path / "elsewhere")
-    return cli
+    return bare_cli
 
 
 def test_commands_find_the_service_unless_the_directory_has_a_node(installed):
@@ -33,23 +33,23 @@ def test_commands_that_replace_files_leave_the_service_alone(installed):
     assert (service.HOME / ".everbell").read_bytes() == before
 
 
-def test_without_a_service_the_hint_names_the_ways_to_a_node(cli):
-    assert cli("status") == 2
-    assert "EVERBELL_CONFIG" in cli.err
+def test_without_a_service_the_hint_names_the_ways_to_a_node(bare_cli):
+    assert bare_cli("status") == 2
+    assert "EVERBELL_CONFIG" in bare_cli.err
 
 
-def test_storing_jobs_without_a_node_says_so(ready):
-    assert ready("job", "create", "a", "--every", "1m", "--", "true") == 0
-    assert "no node is running" in ready.err
+def test_storing_jobs_without_a_node_says_so(cli):
+    assert cli("job", "create", "a", "--every", "1m", "--", "true") == 0
+    assert "no node is running" in cli.err
     Path("crontab").write_text("0 1 * * * true\n")
-    assert ready("import", "crontab", "crontab") == 0
-    assert "no node is running" in ready.err
+    assert cli("import", "crontab", "crontab") == 0
+    assert "no node is running" in cli.err
 
 
-def test_the_only_hold_is_released_without_its_id(ready):
+def test_the_only_hold_is_released_without_its_id(cli):
     release = ("hold", "release", "--missed", "skip")
-    assert ready("hold", "all") == ready("hold", "project", "default") == 0
-    assert (ready(*release), "there are 2 holds" in ready.err) == (2, True)
-    assert ready(*release, "1") == ready(*release) == 0
-    assert "hold 2 released" in ready.err
-    assert (ready(*release), "nothing is on hold" in ready.err) == (2, True)
+    assert cli("hold", "all") == cli("hold", "project", "default") == 0
+    assert (cli(*release), "there are 2 holds" in cli.err) == (2, True)
+    assert cli(*release, "1") == cli(*release) == 0
+    assert "hold 2 released" in cli.err
+    assert (cli(*release), "nothing is on hold" in cli.err) == (2, True)

@@ -13,18 +13,18 @@ from everbell.config.schema import Server
 
 
 @pytest.mark.parametrize("name", ["shop.toml", "shop.yml"])
-def test_init_writes_the_file_that_config_names(cli, name):
-    assert cli("init", "--config", f"my node/{name}") == 0, cli.err
-    assert f"next: cd 'my node' && everbell start --config {name}" in cli.err
-    assert cli("job", "list", "--config", f"my node/{name}") == 0, cli.err
-    cli("init", "--config", "my node/mistyped.toml")
+def test_init_writes_the_file_that_config_names(bare_cli, name):
+    assert bare_cli("init", "--config", f"my node/{name}") == 0, bare_cli.err
+    assert f"next: cd 'my node' && everbell start --config {name}" in bare_cli.err
+    assert bare_cli("job", "list", "--config", f"my node/{name}") == 0, bare_cli.err
+    bare_cli("init", "--config", "my node/mistyped.toml")
     assert not Path("my node/mistyped.toml").exists()
 
 
-def test_start_names_a_missing_module_of_a_package(cli, monkeypatch):
+def test_start_names_a_missing_module_of_a_package(bare_cli, monkeypatch):
     monkeypatch.setattr(sys, "path", list(sys.path))
-    assert cli("start", "--app", "json.missing:app") == 2
-    assert "no module 'json.missing'" in cli.err
+    assert bare_cli("start", "--app", "json.missing:app") == 2
+    assert "no module 'json.missing'" in bare_cli.err
 
 
 @pytest.mark.parametrize("host", ["::1", "[::1]", "::", "[::]"])
@@ -50,31 +50,31 @@ def process(monkeypatch):
     return process
 
 
-def test_stop_waits_for_commands_that_clean_up(cli, process, monkeypatch):
+def test_stop_waits_for_commands_that_clean_up(bare_cli, process, monkeypatch):
     monkeypatch.setenv("EVERBELL_EXECUTION_KILL_GRACE", "60")
-    assert cli("stop") == 0, cli.err
+    assert bare_cli("stop") == 0, bare_cli.err
     assert not process.is_running()
 
 
 @pytest.mark.parametrize("option", ["--config ", "--config=", "-config ", "-config=", "-c ", "-c"])
-def test_stop_leaves_a_node_with_the_configuration_of_another_directory(cli, process, option):
+def test_stop_leaves_a_node_with_the_configuration_of_another_directory(bare_cli, process, option):
     process.cmdline.return_value += f"{option}/other/everbell.toml".split()
-    assert cli("stop") == 6, cli.err
+    assert bare_cli("stop") == 6, bare_cli.err
     process.terminate.assert_not_called()
 
 
-def test_stop_explains_missing_rights(cli, process, monkeypatch):
+def test_stop_explains_missing_rights(bare_cli, process, monkeypatch):
     monkeypatch.setattr(local_nodes, "_whereabouts", lambda *_: "here")
     process.environ.side_effect = psutil.AccessDenied
-    assert cli("stop") == 2, cli.err
-    assert "sudo" in cli.err
+    assert bare_cli("stop") == 2, bare_cli.err
+    assert "sudo" in bare_cli.err
 
 
-def test_stop_with_a_mistyped_config_leaves_a_finishing_node(cli, process, monkeypatch):
+def test_stop_with_a_mistyped_config_leaves_a_finishing_node(bare_cli, process, monkeypatch):
     monkeypatch.setattr(local_nodes, "finishing_pids", lambda _: [process.pid])
 
-    code = cli("stop", "-c", "mistyped.toml")
+    code = bare_cli("stop", "-c", "mistyped.toml")
 
     process.terminate.assert_not_called()
-    assert code == 2, cli.err
-    assert "mistyped.toml" in cli.err
+    assert code == 2, bare_cli.err
+    assert "mistyped.toml" in bare_cli.err

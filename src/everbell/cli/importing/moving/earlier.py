@@ -11,7 +11,7 @@ from everbell.cli.importing.moving.record import MovedJob
 from everbell.cli.importing.moving.sources import Table
 from everbell.cli.messages import note, plain, say
 from everbell.compat.crontab import moved
-from everbell.compat.crontab.occurrences import Place, State
+from everbell.compat.crontab.occurrences import LineLocation, State
 from everbell.domain.records import LIVING
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Earlier:
                 return f"also runs as `{job['name']}` of another owner; switch one of them off"
         return ""
 
-    def _locations(self, table: Table) -> dict[MovedJob, Place]:
+    def _locations(self, table: Table) -> dict[MovedJob, LineLocation]:
         """Return the locations of the crontab's moved jobs that still exist."""
         located = locations.locate(str(table.path), table.data)
         return {job: located[job] for job in self.of(str(table.path)) if self.name(job)}

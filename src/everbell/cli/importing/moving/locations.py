@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from everbell.cli.importing.moving import record
 from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.compat.crontab import files, moved, occurrences
-from everbell.compat.crontab.occurrences import Copy, Line, Match, Place
+from everbell.compat.crontab.occurrences import Copy, Line, LineLocation, Match
 
 UNCLEAR_HINT = (
     f"in that file, remove `{moved.MARK.strip()}` from each of those lines that should run, put"
     " it below the variables that it had at the move, and delete the others"
 )
-_GONE = Place(state="gone")
+_GONE = LineLocation(state="gone")
 
 
 def with_lines(original: Original, data: bytes, indexes: Sequence[int]) -> Original:
@@ -41,14 +41,14 @@ def indexes_at_move(original: Original, data: bytes) -> set[int]:
     if not original.copies:
         # An earlier release began this move. Its jobs are in the order of the active lines.
         active = {
-            text: [line.index for line in same if not line.is_marked]
+            text: [line.index for line in same if not line.is_commented]
             for text, same in copies.items()
         }
         return {active[job.line].pop(0) for job in original.jobs}
     return {copies[job.line][job.occurrence].index for job in original.jobs}
 
 
-def locate(path: str, data: bytes) -> dict[MovedJob, Place]:
+def locate(path: str, data: bytes) -> dict[MovedJob, LineLocation]:
     """Find the line of each job that was moved out of a crontab, which now contains ``data``."""
     # The latest move has seen the most recent content, so it chooses its lines first.
     moves = [original for original in reversed(record.load()) if original.path == path]
@@ -68,7 +68,7 @@ class _Search:
         self._jobs = [job for original in moves for job in original.jobs]
         self._copies = occurrences.copies_in(lines, (job.line for job in self._jobs))
         self._other_texts = {text for original in moves for text in original.other_lines}
-        self._locations: dict[MovedJob, Place] = {}
+        self._locations: dict[MovedJob, LineLocation] = {}
         self._latest: dict[str, MovedJob] = {}
         self._recorded: dict[MovedJob, Copy] = {}
         self._taken: set[int] = set()
@@ -107,21 +107,21 @@ class _Search:
         staying = {
             line.index
             for occurrence, line in match.lines.items()
-            if not recorded[occurrence].is_marked
+            if not recorded[occurrence].is_commented
         }
         for occurrence, job in owners.items():
             self._recorded[job] = recorded[occurrence]
             line = match.lines.get(occurrence)
             if line is None:
                 self._locations[job] = (
-                    Place(state="unclear") if occurrence in match.unclear else _GONE
+                    LineLocation(state="unclear") if occurrence in match.unclear else _GONE
                 )
                 continue
             self._taken.add(line.index)
-            self._locations[job] = Place(
-                state="off" if line.is_marked else "back", index=line.index
+            self._locations[job] = LineLocation(
+                state="off" if line.is_commented else "back", index=line.index
             )
-            if line.is_marked:
+            if line.is_commented:
                 self._comments[job] = line
                 self._staying[job] = staying
 
@@ -140,9 +140,9 @@ class _Search:
         for job, comment in self._comments.items():
             for line in self._copies[job.line]:
                 is_new = line.index not in self._taken and line.index not in self._staying[job]
-                if is_new and not line.is_marked and line.variables == comment.variables:
+                if is_new and not line.is_commented and line.variables == comment.variables:
                     self._taken.add(line.index)
-                    self._locations[job] = Place(state="back", index=line.index)
+                    self._locations[job] = LineLocation(state="back", index=line.index)
                     break
 
     def notice_changed(self, *, system: bool) -> None:
@@ -171,15 +171,15 @@ class _Search:
         recorded = {number: self._recorded[job] for number, job in enumerate(jobs)}
         match = occurrences.match_remaining(recorded, lines)
         for number, line in match.lines.items():
-            self._locations[jobs[number]] = Place(state="back", index=line.index)
+            self._locations[jobs[number]] = LineLocation(state="back", index=line.index)
         disputed = frozenset(line.index for line in lines if line not in match.lines.values())
         for number in match.unclear:
-            self._locations[jobs[number]] = Place(state="unclear", disputed=disputed)
+            self._locations[jobs[number]] = LineLocation(state="unclear", disputed=disputed)
 
-    def result(self) -> dict[MovedJob, Place]:
+    def result(self) -> dict[MovedJob, LineLocation]:
         """Return the location of each job. No move switches a line off before its job is stored."""
         return {
-            job: self._locations[self._latest[job.uuid]] if job.uuid else Place(state="back")
+            job: self._locations[self._latest[job.uuid]] if job.uuid else LineLocation(state="back")
             for job in self._jobs
         }
 
@@ -191,8 +191,8 @@ def _reconstruct(
 
     Such a move switched off every active copy, and listed its jobs in the order of their lines.
     """
-    active = [occurrence for occurrence, line in enumerate(imported) if not line.is_marked]
+    active = [occurrence for occurrence, line in enumerate(imported) if not line.is_commented]
     if len(active) == len(jobs):
         recorded = occurrences.after_move(imported, {line.index for line in imported})
         return recorded, dict(zip(active, jobs, strict=True))
-    return [Copy(variables="", is_marked=True)] * len(jobs), dict(enumerate(jobs))
+    return [Copy(variables="", is_commented=True)] * len(jobs), dict(enumerate(jobs))

@@ -18,7 +18,7 @@ from everbell.cli.messages import say
 from everbell.cli.server.service_host import run_program
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import moved
-from everbell.compat.crontab.occurrences import Place
+from everbell.compat.crontab.occurrences import LineLocation
 from everbell.compat.systemd.accounts import account_of, acting_as
 from everbell.compat.systemd.units import MOVED_DROP_IN, Directories
 from everbell.telemetry.clock import SystemClock
@@ -163,7 +163,7 @@ def jobs_replaced(original: Original) -> list[MovedJob]:
     ]
 
 
-def locations_of(original: Original) -> dict[MovedJob, Place]:
+def locations_of(original: Original) -> dict[MovedJob, LineLocation]:
     """Return where the line of each job of a recorded crontab is now."""
     located = locations.locate(original.path, content(original))
     return {job: located[job] for job in original.jobs}
