@@ -203,7 +203,8 @@ class ProjectJobs(Everbell):
             source.declare(self)
         except EverbellError as error:
             message = error.message
-            hint = start_advice.reworded(error.hint, source.how_to_start)
+            start_advice.advise(error, source.how_to_start)
+            hint = error.hint
         except (Exception, SystemExit) as error:  # noqa: BLE001  (the project's own code)
             message = f"{type(error).__name__}: {error}"
             hint = ""

@@ -50,17 +50,27 @@ class EverbellError(Exception):
 
 
 class FieldProblem:
-    """An invalid field: where (JSON pointer), what, and what to do."""
+    """An invalid field: where (JSON pointer), what, and what to do.
 
-    __slots__ = ("code", "hint", "message", "pointer")
+    ``wanted_start`` is that of the ``ScheduleError`` that caused the problem. It isn't serialized.
+    """
+
+    __slots__ = ("code", "hint", "message", "pointer", "wanted_start")
 
     def __init__(
-        self, pointer: str, message: str, *, hint: str = "", code: str = "invalid"
+        self,
+        pointer: str,
+        message: str,
+        *,
+        hint: str = "",
+        code: str = "invalid",
+        wanted_start: str = "",
     ) -> None:
         self.pointer = pointer
         self.message = message
         self.hint = hint
         self.code = code
+        self.wanted_start = wanted_start
 
 
 class UserError(EverbellError):
@@ -93,6 +103,8 @@ class ScheduleError(UserError):
 
     code = "invalid_schedule"
     status = 422
+    wanted_start = ""
+    """If the schedule only lacks a start, the day to give, such as "the first day"."""
 
     def __init__(self, message: str, *, text: str, position: int, hint: str = "") -> None:
         super().__init__(message, hint=hint)

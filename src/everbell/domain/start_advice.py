@@ -1,11 +1,11 @@
 """How each caller gives the start that counted days and weeks require.
 
-The parser advises ``IN_FIELD``. An interface with another spelling replaces that in its hints.
+The parser advises ``IN_FIELD``. An interface with another spelling calls ``advise``.
 """
 
 from __future__ import annotations
 
-from everbell.domain.errors import UserError
+from everbell.domain.errors import EverbellError, ScheduleError, UserError
 
 # A Monday in the past, so that a job whose author copies it doesn't wait for its start.
 _DATE = "2026-01-05"
@@ -23,14 +23,26 @@ IN_COMMAND_CLASS = (
 )
 
 
-def reworded(hint: str, advice: str) -> str:
-    """Return a hint with ``advice`` as the way to give a start. Other hints stay as they are."""
-    # Django declares its jobs through the Python interface, which has reworded the hint already.
-    return hint.replace(IN_PYTHON, advice).replace(IN_FIELD, advice)
+def hint(wanted_start: str, advice: str) -> str:
+    """Return the hint for a schedule that lacks its start."""
+    return f"give {wanted_start} as a constant date: for example, {advice}"
 
 
-def reword_error(error: UserError, advice: str) -> None:
-    """Change the hints of an error and of its problems, as ``reworded`` does."""
-    error.hint = reworded(error.hint, advice)
-    for problem in error.problems:
-        problem.hint = reworded(problem.hint, advice)
+def advise(error: EverbellError, advice: str) -> None:
+    """Put ``advice`` into the hints of an error and its problems that are about a missing start."""
+    if isinstance(error, ScheduleError) and error.wanted_start:
+        error.hint = hint(error.wanted_start, advice)
+    problems = error.problems if isinstance(error, UserError) else ()
+    for problem in problems:
+        if problem.wanted_start:
+            problem.hint = hint(problem.wanted_start, advice)
+    if problems and problems[0].wanted_start:
+        error.hint = problems[0].hint
+
+
+def reworded(text: str, advice: str) -> str:
+    """Return a hint of the API with ``advice`` as the way to give a start.
+
+    A response has only the code ``invalid_schedule``, so nothing but its text shows the cause.
+    """
+    return text.replace(IN_FIELD, advice)

@@ -229,7 +229,7 @@ def check(draft: Draft, how_to_start: str = start_advice.IN_PYTHON) -> None:
     # The job has no UUID or time of creation yet. Only the schedule's problem is needed here.
     _, invalid = read_schedule(draft.definition, uuid="", created_us=0)
     if isinstance(invalid, ScheduleError):
-        start_advice.reword_error(invalid, how_to_start)
+        start_advice.advise(invalid, how_to_start)
         if not problems:
             raise invalid
         problems.append(draft.at(schedule_field(invalid)))

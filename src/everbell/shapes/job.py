@@ -103,7 +103,13 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     def at(self, problem: FieldProblem) -> FieldProblem:
         """Return the problem with a pointer into the request."""
         pointer = self.pointer + as_given(problem.pointer, self.given)
-        return FieldProblem(pointer, problem.message, hint=problem.hint, code=problem.code)
+        return FieldProblem(
+            pointer,
+            problem.message,
+            hint=problem.hint,
+            code=problem.code,
+            wanted_start=problem.wanted_start,
+        )
 
 
 def to_draft(body: Any, pointer: str = "", zone: str = "UTC") -> tuple[Draft, tuple[str, ...]]:

@@ -126,7 +126,9 @@ def schedule_field(error: ScheduleError, pointer: str = "/schedule") -> FieldPro
     if error.problems:
         return error.problems[0]
     message = f"{error.message} (at position {error.position})"
-    return FieldProblem(pointer, message, hint=error.hint, code=error.code)
+    return FieldProblem(
+        pointer, message, hint=error.hint, code=error.code, wanted_start=error.wanted_start
+    )
 
 
 def actions_of(definition: Definition) -> list[tuple[str, Action]]:

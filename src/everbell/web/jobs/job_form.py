@@ -254,7 +254,7 @@ async def _refuse(visit: Visit, error: UserError) -> None:
             return pointer[1:]
         return job_fields.field_of(pointer, visit.text("kind"))
 
-    start_advice.reword_error(error, start_advice.IN_FORM)
+    start_advice.advise(error, start_advice.IN_FORM)
     visit.refuse(error, field_of)
 
 
@@ -438,7 +438,7 @@ async def _preview(visit: Visit, job: Job | None) -> dict[str, Any]:
         seen = await services.offload.run(preview.preview, services, request)
         effects = await _effects_of_saving(visit, job, wanted, seen.explained.warnings)
     except UserError as error:
-        start_advice.reword_error(error, start_advice.IN_FORM)
+        start_advice.advise(error, start_advice.IN_FORM)
         return blank | {"problem": error.problems[0] if error.problems else error}
     slots = seen.explained.slots
     zoned = Times(zone_of(seen.timezone) or visit.times.zone, visit.times.now_us)
