@@ -118,6 +118,12 @@ def redis_server() -> Iterator[RedisServer]:
 
 
 @pytest.fixture
+def wait_for_results(monkeypatch):
+    """Make pages and the API wait for counts and searches, which take longer on a busy machine."""
+    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 60.0)
+
+
+@pytest.fixture
 def cron_root(tmp_path_factory, monkeypatch):
     """The root of a machine without cron, so that imports don't depend on this one's."""
     root = tmp_path_factory.mktemp("machine")

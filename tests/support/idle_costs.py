@@ -7,12 +7,11 @@ of the data, and the same calls of the store.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import time
 from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import psycopg
 from msgspec.structs import replace
@@ -29,7 +28,6 @@ from everbell.domain.job import US
 from everbell.domain.records import Hold
 from everbell.executors.registry import build_executors
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
 from everbell.usecases.alerts import alerts
@@ -38,6 +36,7 @@ from everbell.usecases.offload import InPlace
 from everbell.usecases.projects.projects import make_default
 from support.asgi import AsgiClient
 from support.contracts.making import new_job
+from support.metered import Call, MeteredSqlite
 from support.nodes import until
 
 JOBS = 200
@@ -45,8 +44,6 @@ HOUR_US = 3600 * US
 SETTLE_S = (alerts.CHECKS_PER_PARKED_SCAN - 0.5) * alerts.PERIOD_S
 """A node cleans up at its start, and reads some things only in its first minutes. The minute after
 this time includes a search for parked jobs."""
-STEPS = 10
-"""SQLite reports its progress after this many steps."""
 ACTION = {"kind": "http", "url": "https://example.com/"}
 FAR = "@every 1000h"
 ROWS_READ = (
@@ -74,12 +71,6 @@ class Amounts(NamedTuple):
     """`job list` counts them for its total, so they are compared separately."""
 
 
-class Call(NamedTuple):
-    verb: str
-    args: tuple[Any, ...]
-    kwargs: dict[str, Any]
-
-
 @dataclass
 class Activity:
     """The calls of the store that something made, and SQLite's steps for each verb."""
@@ -88,39 +79,23 @@ class Activity:
     steps: Counter[str] = field(default_factory=Counter)
 
 
-class _Recorder:
-    """A store that notes its calls in ``activity``."""
+class _Recorder(MeteredSqlite):
+    """A metered store that also notes its calls."""
 
     def __init__(self, store):
-        self._store, self._verb = store, ""
-        self.activity = Activity()
+        super().__init__(store)
         self.connection = store._writer._transaction.db
+        self.start_activity()
 
-    def count_steps(self):
-        def on_progress():
-            self.activity.steps[self._verb] += STEPS
-            return False
+    def start_activity(self):
+        """Return the record of all calls and steps from now until the next activity starts."""
+        self._activity = Activity()
+        self.costs = self._activity.steps
+        return self._activity
 
-        self.connection.set_progress_handler(on_progress, STEPS)
-
-    def __getattr__(self, verb):
-        if verb in {"for_requests", "watch_writes"}:  # a node that rests wouldn't poll at all
-            raise AttributeError(verb)
-        real = getattr(self._store, verb)
-        if not callable(real):
-            return real
-
-        async def counted(call, work):
-            self.activity.calls.append(call)
-            self._verb = verb
-            return await work
-
-        def recorded(*args, **kwargs):
-            answer = real(*args, **kwargs)
-            is_query = inspect.isawaitable(answer)
-            return counted(Call(verb, args, kwargs), answer) if is_query else answer
-
-        return recorded
+    async def _measure(self, call, work):
+        self._activity.calls.append(call)
+        return await super()._measure(call, work)
 
 
 async def _nothing():
@@ -138,7 +113,7 @@ async def _observe(path, amounts):
     # that no hourly work falls into the minute.
     start_us = (time.time_ns() // 1000 // HOUR_US - 1) * HOUR_US
     clock, entropy = SimClock(start_us), SimEntropy("idle")
-    store = _Recorder(await SqliteStore.open(path, synchronous="off", inline=True))
+    store = await _Recorder.open(path)
     await make_default(store, clock, entropy)
     app = Everbell("shop")
     app.add(_nothing, FAR, name="function")
@@ -156,16 +131,15 @@ async def _observe(path, amounts):
     await node.engine.start()
     watches = start_watches(node.engine, node.services, program)
     await clock.sleep(SETTLE_S)
-    store.count_steps()
-    store.activity = idle = Activity()
+    idle = store.start_activity()
     await clock.sleep(60)
-    store.activity = listing = Activity()
+    listing = store.start_activity()
     answer = await client.request("GET", "/api/v1/jobs?include=future_run&limit=200")
     assert len(answer.data) == 200, answer.text
-    store.activity = manual = Activity()
+    manual = store.start_activity()
     answer = await client.request("POST", "/api/v1/jobs/1/runs", {})  # the function
     await clock.sleep(1)
-    store.activity = Activity()
+    store.start_activity()
     run = await client.request("GET", f"/api/v1/runs/{answer.data['id']}")
     assert run.data["state"] == "succeeded"
     assert not node.engine.failure

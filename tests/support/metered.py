@@ -6,6 +6,7 @@ import asyncio
 import inspect
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,6 +23,12 @@ _ROWS_AND_PAGES = """
     SELECT sum(pg_stat_get_tuples_returned(id) + pg_stat_get_blocks_fetched(id))::bigint
     FROM unnest($1::oid[]) id
 """
+
+
+class Call(NamedTuple):
+    verb: str
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
 
 
 class _Calls:
@@ -43,7 +50,9 @@ class _Calls:
 
         def metered(*args, **kwargs):
             answer = method(*args, **kwargs)
-            return self._measure(verb, answer) if inspect.isawaitable(answer) else answer
+            if not inspect.isawaitable(answer):
+                return answer
+            return self._measure(Call(verb, args, kwargs), answer)
 
         return metered
 
@@ -79,8 +88,8 @@ class MeteredSqlite(_Metered):
         self.costs[self._verb] += STEPS
         return False
 
-    async def _measure(self, verb, work):
-        self._verb = verb
+    async def _measure(self, call, work):
+        self._verb = call.verb
         return await work
 
 
@@ -108,12 +117,12 @@ class MeteredPostgres(_Metered):
         [total] = await self._store._session.fetch_one(_ROWS_AND_PAGES, self._relations)
         return total
 
-    async def _measure(self, verb, work):
+    async def _measure(self, call, work):
         try:
             return self._wait_for(work)
         finally:
             total = self._wait_for(self._read_total())
-            self.costs[verb] += total - self._total
+            self.costs[call.verb] += total - self._total
             self._total = total
 
     async def heartbeat(self, node):

@@ -11,6 +11,7 @@ import tarfile
 import tempfile
 import time
 import tomllib
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -56,9 +57,12 @@ PREVIOUS = RELEASES[-1]
 """The only release whose nodes may run beside this version."""
 
 
-def oldest_and_newest(releases: tuple[Release, ...]) -> list[Any]:
-    """Return cases for ``parametrize``. Only `make test-deep` runs the releases in between."""
-    cases = [(release,) for release in releases]
+def oldest_and_newest(releases: Sequence[Release], *values: object) -> list[Any]:
+    """Return cases for ``parametrize``. Only `make test-deep` runs the releases in between.
+
+    Each case has a release, followed by ``values``.
+    """
+    cases = [(release, *values) for release in releases]
     return deep_except([cases[0], cases[-1]], among=cases)
 
 

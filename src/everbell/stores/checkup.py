@@ -69,6 +69,7 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
             SELECT id FROM nodes WHERE {conditions.IS_LIVING} AND {sql.dialect.lease_until} >= $1
         )
     """
+    deleted_until = f"SELECT value FROM meta WHERE key = '{meta_keys.HISTORY_DELETED_UNTIL}'"
     # Enabled, but it has never run, and its schedule has no more slots. A job that is older than
     # the history may have run.
     never_runs = f"""
@@ -77,7 +78,7 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
         AND NOT EXISTS (SELECT 1 FROM {ledger} r WHERE r.job_id = jobs.id)
         AND NOT EXISTS (SELECT 1 FROM run_summaries s WHERE s.job_id = jobs.id)
         AND created_us >= CAST(
-            coalesce((SELECT value FROM meta WHERE key = 'history_deleted_until'), '0') AS BIGINT
+            coalesce(({deleted_until}), '0') AS BIGINT
         )
     """
     # A clock that was ahead has decided, or even run, a slot that is still to come.

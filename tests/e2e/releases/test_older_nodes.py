@@ -6,16 +6,14 @@ import os
 import pytest
 
 from support.cli import everbell
-from support.effort import deep_except
 from support.nodes import free_port, until
-from support.releases import RELEASES, ReleasedNode, ask, checkout
+from support.releases import RELEASES, ReleasedNode, ask, checkout, oldest_and_newest
 
 pytestmark = [pytest.mark.e2e]
 
 CONFLICT = 6
 *TOO_OLD, PREVIOUS = RELEASES
-ON_SQLITE = [(release, "sqlite") for release in TOO_OLD]
-CASES = deep_except([ON_SQLITE[0], ON_SQLITE[-1]], among=ON_SQLITE)
+CASES = oldest_and_newest(TOO_OLD, "sqlite")
 CASES += [(TOO_OLD[0], "postgres"), (TOO_OLD[-1], "postgres"), (TOO_OLD[-1], "rqlite")]
 
 

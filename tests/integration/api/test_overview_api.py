@@ -6,13 +6,9 @@ from msgspec.structs import replace
 from everbell.ports.store import Finish, OutputChunk
 from support.contracts.making import claimed, node
 
+pytestmark = pytest.mark.usefixtures("wait_for_results")
+
 SECOND = 1_000_000
-
-
-@pytest.fixture(autouse=True)
-def _wait_for_counts(monkeypatch):
-    """The API responds with null while it counts, which takes longer on a busy machine."""
-    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 60.0)
 
 
 async def read(client, target):

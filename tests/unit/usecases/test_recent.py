@@ -5,8 +5,7 @@ from types import SimpleNamespace
 from everbell.usecases.recent import Recent
 
 
-async def test_a_change_during_a_computation_expires_its_result(monkeypatch):
-    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 60.0)
+async def test_a_change_during_a_computation_expires_its_result(wait_for_results):
     recent = Recent()
     state = SimpleNamespace(now_s=0.0, value="before")
     clock = SimpleNamespace(monotonic=lambda: state.now_s)

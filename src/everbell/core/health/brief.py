@@ -16,13 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.core.health.health import RESULT_STATES, RESULTS, ROWS
+from everbell.core.health.health import RESULTS, ROWS
 from everbell.core.health.records import read_records
 from everbell.core.results import recent_results_of_jobs
 from everbell.domain.alerts.alerts import is_crowded_out
 from everbell.domain.health.health import OVERDUE_US, Facts
 from everbell.domain.job import Job
 from everbell.domain.run import PLANNED, UNFINISHED, Run
+from everbell.domain.runs import expiry
 from everbell.ports.store import RunFilter, Store
 
 PASSED_MAX = 50
@@ -83,7 +84,7 @@ async def _latest_results(store: Store, jobs: Sequence[Job], now_us: int) -> dic
         # Runs that can't overlap end in the order of their slots.
         count = 1 if job.definition.active_limit == 1 else RESULTS
         ids_by_count.setdefault(count, []).append(job.id)
-    where = RunFilter(states=RESULT_STATES, future=False, now_us=now_us)
+    where = RunFilter(states=expiry.RESULTS, future=False, now_us=now_us)
     results: dict[int, list[Run]] = {}
     for count, job_ids in ids_by_count.items():
         results |= await recent_results_of_jobs(store, job_ids, where, count)

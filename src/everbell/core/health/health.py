@@ -52,8 +52,8 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.ledger.why import no_node_text
 from everbell.domain.machines.no_machine import count_live_machines, no_machine_texts
-from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, State
+from everbell.domain.runs import expiry
 from everbell.domain.runs.waiting import Lingering
 from everbell.domain.runs.work import is_skipped_for_others, may_be_other_work
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
@@ -72,13 +72,12 @@ RETURNED = 10
 READ_BACK = 200
 """How many further results one query reads, to find the first of a long series of failures."""
 _JOBS_PER_QUERY = 100
-RESULT_STATES: tuple[State, ...] = ("succeeded", *sorted(FAILED))
 _PASSED_STATES: tuple[State, ...] = ("skipped", "missed", "cancelled")
 
 
 async def read_results(store: Store, job_id: int, now_us: int, count: int = RESULTS) -> list[Run]:
     """Return the latest runs of a job that succeeded or failed, the latest first."""
-    where = RunFilter(job_id=job_id, states=RESULT_STATES, future=False, now_us=now_us)
+    where = RunFilter(job_id=job_id, states=expiry.RESULTS, future=False, now_us=now_us)
     return await recent_results(store, where, max(count, RESULTS))
 
 
@@ -279,7 +278,7 @@ class Examiner:
             successes_since = RunFilter(job_id=job.id, states=("succeeded",), from_us=recorded_us)
             if not await self._store.list_runs(successes_since, 1, before):
                 return []  # it is still the series whose beginning the record has
-        where = RunFilter(job_id=job.id, states=RESULT_STATES)
+        where = RunFilter(job_id=job.id, states=expiry.RESULTS)
         earlier: list[Run] = []
         while len(earlier) < self._read_back:
             page = await self._store.list_runs(where, READ_BACK, before)
@@ -311,7 +310,7 @@ class Examiner:
         # A row of the ledger replaces the snapshot of the same run, and that replaces its summary.
         snapshots = {run.key: run for run in record.runs if run.key not in known_keys}
         added = snapshots | rows
-        added_results = [run for run in added.values() if run.state in RESULT_STATES]
+        added_results = [run for run in added.values() if run.state in expiry.RESULTS]
         added_passed = [run for run in added.values() if run.state in _PASSED_STATES]
         return replace(
             facts,

@@ -3,14 +3,12 @@
 import pytest
 
 from everbell.api.app import create_app
-from everbell.usecases import recent
 from everbell.web.app import routes
 from support.visitor import Visitor
 
 
 @pytest.fixture
-def site(world, monkeypatch):
-    monkeypatch.setattr(recent, "WAIT_S", 60.0)  # on a busy machine too, pages wait for results
+def site(world, wait_for_results):
     return create_app(world.services, extra_routes=routes(world.services))
 
 

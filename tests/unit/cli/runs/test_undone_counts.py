@@ -17,7 +17,7 @@ SCHEDULED = ("--include", "scheduled")
 
 
 @pytest.fixture
-def interfaces(cli, monkeypatch):
+def interfaces(cli, monkeypatch, wait_for_results):
     monkeypatch.setattr(counts, "PAGE", 2)
     monkeypatch.setattr(counts, "SEARCHED", 1)
     # The speed of the machine must not decide whether a view has its count.
@@ -25,7 +25,6 @@ def interfaces(cli, monkeypatch):
     monkeypatch.setattr(
         counts, "recent_count", lambda services, actor, *_: recent_count(services, actor, 60)
     )
-    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 60)
     with Interfaces(cli, ()) as opened:
         yield opened
 

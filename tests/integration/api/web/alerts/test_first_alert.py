@@ -13,9 +13,7 @@ async def _job_in_a_named_project(world):
     await world.job(name="backup", project="shop")
 
 
-async def test_the_overview_asks_until_an_alert_covers_a_job(world, admin, monkeypatch):
-    # On a busy machine, the page would be sent before the search has ended.
-    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 30)
+async def test_the_overview_asks_until_an_alert_covers_a_job(world, admin):
     await world.job(name="idle", action={"kind": "notify", "to": [ALERT["to"]]}, schedule=None)
     assert "No alert covers a job" in (await admin.open()).text
 
