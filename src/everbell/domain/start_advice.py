@@ -46,3 +46,11 @@ def reworded(text: str, advice: str) -> str:
     A response has only the code ``invalid_schedule``, so nothing but its text shows the cause.
     """
     return text.replace(IN_FIELD, advice)
+
+
+def advise_parent(error: ScheduleError) -> None:
+    """Advise a start on the job of a schedule. Later calls of ``advise`` keep this advice."""
+    advise(error, IN_PARENT)
+    error.wanted_start = ""
+    for problem in error.problems:
+        problem.wanted_start = ""

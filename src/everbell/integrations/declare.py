@@ -219,17 +219,20 @@ def _with_sorted_sets(value: Any) -> Any:
     return value
 
 
-def check(draft: Draft, how_to_start: str = start_advice.IN_PYTHON) -> None:
+def check(draft: Draft, *, has_parent: bool = False) -> None:
     """Check a job before it is stored. Raises ScheduleError, ValidationError.
 
     The node checks the rest when it starts: whether an ``@at`` is in the past, and whether jobs
-    form a cycle by ``then`` or ``needs``. ``how_to_start`` is the advice for a missing start.
+    form a cycle by ``then`` or ``needs``. A job that ``has_parent`` takes its start from there.
     """
     problems = [draft.at(problem) for problem in own_problems(draft.definition)]
     # The job has no UUID or time of creation yet. Only the schedule's problem is needed here.
     _, invalid = read_schedule(draft.definition, uuid="", created_us=0)
     if isinstance(invalid, ScheduleError):
-        start_advice.advise(invalid, how_to_start)
+        if has_parent:
+            start_advice.advise_parent(invalid)
+        else:
+            start_advice.advise(invalid, start_advice.IN_PYTHON)
         if not problems:
             raise invalid
         problems.append(draft.at(schedule_field(invalid)))

@@ -21,7 +21,6 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.core.attempts.functions import instant, signature_of
-from everbell.domain import start_advice
 from everbell.domain.errors import NotFoundError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.secrets.references import as_plain_text, unescaped
@@ -77,7 +76,7 @@ class Schedules:
         own_kwargs = as_plain_text(declare.stored_values(self._job, kwargs))
         parent = self.app.drafts[self._job]
         draft = _derived(parent, own_kwargs, name=self._name(key), **fields)
-        declare.check(draft, start_advice.IN_PARENT)
+        declare.check(draft, has_parent=True)
         self._check_call(draft)
         # Unlike for a job in the code, a time that has passed is an error here.
         return replace(draft, may_have_ended=False)

@@ -207,6 +207,19 @@ def test_a_command_class_is_advised_an_entry_because_it_has_no_start(monkeypatch
     assert "report" in fixed.jobs
 
 
+def test_a_module_that_sets_a_schedule_is_advised_a_start_on_its_parent(monkeypatch):
+    from everbell.django import schedules
+
+    of_job = schedules("count_users")
+
+    def run_module(*_):
+        of_job.set("a", COUNTED["schedule"])
+
+    monkeypatch.setattr("everbell.django.registry._import", run_module)
+
+    assert "not in the call of `set`" in project().problems[0].hint
+
+
 def test_a_deployment_that_moves_counted_days_names_the_job(caplog):
     async def deploy(start):
         async with project(counted=COUNTED | {"start": start}).running():
