@@ -136,7 +136,7 @@ async def test_a_full_limit_is_not_blamed_if_no_run_waits_for_it(world, settings
 
 async def behind_other_alerts(world):
     hanging = NotifyAction(to=(HANGS.url,))
-    for number in range(sharing.ALERT_PLACES):
+    for number in range(sharing.ALERT_PERMITS):
         await world.request(await world.job(f"alert{number}", hanging))
     job = await world.job("job", hanging)
     await world.request(job)

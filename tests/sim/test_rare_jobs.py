@@ -22,7 +22,7 @@ from everbell.engine.upkeep.retention import Retention
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.alerts.health_alerts import check_failing, report_health
 from everbell.usecases.health.job_health import last_successes
-from support.contracts.making import NOW, SEC, add_job, decision, end, mark, new_run
+from support.contracts.making import NOW, SEC, add_job, decision, end, new_run, unclaimed
 from support.effort import EFFORT
 
 SCHEDULES = ("0 6 * * 1", "0 6 1 * *", "0 6 1 1,4,7,10 *", "0 6 1 1 *")
@@ -86,7 +86,11 @@ class Installation:
         slot_us = job.next_slot_us
         self.clock.at_us = slot_us
         is_skipped = fate in {"is skipped", "is moved"}
-        marks = {"marks": (mark(slot_us, "skipped", f"by_hand: {PRIVATE}"),)} if is_skipped else {}
+        marks = (
+            {"unclaimed_slots": (unclaimed(slot_us, "skipped", f"by_hand: {PRIVATE}"),)}
+            if is_skipped
+            else {}
+        )
         planned = decision(job, next_us=next_slot(job, slot_us), **marks)
         [decided] = await self.store.decide("n1", [planned], slot_us)
         for run in decided.runs:

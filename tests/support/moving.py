@@ -84,10 +84,10 @@ async def ledger(store: SqliteStore, plain: Job, held: Job, limited: Job) -> Non
     run = await making.claimed(store, plain)
     await store.finish([making.end(run, state="failed", next_due_us=NOW + SEC)], NOW)
     unclaimed_slots = (
-        making.mark(NOW - 5 * DAY, "missed"),
-        making.mark(NOW - 4 * DAY, "skipped"),
-        replace(making.mark(NOW - 3 * DAY, "missed"), until_us=NOW - 2 * DAY, count=24),
-        making.mark(NOW - DAY, "queued", "overlap"),
+        making.unclaimed(NOW - 5 * DAY, "missed"),
+        making.unclaimed(NOW - 4 * DAY, "skipped"),
+        replace(making.unclaimed(NOW - 3 * DAY, "missed"), until_us=NOW - 2 * DAY, count=24),
+        making.unclaimed(NOW - DAY, "queued", "overlap"),
     )
     await store.decide(
         "n2", [making.decision(held, next_us=NOW + DAY, unclaimed_slots=unclaimed_slots)], NOW

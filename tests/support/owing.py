@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from support.contracts.making import claim, decision, end, mark
+from support.contracts.making import claim, decision, end, unclaimed
 from support.failing import end_queued
 
 STEP_US = 300_000_000
@@ -19,7 +19,7 @@ async def record_slots(store, job_id, now_us, *states):
         decided = decision(job, claims=(claim(slot_us),), next_us=end_us)
         if state == "missed":
             decided = replace(
-                decided, claims=(), unclaimed_slots=(mark(slot_us, state, "misfire"),)
+                decided, claims=(), unclaimed_slots=(unclaimed(slot_us, state, "misfire"),)
             )
         [answer] = await store.decide("n1", [decided], slot_us)
         if state != "missed":

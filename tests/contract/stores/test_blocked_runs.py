@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from everbell.domain.job import Action, CommandAction, HttpAction, NotifyAction
-from everbell.domain.projects.sharing import ALERT_PLACES, Capacity
+from everbell.domain.projects.sharing import ALERT_PERMITS, Capacity
 from everbell.domain.runs.lanes import Lane, lane_of
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import BOUND_MAX, Store
@@ -105,7 +105,7 @@ OF_WAIT = {
     Wait.RATE: FULL_LANE,
     Wait.BREAKER: FULL_LANE,
     Wait.ALERT_PLACES: Cause(
-        action=MESSAGE, capacity=used_by_the_lane(ALERT_PLACES * 9 // 10), free_project=2
+        action=MESSAGE, capacity=used_by_the_lane(ALERT_PERMITS * 9 // 10), free_project=2
     ),
     Wait.MEMORY: OVERLOADED,
     Wait.CPU: OVERLOADED,

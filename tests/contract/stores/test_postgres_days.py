@@ -16,7 +16,7 @@ from everbell.ports.store import NewRun, OutputChunk, RunFilter
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.days import AHEAD, DAY_US
 from support.contracts.history import chunk
-from support.contracts.making import NOW, add_job, claim, decision, end, mark, new_run
+from support.contracts.making import NOW, add_job, claim, decision, end, new_run, unclaimed
 from support.postgres_server import PostgresServer
 
 TODAY = "SELECT floor(extract(epoch FROM now()) / 86400)::bigint"
@@ -121,7 +121,7 @@ async def test_a_range_keeps_only_its_own_day_until_its_last_slot_expires(
 ) -> None:
     job = await add_job(store)
     today = await con.fetchval(TODAY)
-    first = mark((today - 9) * DAY_US, "missed")
+    first = unclaimed((today - 9) * DAY_US, "missed")
     unclaimed_slots = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
     await store.decide("n1", [decision(job, unclaimed_slots=unclaimed_slots)], NOW)
     await ended(store, await add_job(store, "other"), (today - 8) * DAY_US)
@@ -134,7 +134,7 @@ async def test_a_range_keeps_only_its_own_day_until_its_last_slot_expires(
 async def test_later_output_of_a_day_that_a_range_keeps_expires_too(store, con):
     job = await add_job(store)
     today = await con.fetchval(TODAY)
-    first = mark((today - 9) * DAY_US, "missed")
+    first = unclaimed((today - 9) * DAY_US, "missed")
     unclaimed_slots = (replace(first, until_us=(today - 3) * DAY_US, count=7),)
     await store.decide("n1", [decision(job, unclaimed_slots=unclaimed_slots)], NOW)
     await store.purge((today - 3) * DAY_US, 10)

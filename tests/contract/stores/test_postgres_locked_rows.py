@@ -30,10 +30,10 @@ from support.contracts.making import (
     claimed,
     decision,
     end,
-    mark,
     new_job,
     new_run,
     node,
+    unclaimed,
 )
 
 
@@ -69,7 +69,7 @@ async def three_claims(store: PostgresStore) -> tuple[list[Job], list[Run]]:
 @pytest.mark.parametrize("odd", [False, True])
 async def test_slots_of_other_jobs_are_decided(store: PostgresStore, con: Any, odd: bool) -> None:
     jobs = await three(store)
-    unclaimed_slots = (mark(NOW - 1, "missed"),) if odd else ()
+    unclaimed_slots = (unclaimed(NOW - 1, "missed"),) if odd else ()
     given = [replace(decision(job), unclaimed_slots=unclaimed_slots) for job in jobs]
     async with locked(con, "jobs", jobs[1]):
         answers = await store.decide("n1", given, NOW)

@@ -10,8 +10,9 @@ import pytest
 from everbell.core.lookup import all_jobs
 from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.job import Job
+from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.run import RunKey
-from everbell.ports.store import JobFilter, OwnShards, Page, RunFilter, UnclaimedSlot, Verdict
+from everbell.ports.store import JobFilter, OwnShards, Page, RunFilter, Verdict
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.days import DAY_US
 from support.contracts.history import chunk

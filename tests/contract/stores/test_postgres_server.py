@@ -27,11 +27,11 @@ from support.contracts.making import (
     claimed,
     decision,
     end,
-    mark,
     new_job,
     new_run,
     node,
     project,
+    unclaimed,
 )
 from support.contracts.processes import SPAWN, decide_together, work_until_killed
 from support.postgres_server import PostgresServer, free_port
@@ -369,7 +369,7 @@ async def test_files_of_tls_that_are_not_there_are_named(url: str) -> None:
 async def test_marks_and_claims_of_many_jobs_are_one_batch(store: Store) -> None:
     jobs = await add_jobs(store, *(new_job(f"j{n}") for n in range(100)))
     given = [
-        decision(job, unclaimed_slots=(mark(NOW - 1, "missed"),), claims=(claim(NOW),))
+        decision(job, unclaimed_slots=(unclaimed(NOW - 1, "missed"),), claims=(claim(NOW),))
         for job in jobs
     ]
     assert {it.outcome for it in await store.decide("n1", given, NOW)} == {"done"}

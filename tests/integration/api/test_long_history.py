@@ -11,7 +11,7 @@ from everbell.shapes.times import iso
 from everbell.stores import rows
 from everbell.usecases.ledger import verify
 from support.asgi import AsgiClient
-from support.contracts.making import decision, mark
+from support.contracts.making import decision, unclaimed
 
 DAYS = 20
 
@@ -24,7 +24,7 @@ async def add_daily_job(world, name, *, ranged_days=0):
     world.clock.us = now_us
     job = await world.store.get_job(created["id"])
     slots_us = range(job.next_slot_us, now_us, DAY_US)
-    unclaimed_slots = [mark(slot_us, "skipped", "held") for slot_us in slots_us]
+    unclaimed_slots = [unclaimed(slot_us, "skipped", "held") for slot_us in slots_us]
     if ranged_days:
         whole = replace(unclaimed_slots[0], until_us=slots_us[ranged_days - 1], count=ranged_days)
         unclaimed_slots[:ranged_days] = [whole]

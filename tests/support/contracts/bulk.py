@@ -16,7 +16,7 @@ from everbell.ports.bulk import AttemptKey
 from everbell.ports.health import PendingReport, Trouble
 from everbell.ports.store import RunFilter
 from support.contracts.history import chunk
-from support.contracts.making import NOW, SEC, add_job, claimed, decision, end, mark, new_run
+from support.contracts.making import NOW, SEC, add_job, claimed, decision, end, new_run, unclaimed
 
 KEYS = ("", "7", "é'\"")
 VALUES = (b"", b"\x00\xff", b"text")
@@ -40,7 +40,7 @@ async def jobs_with_runs(store):
     await store.enqueue(replace(new_run(mixed), input="{}"), NOW)
     many = await add_job(store, "many")
     unclaimed_slots = tuple(
-        mark(NOW + slot * SEC, "skipped") for slot in range(RUNS_OF_JOB_MAX + 2)
+        unclaimed(NOW + slot * SEC, "skipped") for slot in range(RUNS_OF_JOB_MAX + 2)
     )
     await store.decide(
         "n1", [decision(many, unclaimed_slots=unclaimed_slots, next_us=NOW + 99 * SEC)], NOW

@@ -23,10 +23,10 @@ from support.contracts.making import (
     definition,
     end,
     hold,
-    mark,
     new_job,
     new_run,
     project,
+    unclaimed,
 )
 
 Choice = Literal["skip", "once", "each"]
@@ -59,8 +59,8 @@ class ChangesContract:
     async def test_undecided_slots_are_marked_under_the_old_version(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW - 3 * SEC)
         unclaimed_slots = (
-            mark(NOW - 3 * SEC, "skipped", "disabled"),
-            mark(NOW - SEC, "skipped", "disabled"),
+            unclaimed(NOW - 3 * SEC, "skipped", "disabled"),
+            unclaimed(NOW - SEC, "skipped", "disabled"),
         )
         off = replace(job, enabled=False, next_slot_us=None)
         undecided = UndecidedSlots(cursor_us=NOW - 3 * SEC, unclaimed_slots=unclaimed_slots)
@@ -87,7 +87,7 @@ class ChangesContract:
         job = await add_job(store, cursor=AHEAD)
         instead = ReplacementRun(at_us=NOW + SEC, trigger_id="i1", reason="instead")
         undecided = UndecidedSlots(
-            cursor_us=AHEAD, unclaimed_slots=(mark(AHEAD, "skipped"),), instead=instead
+            cursor_us=AHEAD, unclaimed_slots=(unclaimed(AHEAD, "skipped"),), instead=instead
         )
         with pytest.raises(StoreConflict):
             await store.change_job(job, 7, NOW, undecided)
@@ -139,7 +139,7 @@ class ChangesContract:
     async def test_slots_that_were_decided_meanwhile_are_a_conflict(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW)
         undecided = UndecidedSlots(
-            cursor_us=NOW - SEC, unclaimed_slots=(mark(NOW - SEC, "skipped"),)
+            cursor_us=NOW - SEC, unclaimed_slots=(unclaimed(NOW - SEC, "skipped"),)
         )
         with pytest.raises(StoreConflict):
             await store.change_job(replace(job, enabled=False), 1, NOW, undecided)
@@ -150,7 +150,7 @@ class ChangesContract:
         job = await add_job(store, cursor=NOW)
         await claimed(store, job)
         await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
-        whole = replace(mark(NOW - SEC, "skipped"), until_us=NOW + SEC, count=3)
+        whole = replace(unclaimed(NOW - SEC, "skipped"), until_us=NOW + SEC, count=3)
         undecided = UndecidedSlots(cursor_us=NOW - SEC, unclaimed_slots=(whole,))
         with pytest.raises(StoreConflict):
             await store.change_job(replace(job, enabled=False), 2, NOW, undecided)

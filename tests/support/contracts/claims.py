@@ -21,9 +21,9 @@ from support.contracts.making import (
     definition,
     end,
     hold,
-    mark,
     new_job,
     new_run,
+    unclaimed,
 )
 
 
@@ -105,7 +105,11 @@ class ClaimsContract:
         missed = UnclaimedSlot(
             slot_us=NOW - 9 * SEC, state="missed", reason="down", until_us=NOW - SEC, count=9
         )
-        unclaimed_slots = (missed, mark(NOW, "skipped", "busy"), mark(NOW + SEC, "queued", "waits"))
+        unclaimed_slots = (
+            missed,
+            unclaimed(NOW, "skipped", "busy"),
+            unclaimed(NOW + SEC, "queued", "waits"),
+        )
         given = decision(
             job, unclaimed_slots=unclaimed_slots, claims=(claim(NOW), claim(NOW + 2 * SEC))
         )
@@ -123,13 +127,13 @@ class ClaimsContract:
 
     async def test_a_job_knows_how_far_its_ranges_reach(self, store: Store) -> None:
         job = await add_job(store)
-        whole = replace(mark(NOW - 9 * SEC, "missed"), until_us=NOW - SEC, count=9)
+        whole = replace(unclaimed(NOW - 9 * SEC, "missed"), until_us=NOW - SEC, count=9)
         await store.decide("n1", [decision(job, unclaimed_slots=(whole,), next_us=NOW)], NOW)
         job = await store.get_job(job.id)
         assert job.ranged_until_us == NOW - SEC
         behind = UndecidedSlots(
             cursor_us=NOW,
-            unclaimed_slots=(replace(mark(NOW, "skipped"), until_us=NOW + SEC, count=2),),
+            unclaimed_slots=(replace(unclaimed(NOW, "skipped"), until_us=NOW + SEC, count=2),),
         )
         changed = await store.change_job(replace(job, enabled=False), 1, NOW, behind)
         assert changed.ranged_until_us == NOW + SEC
@@ -158,11 +162,11 @@ class ClaimsContract:
         job = await store.get_job(job.id)
         await store.enqueue(new_run(job, due=NOW + 90 * SEC), NOW)
         back = await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
-        whole = replace(mark(NOW - SEC, "missed"), until_us=NOW, count=2)
+        whole = replace(unclaimed(NOW - SEC, "missed"), until_us=NOW, count=2)
         [answer] = await store.decide("n1", [decision(back, unclaimed_slots=(whole,))], NOW)
         assert answer.outcome == "overlaps"
         assert await store.get_job(job.id) == back
-        singles = (mark(NOW - SEC, "missed"), mark(NOW, "missed"))
+        singles = (unclaimed(NOW - SEC, "missed"), unclaimed(NOW, "missed"))
         [answer] = await store.decide("n1", [decision(back, unclaimed_slots=singles)], NOW)
         assert answer.outcome == "done"
         runs = await store.list_runs(RunFilter(), 10)
@@ -176,7 +180,9 @@ class ClaimsContract:
         self, store: Store, off: str
     ) -> None:
         job = await add_job(store)
-        given = decision(job, unclaimed_slots=(mark(NOW - 1, "skipped"),), claims=(claim(NOW),))
+        given = decision(
+            job, unclaimed_slots=(unclaimed(NOW - 1, "skipped"),), claims=(claim(NOW),)
+        )
         wrong = {
             "version": replace(given, version=2),
             "cursor": replace(given, cursor_us=NOW + 1),
@@ -198,7 +204,7 @@ class ClaimsContract:
         job = await add_job(store)
         given = decision(
             job,
-            unclaimed_slots=(mark(NOW - 1, "missed"),),
+            unclaimed_slots=(unclaimed(NOW - 1, "missed"),),
             claims=(claim(NOW, 1), claim(NOW + 1, 1)),
         )
         [answer] = await store.decide("n1", [given], NOW)
@@ -219,7 +225,7 @@ class ClaimsContract:
         await store.finish([end(run)], NOW)
         back = replace(await store.get_job(job.id), definition=definition("x"), next_slot_us=NOW)
         job = await store.change_job(back, 1, NOW)
-        given = decision(job, unclaimed_slots=(mark(NOW, "skipped"),), claims=(claim(NOW, 1),))
+        given = decision(job, unclaimed_slots=(unclaimed(NOW, "skipped"),), claims=(claim(NOW, 1),))
         [answer] = await store.decide("n2", [given], NOW)
         assert (answer.outcome, answer.runs) == ("done", ())
         assert [it.state for it in await store.list_runs(RunFilter(), 10)] == ["succeeded"]

@@ -37,9 +37,9 @@ from support.contracts.making import (
     decision,
     end,
     hold,
-    mark,
     new_run,
     project,
+    unclaimed,
 )
 from support.effort import EFFORT
 
@@ -128,7 +128,7 @@ class Filler:
         """By its last slot."""
         job = await self._job()
         until_us = BEFORE + offset_us
-        first = mark(until_us - self._days(2), self.chance.choice(("missed", "skipped")))
+        first = unclaimed(until_us - self._days(2), self.chance.choice(("missed", "skipped")))
         unclaimed_slots = (replace(first, until_us=until_us, count=9),)
         await self.store.decide("n1", [decision(job, unclaimed_slots=unclaimed_slots)], TODAY)
         await self._expect_run(RunKey(first.slot_us, job.id), offset_us < 0)
@@ -136,7 +136,7 @@ class Filler:
     async def slot_skipped_in_advance(self, offset_us: int) -> None:
         """By its slot, however long ago it was skipped."""
         job = await self._job()
-        skipped = mark(BEFORE + offset_us, "skipped", "by_hand")
+        skipped = unclaimed(BEFORE + offset_us, "skipped", "by_hand")
         await self.store.decide("n1", [decision(job, unclaimed_slots=(skipped,))], NOW)
         await self._expect_run(RunKey(skipped.slot_us, job.id), offset_us < 0)
 

@@ -20,9 +20,9 @@ from support.contracts.making import (
     decision,
     end,
     hold,
-    mark,
     new_run,
     project,
+    unclaimed,
 )
 
 
@@ -70,7 +70,7 @@ class FiltersContract:
         await add_job(store, "h", cursor=None, run_on="each", **once)
         await add_job(store, "i", **once)
         runs = [await claimed(store, job) for job in (a, b, c)]
-        await store.decide("n1", [decision(d, unclaimed_slots=(mark(NOW, "missed"),))], NOW)
+        await store.decide("n1", [decision(d, unclaimed_slots=(unclaimed(NOW, "missed"),))], NOW)
         for job in await store.get_jobs([a.id, b.id, c.id, d.id]):
             await store.change_job(replace(job, next_slot_us=None), 1, NOW)
         await store.finish(
@@ -206,7 +206,7 @@ class FiltersContract:
         for late_us in (1, 2, 2 * SEC):
             run = await claimed(store, job)
             await store.finish([end(run, started_us=run.key.slot_us + late_us)], NOW)
-        gap = replace(mark(NOW + 180 * SEC, "missed"), until_us=NOW + 900 * SEC, count=13)
+        gap = replace(unclaimed(NOW + 180 * SEC, "missed"), until_us=NOW + 900 * SEC, count=13)
         job = await store.get_job(job.id)
         await store.decide(
             "n1", [decision(job, unclaimed_slots=(gap,), next_us=NOW + 960 * SEC)], NOW
@@ -214,7 +214,9 @@ class FiltersContract:
         await store.enqueue(new_run(job), NOW)
         found = await store.count_runs(RunFilter(from_us=NOW), 120 * SEC)
         first = NOW // (120 * SEC)
-        assert sorted((it.step - first, it.mark, it.slots, it.last_us - NOW) for it in found) == [
+        assert sorted(
+            (it.step - first, it.unclaimed, it.slots, it.last_us - NOW) for it in found
+        ) == [
             (0, "ran", 2, 60 * SEC),
             (1, "late", 1, 120 * SEC),
             (1, "missed", 13, 900 * SEC),

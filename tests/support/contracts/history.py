@@ -22,10 +22,10 @@ from support.contracts.making import (
     decision,
     end,
     hold,
-    mark,
     new_job,
     new_run,
     project,
+    unclaimed,
 )
 
 
@@ -54,7 +54,7 @@ class HistoryContract:
         self, store: Store, row: Any, *, is_suspect: bool
     ) -> None:
         job, later = await add_job(store), NOW + 30 * SEC
-        made = decision(job, next_us=later + SEC, unclaimed_slots=(mark(NOW, *row),))
+        made = decision(job, next_us=later + SEC, unclaimed_slots=(unclaimed(NOW, *row),))
         await store.decide("n1", [made], later)
         assert await store.suspects(later, later, 10) == [job.id] * is_suspect
         assert await store.suspects(NOW - 1, NOW - 1, 10) == []
@@ -75,7 +75,9 @@ class HistoryContract:
 
     async def test_a_later_success_clears_a_suspect(self, store: Store) -> None:
         job = await add_job(store)
-        await store.decide("n1", [decision(job, unclaimed_slots=(mark(NOW - SEC, "missed"),))], NOW)
+        await store.decide(
+            "n1", [decision(job, unclaimed_slots=(unclaimed(NOW - SEC, "missed"),))], NOW
+        )
         run = await claimed(store, await store.get_job(job.id))
         assert await store.suspects(NOW, NOW - 1, 10) == [job.id]
         await store.finish([end(run)], NOW)
@@ -254,7 +256,10 @@ class HistoryContract:
         job = await add_job(store)
         assert await store.last_runs([job.id, 99]) == {job.id: (None, None), 99: (None, None)}
         run = await claimed(store, job)
-        unclaimed_slots = (mark(NOW + 60 * SEC, "skipped"), mark(NOW + 61 * SEC, "missed"))
+        unclaimed_slots = (
+            unclaimed(NOW + 60 * SEC, "skipped"),
+            unclaimed(NOW + 61 * SEC, "missed"),
+        )
         job = await store.get_job(job.id)
         await store.decide(
             "n1",

@@ -76,7 +76,7 @@ def claim(slot_us: int, max_active: int | None = None) -> Claim:
     return Claim(slot_us=slot_us, due_us=slot_us, trigger="schedule", max_active=max_active)
 
 
-def mark(
+def unclaimed(
     slot_us: int, state: Literal["skipped", "missed", "queued"], reason: str = "because"
 ) -> UnclaimedSlot:
     """Return a mark of one slot."""
@@ -86,7 +86,7 @@ def mark(
 def decision(job: Job, *, next_us: int | None = None, **values: Any) -> Decision:
     """Return a decision about a job; by default, it claims the slot at the cursor."""
     cursor = job.next_slot_us or 0
-    if not values.keys() & {"claims", "marks", "quarantine"}:
+    if not values.keys() & {"claims", "unclaimed_slots", "quarantine"}:
         values["claims"] = (claim(cursor),)
     return Decision(
         job_id=job.id,

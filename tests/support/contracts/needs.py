@@ -17,10 +17,10 @@ from support.contracts.making import (
     add_jobs,
     decision,
     end,
-    mark,
     new_job,
     new_run,
     project,
+    unclaimed,
 )
 
 HOUR = 3600 * SEC
@@ -97,7 +97,9 @@ class NeedsContract:
 
     async def test_waiting_runs_are_listed_in_pages(self, store):
         one, two = await add_jobs(store, new_job("one"), new_job("two"))
-        await decide(store, one, waits(NOW), waits(NOW + 1, NOW + SEC), mark(NOW + 2, "queued"))
+        await decide(
+            store, one, waits(NOW), waits(NOW + 1, NOW + SEC), unclaimed(NOW + 2, "queued")
+        )
         await decide(store, two, waits(NOW), waits(NOW + 1, NOW + 2 * SEC))
         two = await store.change_job(await store.get_job(two.id), two.version, NOW)
         first = await store.waiting_runs(NOW + SEC, 2)
@@ -139,7 +141,7 @@ class NeedsContract:
 
     async def test_slot_runs_are_those_of_the_latest_planned_and_backfilled_slots(self, store):
         job, other = await add_jobs(store, new_job("job"), new_job("other"))
-        await decide(store, job, mark(NOW, "missed"), mark(NOW + 10, "queued"))
+        await decide(store, job, unclaimed(NOW, "missed"), unclaimed(NOW + 10, "queued"))
         retry = await enqueue(store, job, NOW, "r1", trigger="retry")
         await enqueue(store, job, NOW + 2, "m1")
         filled = await enqueue(store, job, NOW + 5, "backfill1", trigger="backfill")

@@ -8,7 +8,7 @@ from everbell.domain.run import RunKey
 from everbell.domain.runs.owed import Dismissal
 from everbell.ports.store import RunFilter
 from everbell.ports.work import SlotEnd
-from support.contracts.making import NOW, SEC, add_job, decision, mark, new_run
+from support.contracts.making import NOW, SEC, add_job, decision, new_run, unclaimed
 from support.contracts.work import ended, failed, retry
 
 
@@ -17,7 +17,7 @@ class OwedSlotsContract:
         job = await add_job(store)
         reasons = ("held", "nothing_to_do", "overlap", "backlog")
         unclaimed_slots = [
-            mark(NOW + n * SEC, "skipped", reason) for n, reason in enumerate(reasons)
+            unclaimed(NOW + n * SEC, "skipped", reason) for n, reason in enumerate(reasons)
         ]
         await store.decide("n1", [decision(job, unclaimed_slots=tuple(unclaimed_slots))], NOW)
         await failed(store, job, "good", state="succeeded")

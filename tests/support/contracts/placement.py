@@ -21,11 +21,11 @@ from support.contracts.making import (
     credential,
     decision,
     hold,
-    mark,
     new_job,
     new_run,
     node,
     project,
+    unclaimed,
 )
 
 
@@ -220,7 +220,7 @@ class PlacementContract:
         short, foreign = await add_jobs(
             store, new_job("short", run_on="host=a"), new_job("far", other.id, run_on="host=a")
         )
-        unclaimed_slots = tuple(mark(NOW - SEC + it, "queued") for it in range(BOUND_MAX + 5))
+        unclaimed_slots = tuple(unclaimed(NOW - SEC + it, "queued") for it in range(BOUND_MAX + 5))
         await store.decide("n1", [decision(long, unclaimed_slots=unclaimed_slots)], NOW)
         for job in (short, foreign):
             await store.enqueue(new_run(job), NOW)

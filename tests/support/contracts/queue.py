@@ -21,10 +21,10 @@ from support.contracts.making import (
     definition,
     end,
     hold,
-    mark,
     new_job,
     new_run,
     project,
+    unclaimed,
 )
 
 
@@ -178,7 +178,10 @@ class QueueContract:
 
     async def test_what_a_run_waited_for_is_known_to_its_end(self, store: Store) -> None:
         job = await add_job(store, overlap="allow")
-        unclaimed_slots = (mark(NOW, "queued", "limit"), mark(NOW + 1, "queued", "worker"))
+        unclaimed_slots = (
+            unclaimed(NOW, "queued", "limit"),
+            unclaimed(NOW + 1, "queued", "worker"),
+        )
         await store.decide("n1", [decision(job, unclaimed_slots=unclaimed_slots)], NOW)
         runs = await store.take_queued("n1", NOW + SEC, 10)
         assert [run.reason for run in runs] == ["limit", "worker"]
@@ -285,9 +288,9 @@ class QueueContract:
     ) -> None:
         job, other = await add_jobs(store, new_job("a"), new_job("b"))
         slots = (NOW, NOW + 1, NOW + SEC)  # due before the hold, at its start, and after it
-        unclaimed_slots = tuple(mark(slot_us, "queued") for slot_us in slots)
+        unclaimed_slots = tuple(unclaimed(slot_us, "queued") for slot_us in slots)
         unclaimed_slots += (
-            replace(mark(NOW + 2, "queued"), trigger="catch_up"),
+            replace(unclaimed(NOW + 2, "queued"), trigger="catch_up"),
         )  # of an earlier release
         await store.decide(
             "n1", [decision(it, unclaimed_slots=unclaimed_slots) for it in (job, other)], NOW
@@ -303,7 +306,7 @@ class QueueContract:
     async def test_a_release_skips_no_queued_slot_of_an_external_job(self, store: Store) -> None:
         external = await add_job(store, "backup", action=ExternalAction())
         ordinary = await add_job(store, "ordinary")
-        unclaimed_slots = (mark(NOW + 1, "queued"),)
+        unclaimed_slots = (unclaimed(NOW + 1, "queued"),)
         await store.decide(
             "n1",
             [decision(job, unclaimed_slots=unclaimed_slots) for job in (external, ordinary)],
@@ -318,7 +321,9 @@ class QueueContract:
 
     async def test_a_release_skips_no_message_that_its_hold_let_through(self, store: Store) -> None:
         alert = await add_job(store, "ops", action=NotifyAction(to=("ops@example.com",)))
-        await store.decide("n1", [decision(alert, unclaimed_slots=(mark(NOW + 1, "queued"),))], NOW)
+        await store.decide(
+            "n1", [decision(alert, unclaimed_slots=(unclaimed(NOW + 1, "queued"),))], NOW
+        )
         for one in (hold(), hold("project", alert.project_id)):
             await store.release((await store.add_hold(one)).id, "skip", NOW + 2 * SEC)
         later = await store.add_hold(replace(hold("job", alert.id), created_us=NOW + SEC))
@@ -327,7 +332,7 @@ class QueueContract:
 
     async def test_the_last_release_decides_on_a_queued_slot(self, store: Store) -> None:
         kept, skipped = await add_jobs(store, new_job("a"), new_job("b"))
-        unclaimed_slots = (mark(NOW + 1, "queued"),)
+        unclaimed_slots = (unclaimed(NOW + 1, "queued"),)
         await store.decide(
             "n1", [decision(it, unclaimed_slots=unclaimed_slots) for it in (kept, skipped)], NOW
         )
@@ -344,7 +349,7 @@ class QueueContract:
 
     async def test_a_slot_marked_queued_is_taken_like_any(self, store: Store) -> None:
         job = await add_job(store)
-        await store.decide("n1", [decision(job, unclaimed_slots=(mark(NOW, "queued"),))], NOW)
+        await store.decide("n1", [decision(job, unclaimed_slots=(unclaimed(NOW, "queued"),))], NOW)
         [run] = await store.take_queued("n2", NOW, 10)
         assert (run.key, run.trigger, run.node) == (RunKey(NOW, job.id), "schedule", "n2")
 

@@ -14,8 +14,8 @@ from support.contracts.making import (
     decision,
     end,
     hold,
-    mark,
     new_run,
+    unclaimed,
 )
 
 DUE = NOW + 900 * SEC
@@ -57,7 +57,7 @@ class RetriesContract:
         job = await store.get_job(job.id)
         [due] = await store.due(DUE, 10)
         assert (due.active, due.queued) == (1, 0)
-        unclaimed_slots = (mark(NOW - SEC, "skipped"),) if with_mark else ()
+        unclaimed_slots = (unclaimed(NOW - SEC, "skipped"),) if with_mark else ()
         for max_active, outcome in ((1, "blocked"), (2, "done")):
             next_slot = decision(
                 job, claims=(claim(job.next_slot_us, max_active),), unclaimed_slots=unclaimed_slots
@@ -136,7 +136,7 @@ class RetriesContract:
             # A claimed retry that has just come due is probably running.
             assert (retry.key in await keys(base.only_waiting(DUE + SEC))) == (where != ON_NODE)
         counts = await store.count_runs(RunFilter(), 86_400 * SEC)
-        assert sorted(count.mark for count in counts) == ["running", "waiting"]
+        assert sorted(count.unclaimed for count in counts) == ["running", "waiting"]
 
     @pytest.mark.parametrize("has_start", [True, False], ids=["fast path", "full path"])
     async def test_an_attempt_that_was_cut_off_uses_no_retry(self, store, has_start):

@@ -21,10 +21,10 @@ from support.contracts.making import (
     decision,
     end,
     hold,
-    mark,
     new_job,
     new_run,
     node,
+    unclaimed,
 )
 
 HOUR = 3600 * SEC
@@ -47,7 +47,7 @@ class RewindContract:
 
     async def test_nothing_is_ahead_while_the_clock_is_right(self, store: Store) -> None:
         job = await add_job(store, schedule="* * * * *")
-        past = (mark(NOW - SEC, "missed"), mark(NOW, "skipped"))
+        past = (unclaimed(NOW - SEC, "missed"), unclaimed(NOW, "skipped"))
         await store.decide("n", [decision(job, unclaimed_slots=past, next_us=NOW + 60 * SEC)], NOW)
         assert await store.ahead_jobs(NOW, 10) == []
         assert await undo(store) == 0
@@ -61,9 +61,9 @@ class RewindContract:
         )
         slot = NOW + 60 * SEC
         unclaimed_slots = (
-            mark(slot, "missed"),
-            mark(slot + 60 * SEC, "skipped", "overlap"),
-            mark(slot + 120 * SEC, "queued", "worker"),
+            unclaimed(slot, "missed"),
+            unclaimed(slot + 60 * SEC, "skipped", "overlap"),
+            unclaimed(slot + 120 * SEC, "queued", "worker"),
         )
         await store.decide(
             "n", [decision(job, unclaimed_slots=unclaimed_slots, next_us=LATER)], LATER
@@ -139,7 +139,7 @@ class RewindContract:
         slot = NOW + 60 * SEC
         both = decision(
             job,
-            unclaimed_slots=(mark(slot, "missed"),),
+            unclaimed_slots=(unclaimed(slot, "missed"),),
             claims=(claim(slot + 60 * SEC),),
             next_us=LATER,
         )
@@ -164,7 +164,7 @@ class RewindContract:
 
     async def test_what_a_person_skipped_stays_skipped(self, store: Store) -> None:
         job = await add_job(store, schedule="* * * * *")
-        unclaimed_slots = (mark(NOW + 60 * SEC, "skipped", "by_hand: holiday"),)
+        unclaimed_slots = (unclaimed(NOW + 60 * SEC, "skipped", "by_hand: holiday"),)
         await store.decide(
             "n", [decision(job, unclaimed_slots=unclaimed_slots, next_us=NOW + 120 * SEC)], NOW
         )
@@ -216,7 +216,7 @@ class RewindContract:
         self, store: Store
     ) -> None:
         job = await add_job(store, schedule="* * * * *")
-        early = decision(job, unclaimed_slots=(mark(NOW + 60 * SEC, "missed"),), next_us=LATER)
+        early = decision(job, unclaimed_slots=(unclaimed(NOW + 60 * SEC, "missed"),), next_us=LATER)
         await store.decide("n", [early], LATER)
         stale = rewind(job, NOW + 60 * SEC, NOW)
         assert await store.rewind([stale], NOW) == 0
@@ -306,7 +306,7 @@ class RewindContract:
     async def test_the_stores_and_the_rule_agree(self, store: Store) -> None:
         job = await add_job(store, schedule="@every 1s")
         slots = [NOW + AHEAD_US + step for step in (0, 1, SEC)]
-        unclaimed_slots = tuple(mark(slot, "missed") for slot in slots)
+        unclaimed_slots = tuple(unclaimed(slot, "missed") for slot in slots)
         await store.decide(
             "n", [decision(job, unclaimed_slots=unclaimed_slots, next_us=LATER)], LATER
         )

@@ -22,7 +22,7 @@ from everbell.domain.errors import (
     StoreUnavailable,
     StoreUnknownOutcome,
 )
-from everbell.domain.ledger.decision import Claim, UndecidedSlots
+from everbell.domain.ledger.decision import Claim, UnclaimedSlot, UndecidedSlots
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.ports.store import (
     Decided,
@@ -35,7 +35,6 @@ from everbell.ports.store import (
     Page,
     RunFilter,
     Store,
-    UnclaimedSlot,
     Verdict,
 )
 from everbell.stores.postgres import PostgresStore

@@ -14,9 +14,9 @@ from support.contracts.making import (
     decision,
     definition,
     hold,
-    mark,
     new_run,
     node,
+    unclaimed,
 )
 
 DOWN, UP = HttpAction(url="http://down/a"), HttpAction(url="http://up/a")
@@ -55,7 +55,7 @@ class WaitingContract:
         down = await add_job(store, "down", action=DOWN, overlap="allow")
         up = await add_job(store, "up", action=UP, overlap="allow")
         alert = await add_job(store, "alert", action=NotifyAction(to=("a@example.com",)))
-        backlog = tuple(mark(NOW - 1000 + number, "queued") for number in range(600))
+        backlog = tuple(unclaimed(NOW - 1000 + number, "queued") for number in range(600))
         await store.decide("n1", [decision(down, unclaimed_slots=backlog)], NOW)
         await store.hand_back([await claimed(store, up)], NOW)
         for job in (up, alert):
@@ -68,7 +68,7 @@ class WaitingContract:
     async def test_queued_runs_follow_their_job_to_another_destination(self, store):
         down = await add_job(store, "down", action=DOWN, overlap="allow")
         moved = await add_job(store, "moved", action=DOWN)
-        backlog = tuple(mark(NOW - 1000 + number, "queued") for number in range(300))
+        backlog = tuple(unclaimed(NOW - 1000 + number, "queued") for number in range(300))
         await store.decide("n1", [decision(down, unclaimed_slots=backlog)], NOW)
         await store.enqueue(new_run(moved), NOW)
         capacity = Capacity(0, 100)
@@ -83,7 +83,7 @@ class WaitingContract:
         down = await add_job(store, "down", action=SAME_LINE[0], overlap="allow")
         up = await add_job(store, "up", action=SAME_LINE[1])
         assert lane_of(1, down.definition).line == lane_of(1, up.definition).line
-        backlog = tuple(mark(NOW - 1000 + number, "queued") for number in range(300))
+        backlog = tuple(unclaimed(NOW - 1000 + number, "queued") for number in range(300))
         await store.decide("n1", [decision(down, unclaimed_slots=backlog)], NOW)
         await store.enqueue(new_run(up), NOW)
         capacity = Capacity(0, 100)
@@ -96,7 +96,7 @@ class WaitingContract:
             action = HttpAction(url=f"http://down{number}/")
             down = await add_job(store, f"down{number}", action=action, overlap="allow")
             first_us = NOW - 100_000 + 1000 * number
-            backlog = tuple(mark(first_us + offset, "queued") for offset in range(100))
+            backlog = tuple(unclaimed(first_us + offset, "queued") for offset in range(100))
             await store.decide("n1", [decision(down, unclaimed_slots=backlog)], NOW)
             capacity.ration(lane_of(1, down.definition), 0)
         up = await add_job(store, "up", action=UP)
@@ -131,7 +131,7 @@ class WaitingContract:
 
     async def test_a_run_keeps_what_it_waited_for_until_after_its_end(self, store):
         job = await add_job(store)
-        slot = replace(mark(NOW, "queued"), waited_for="workers")
+        slot = replace(unclaimed(NOW, "queued"), waited_for="workers")
         await store.decide("n1", [decision(job, unclaimed_slots=(slot,))], NOW)
         [run] = await store.take_queued("n1", NOW, 1)
         assert run.waited_for == "workers"
@@ -144,7 +144,7 @@ class WaitingContract:
 
     async def test_a_postponed_claim_keeps_its_time_and_attempt_in_the_queue(self, store):
         job = await add_job(store)
-        await store.decide("n1", [decision(job, unclaimed_slots=(mark(NOW, "queued"),))], NOW)
+        await store.decide("n1", [decision(job, unclaimed_slots=(unclaimed(NOW, "queued"),))], NOW)
         [run] = await store.take_queued("n1", NOW, 1)
 
         await store.postpone(run, NOW + 5)

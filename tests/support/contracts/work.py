@@ -14,7 +14,7 @@ from everbell.domain.runs.work import PASSED_OVER, FailedCount
 from everbell.ports.health import PendingReport
 from everbell.ports.store import JobFilter, Page, Verdict
 from everbell.ports.work import WorkFilter, WorkPosition
-from support.contracts.making import NOW, SEC, add_job, decision, end, hold, mark, new_run
+from support.contracts.making import NOW, SEC, add_job, decision, end, hold, new_run, unclaimed
 
 ALL = WorkFilter()
 ONCE = "@at 2027-01-15T08:00:00Z"
@@ -49,7 +49,7 @@ def only_slot(job, slot, **values):
 async def passed_over(store, reason, lists=True):
     """Return a one-time job whose slot was missed, or skipped for this reason."""
     job = await add_job(store, schedule=ONCE, overlap="allow")
-    slot = mark(NOW, "missed" if reason == "misfire" else "skipped", reason)
+    slot = unclaimed(NOW, "missed" if reason == "misfire" else "skipped", reason)
     await store.decide("n1", [only_slot(job, slot, is_failed_work=lists)], NOW)
     return job
 
@@ -151,7 +151,7 @@ class WorkContract:
     async def test_a_release_lists_the_queued_slots_of_one_time_jobs(self, store):
         once, often = await add_job(store, "once", schedule=ONCE), await add_job(store, "often")
         for job in (once, often):
-            await store.decide("n1", [only_slot(job, mark(NOW, "queued"))], NOW)
+            await store.decide("n1", [only_slot(job, unclaimed(NOW, "queued"))], NOW)
         held = await store.add_hold(replace(hold(), created_us=NOW - SEC))
         await store.release(held.id, "skip", NOW + SEC)
         found = [work.key.job_id for work in await store.list_failed(ALL, 9)]
@@ -177,7 +177,7 @@ class WorkContract:
         moved = replace(await store.get_job(job.id), next_slot_us=NOW + SEC)
         job = await store.change_job(moved, job.version, NOW)
         assert await listed(store) == ["given"]
-        await store.decide("n1", [only_slot(job, mark(NOW + SEC, "queued"))], NOW)
+        await store.decide("n1", [only_slot(job, unclaimed(NOW + SEC, "queued"))], NOW)
         assert await store.dismiss_failed([other], NOW) == 1
         await self._is_closed(store, job)
 
@@ -191,7 +191,7 @@ class WorkContract:
     @pytest.mark.parametrize("is_dismissed_first", [True, False])
     async def test_a_dismissed_job_is_finished_beyond_its_history(self, store, is_dismissed_first):
         job = await add_job(store, schedule=ONCE)
-        await store.decide("n1", [only_slot(job, mark(NOW, "queued"))], NOW)
+        await store.decide("n1", [only_slot(job, unclaimed(NOW, "queued"))], NOW)
         slot = RunKey(NOW, job.id)
         await ended(store, slot, failures="count")
         if is_dismissed_first:
@@ -225,7 +225,7 @@ class WorkContract:
         job = await add_job(store)
         instead = ReplacementRun(at_us=NOW - SEC, trigger_id=f"i{NOW}", reason="")
         moved = UndecidedSlots(
-            cursor_us=NOW, unclaimed_slots=(mark(NOW, "skipped"),), instead=instead
+            cursor_us=NOW, unclaimed_slots=(unclaimed(NOW, "skipped"),), instead=instead
         )
         job = await store.change_job(job, job.version, NOW, moved)
         [(_, run)] = await store.stand_ins([RunKey(NOW, job.id)])

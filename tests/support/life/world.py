@@ -80,12 +80,12 @@ class _Store(FaultyStore):
     def watch_writes(self):
         return self
 
-    async def mark(self):
+    async def version(self):
         return self._world.changes() - self._beat_changes
 
-    async def wait(self, mark):
+    async def wait(self, version):
         self._world.used.add("rest")
-        while await self.mark() == mark:
+        while await self.version() == version:
             self._world.written.clear()
             await self._world.written.wait()
 

@@ -232,13 +232,13 @@ def _decide(data: Data, node: str, decision: Decision, now_us: int) -> Decided:
         return Decided(outcome="blocked")
     if data.overlaps(job.id, decision.unclaimed_slots):
         return Decided(outcome="overlaps")
-    for mark in decision.unclaimed_slots:
-        data.mark(job, decision.version, mark, now_us)
+    for unclaimed in decision.unclaimed_slots:
+        data.unclaimed(job, decision.version, unclaimed, now_us)
     runs = [_claim(data, node, decision, claim, now_us) for claim in decision.claims]
     job = replace(data.jobs[job.id], next_slot_us=decision.next_slot_us)
     data.jobs[job.id] = job
-    for mark in decision.unclaimed_slots if decision.is_failed_work else ():
-        list_failure(data, RunKey(mark.slot_us, job.id), "yes", renews=False)
+    for unclaimed in decision.unclaimed_slots if decision.is_failed_work else ():
+        list_failure(data, RunKey(unclaimed.slot_us, job.id), "yes", renews=False)
     return Decided(outcome="done", runs=tuple(run for run in runs if run is not None))
 
 

@@ -214,9 +214,9 @@ class Data:
         kept = self.kept_attempts.get(key, {}).values()
         return max((attempt.finished_us or 0 for attempt in kept), default=0)
 
-    def mark(self, job: Job, version: int, mark: UnclaimedSlot, now_us: int) -> None:
+    def unclaimed(self, job: Job, version: int, unclaimed: UnclaimedSlot, now_us: int) -> None:
         """Store a decided slot, or range of slots, unless it has a row."""
-        key = RunKey(mark.slot_us, job.id)
+        key = RunKey(unclaimed.slot_us, job.id)
         if self.run(key) is not None:
             return
         self.put(
@@ -224,24 +224,24 @@ class Data:
                 key=key,
                 project_id=job.project_id,
                 version=version,
-                state=mark.state,
-                trigger=mark.trigger,
-                reason=mark.reason,
-                due_us=mark.due_us or mark.slot_us,
-                finished_us=None if mark.state == "queued" else now_us,
-                until_us=mark.until_us,
-                count=mark.count,
-                waited_for=mark.waited_for,
+                state=unclaimed.state,
+                trigger=unclaimed.trigger,
+                reason=unclaimed.reason,
+                due_us=unclaimed.due_us or unclaimed.slot_us,
+                finished_us=None if unclaimed.state == "queued" else now_us,
+                until_us=unclaimed.until_us,
+                count=unclaimed.count,
+                waited_for=unclaimed.waited_for,
             )
         )
-        if mark.until_us is not None:
-            ranged = max(self.jobs[job.id].ranged_until_us, mark.until_us)
+        if unclaimed.until_us is not None:
+            ranged = max(self.jobs[job.id].ranged_until_us, unclaimed.until_us)
             self.jobs[job.id] = replace(self.jobs[job.id], ranged_until_us=ranged)
 
-    def mark_undecided(self, job: Job, left: UndecidedSlots, now_us: int) -> None:
+    def store_undecided(self, job: Job, left: UndecidedSlots, now_us: int) -> None:
         """Mark slots of a job with its version, and queue the run that replaces one of them."""
-        for mark in left.unclaimed_slots:
-            self.mark(job, job.version, mark, now_us)
+        for unclaimed in left.unclaimed_slots:
+            self.unclaimed(job, job.version, unclaimed, now_us)
         if left.instead is not None:
             self._queue(job, left.instead)
             self.links |= left.links(job.id)
@@ -265,12 +265,12 @@ class Data:
     def overlaps(self, job_id: int, unclaimed_slots: Iterable[UnclaimedSlot]) -> bool:
         """Return whether the job has rows within one of the ranges."""
         return any(
-            mark.until_us is not None
+            unclaimed.until_us is not None
             and any(
-                mark.slot_us <= key.slot_us <= mark.until_us and not key.trigger_id
+                unclaimed.slot_us <= key.slot_us <= unclaimed.until_us and not key.trigger_id
                 for key in self.of_job(job_id)
             )
-            for mark in unclaimed_slots
+            for unclaimed in unclaimed_slots
         )
 
     def enqueue(self, run: NewRun) -> Run:

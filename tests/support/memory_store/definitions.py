@@ -338,7 +338,7 @@ class MemoryDefinitions(
             if other.id != old.id and (other.project_id, other.name) == (old.project_id, job.name):
                 raise job_name_taken(job.name)
         if undecided is not None:
-            data.mark_undecided(old, undecided, now_us)
+            data.store_undecided(old, undecided, now_us)
             old = data.jobs[job.id]
         data.own_changes += 1
         changed = replace(

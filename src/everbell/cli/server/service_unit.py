@@ -21,8 +21,9 @@ from everbell.config.service import (
 
 SHIPPED_PROGRAM = Path("/opt/everbell/bin/everbell")
 """With this program, the node's unit equals deploy/everbell.service."""
+# Installed units are recognized by their exact text, so even their comments must not change.
 _TEMPLATE = """\
-# `sudo everbell service install{option}` installs this unit. Change it with `systemctl edit {name}`.
+# `sudo everbell service {install}` installs this unit. Change it with `systemctl edit {name}`.
 [Unit]
 Description={description}
 # PostgreSQL and Redis start first if they run on this machine.
@@ -53,17 +54,20 @@ LimitNOFILE=65536
 # If a job uses too much memory, only that job is killed.
 OOMPolicy=continue
 
-# Allow the node to run commands as other users (execution.project_uids, execution.user, or the `user`
+# Allow the node to run commands as other users (execution.project_uids, execution.user, \
+or the `user`
 # of a job).
 AmbientCapabilities=CAP_SETUID CAP_SETGID CAP_KILL CAP_CHOWN
 UMask=0077
 
 {sandbox}[Install]
 WantedBy=multi-user.target
-"""  # noqa: E501  (installed units are recognized by their exact text)
+"""
 _SANDBOX_LINES = """\
-# The sandbox. It also applies to jobs: they can't use sudo or Postfix's and Exim's sendmail, write to
-# /usr and /etc, share files in /tmp or start rootless containers, and root's jobs can't read other users'
+# The sandbox. It also applies to jobs: they can't use sudo or Postfix's and Exim's \
+sendmail, write to
+# /usr and /etc, share files in /tmp or start rootless containers, and root's jobs can't \
+read other users'
 # private files. `everbell service install --no-sandbox` leaves it out.
 CapabilityBoundingSet=CAP_SETUID CAP_SETGID CAP_KILL CAP_CHOWN
 NoNewPrivileges=yes
@@ -90,7 +94,7 @@ SystemCallArchitectures=native
 SystemCallFilter=@system-service adjtimex clock_adjtime
 SystemCallErrorNumber=EPERM
 
-"""  # noqa: E501  (as above)
+"""
 _RESTART_COMMENT = (
     "# A restart lets running jobs finish. In a stop, they have execution.shutdown_grace (30 s)."
 )
@@ -167,7 +171,7 @@ def unit_text(service: Service, program: Path, *, has_sandbox: bool) -> str:
         sandbox += "\n".join(_KEEP_TMP_LINES) + "\n\n"
     environment_file = service.environment_file
     return _TEMPLATE.format(
-        option=" --agent" if service.is_agent else "",
+        install="install --agent" if service.is_agent else "install",
         name=service.unit.stem,
         description=service.description,
         user=service.user,

@@ -138,10 +138,10 @@ async def test_a_retry_waits_only_if_the_plan_pauses_retries(small, pause_retrie
 class NoWrites:
     """Lets a node rest: no other process writes."""
 
-    async def mark(self):
+    async def version(self):
         return 0
 
-    async def wait(self, mark):
+    async def wait(self, version):
         await asyncio.Event().wait()
 
 

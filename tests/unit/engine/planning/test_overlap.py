@@ -46,7 +46,7 @@ async def test_a_result_that_is_stored_while_due_jobs_are_read_does_not_skip_a_s
     assert second.state == "succeeded"
 
 
-@pytest.mark.parametrize("room", [{"overlap": "allow"}, {"max_running": 100}])
+@pytest.mark.parametrize("capacity", [{"overlap": "allow"}, {"max_running": 100}])
 @on_small_cluster()
 async def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots(small, capacity):
     slow_down(small, finish_s=0.2)

@@ -31,8 +31,8 @@ from support.contracts.making import (
     claim,
     decision,
     end,
-    mark,
     new_job,
+    unclaimed,
 )
 from support.effort import EFFORT
 
@@ -50,7 +50,10 @@ def clock_at(at_us):
 async def miss_and_recover(store, job_ids, slot_us, nodes=1):
     """Let each job miss a slot, which ``nodes`` report at once, and succeed in the next."""
     clock = clock_at(slot_us + SEC)
-    missed = {"marks": (mark(slot_us, "missed", "misfire"),), "claims": (claim(slot_us + SEC),)}
+    missed = {
+        "unclaimed_slots": (unclaimed(slot_us, "missed", "misfire"),),
+        "claims": (claim(slot_us + SEC),),
+    }
     jobs = await store.get_jobs(job_ids)
     decisions = [decision(job, next_us=slot_us + 2 * SEC, **missed) for job in jobs]
     await asyncio.gather(*(report_missed(store, clock, decisions) for _ in range(nodes)))

@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.stores.sqlite import SqliteStore
-from support.contracts.making import NOW, add_jobs, decision, end, mark, new_job
+from support.contracts.making import NOW, add_jobs, decision, end, new_job, unclaimed
 
 JOBS = 128
 FEW_STATEMENTS = 30
@@ -29,7 +29,8 @@ async def with_few_statements(store, work):
 async def test_skipped_slots_retries_and_returned_runs_are_stored_in_batches(store):
     jobs = await add_jobs(store, *(new_job(f"job{number}") for number in range(2 * JOBS)))
     skipping = [
-        decision(job, claims=(), unclaimed_slots=(mark(NOW, "skipped"),)) for job in jobs[:JOBS]
+        decision(job, claims=(), unclaimed_slots=(unclaimed(NOW, "skipped"),))
+        for job in jobs[:JOBS]
     ]
     decisions = skipping + [decision(job) for job in jobs[JOBS:]]
     answers = await with_few_statements(store, store.decide("n1", decisions, NOW))

@@ -57,7 +57,7 @@ async def test_the_run_its_usual_duration_and_the_slots_that_it_blocks(store):
     job = await store.get_job(backup.id)
     slots = [job.next_slot_us + number * MINUTE for number in range(3)]
     unclaimed_slots = tuple(
-        making.mark(slot, "skipped", reason)
+        making.unclaimed(slot, "skipped", reason)
         for slot, reason in zip(slots, ("overlap", "overlap", "by_hand"), strict=True)
     )
     await store.decide(
