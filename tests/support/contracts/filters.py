@@ -214,9 +214,7 @@ class FiltersContract:
         await store.enqueue(new_run(job), NOW)
         found = await store.count_runs(RunFilter(from_us=NOW), 120 * SEC)
         first = NOW // (120 * SEC)
-        assert sorted(
-            (it.step - first, it.unclaimed, it.slots, it.last_us - NOW) for it in found
-        ) == [
+        assert sorted((it.step - first, it.mark, it.slots, it.last_us - NOW) for it in found) == [
             (0, "ran", 2, 60 * SEC),
             (1, "late", 1, 120 * SEC),
             (1, "missed", 13, 900 * SEC),

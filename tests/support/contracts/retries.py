@@ -136,7 +136,7 @@ class RetriesContract:
             # A claimed retry that has just come due is probably running.
             assert (retry.key in await keys(base.only_waiting(DUE + SEC))) == (where != ON_NODE)
         counts = await store.count_runs(RunFilter(), 86_400 * SEC)
-        assert sorted(count.unclaimed for count in counts) == ["running", "waiting"]
+        assert sorted(count.mark for count in counts) == ["running", "waiting"]
 
     @pytest.mark.parametrize("has_start", [True, False], ids=["fast path", "full path"])
     async def test_an_attempt_that_was_cut_off_uses_no_retry(self, store, has_start):

@@ -28,7 +28,7 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
 
     variables: str
     settings: frozenset[str] = frozenset()
-    is_commented: bool
+    is_commented: bool = msgspec.field(name="is_marked")  # its name in stored records of moves
 
 
 class Line(Copy, frozen=True, kw_only=True):

@@ -66,13 +66,12 @@ async def keep_copies(
 
 
 async def update_copies(
-    services: Services, updated_versions: dict[int, int] | None = None
+    services: Services, settled: dict[int, int] | None = None
 ) -> list[tuple[Job, str, UserError]]:
     """Create, change, disable and delete copies; return those that can't be created, and why.
 
     The copy for a machine that was removed, or has lost its label, is retired; see ``retiring``.
-    A poll passes the same ``updated_versions`` each time, which gets the versions of the updated
-    jobs.
+    A poll passes the same ``settled`` each time, which gets the versions of the updated jobs.
     """
     bound = [job async for job in all_jobs(services.store, JobFilter(on_each=True))]
     # Leave a job and its copies to other nodes if this one can't read one of them.
@@ -82,7 +81,7 @@ async def update_copies(
     unmatched = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
     refused: list[tuple[Job, str, UserError]] = []
     versions = {job.id: job.version for job in bound}
-    is_up_to_date = versions == updated_versions
+    is_up_to_date = versions == settled
     nodes = (
         await _nodes_for(services.store, bound, is_up_to_date=is_up_to_date) if templates else []
     )
@@ -94,7 +93,7 @@ async def update_copies(
             copy = unmatched.pop((template.id, definition.run_on), None)
             try:
                 updated = await _update(services, template, definition, copy, host)
-                if _may_have_returned(updated, updated_versions or {}, services.clock.now_us()):
+                if _may_have_returned(updated, settled or {}, services.clock.now_us()):
                     await retiring.catch_up(services, template, updated)
             except (ConflictError, NotFoundError) as error:
                 if await _is_name_taken(services.store, template, definition.name):
@@ -115,9 +114,9 @@ async def update_copies(
                     await retiring.retire(
                         services, templates[copy.copy_of], copy, is_removed=is_removed
                     )
-    if updated_versions is not None:
-        updated_versions.clear()
-        updated_versions.update(versions)
+    if settled is not None:
+        settled.clear()
+        settled.update(versions)
     return refused
 
 
