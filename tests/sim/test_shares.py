@@ -208,7 +208,7 @@ async def test_one_node_left_of_three_takes_everything_in_time(world):
 
     assert world.starts(since_s)["n0"] == pytest.approx(10 * JOBS, abs=JOBS)
     assert max(world.lateness(since_s)) < ON_TIME_S
-    assert world.cluster.lives[0].engine.placement.share is None
+    assert world.cluster.lives[0].engine.placement.own_shards is None
 
 
 @pytest.mark.parametrize("is_one_stuck", [False, True])

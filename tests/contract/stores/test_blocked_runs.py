@@ -14,7 +14,7 @@ from everbell.domain.projects.sharing import ALERT_PERMITS, Capacity
 from everbell.domain.runs.lanes import Lane, lane_of
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import BOUND_MAX, Store
-from everbell.stores.postgres import PostgresStore, turns
+from everbell.stores.postgres import PostgresStore, queue_claims
 from everbell.stores.selection import SelectedRuns
 from everbell.stores.sqlite import queue
 from support.contracts.making import NOW, SEC, add_jobs, hold, new_job, new_run, node, project
@@ -25,7 +25,7 @@ CALLBACK = HttpAction(url="http://blocked/")
 MESSAGE = NotifyAction(to=("a@example.com",))
 LONG = 11_000
 """More runs than one call reads on SQLite and rqlite."""
-SHORT = turns.PAGE * (turns.PAGES_MAX + 2)
+SHORT = queue_claims.PAGE * (queue_claims.PAGES_MAX + 2)
 """More runs than one call reads on PostgreSQL, unless its queries leave them out."""
 FIRST_COPY = 1000
 """The id of the first copy of the blocked job."""

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import CommandAction, Definition
+from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.records import Hold, Node, Project
 from everbell.domain.run import Attempt, Run, RunKey
 from everbell.ports.store import (
@@ -29,7 +30,6 @@ from everbell.ports.store import (
     Page,
     RunFilter,
     Store,
-    UnclaimedSlot,
     Verdict,
 )
 from support.memory_store import MemoryStore
