@@ -167,7 +167,7 @@ async def test_a_slow_node_keeps_one_late_run_unless_the_job_wants_all(small, po
     await passes(10.5)
 
     for _ in range(5):
-        async with small.cluster.lives[0].engine.parts.deciding:  # delays the next decision
+        async with small.cluster.lives[0].engine.parts.decision_lock:  # delays the next decision
             await passes(3)
         await passes(3)
 

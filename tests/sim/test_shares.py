@@ -218,7 +218,7 @@ async def test_in_a_long_burst_nodes_decide_their_own_jobs_before_they_help(worl
     for life in world.cluster.lives.values():
         life.engine.run_loop._batch_size = 10
     if is_one_stuck:
-        await world.cluster.lives[0].engine.parts.deciding.acquire()
+        await world.cluster.lives[0].engine.parts.decision_lock.acquire()
     world.cluster.faults.latency_s = 0.1
     await world.add(600, "@yearly", BASE_US + 15 * US)
 

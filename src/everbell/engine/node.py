@@ -150,7 +150,7 @@ class NodeEngine:
             inflight=parts.inflight,
             node_id=lambda: self.node_id,
         )
-        self.reconciler = Reconciler(clock, claims=parts.claims, deciding=parts.deciding)
+        self.reconciler = Reconciler(clock, claims=parts.claims, decision_lock=parts.decision_lock)
         self.intake: Intake | None = None
         if transports.ready is not None and self.settings.node.is_worker:
             self.intake = Intake(
@@ -216,7 +216,7 @@ class NodeEngine:
             clock,
             store,
             claims=parts.claims,
-            deciding=parts.deciding,
+            decision_lock=parts.decision_lock,
             finisher=parts.finisher,
             poll_now=self.run_loop.poll_now,
             heartbeat_s=settings.node.heartbeat,

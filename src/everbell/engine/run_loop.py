@@ -132,8 +132,8 @@ class RunLoop(Service):
         self._blocked_lanes = parts.blocked_lanes
         self._catalog = parts.catalog
         self._claims = parts.claims
-        self._decided = parts.decided
-        self._deciding = parts.deciding
+        self._decided_jobs = parts.decided  # the jobs whose slots this node decides
+        self._decision_lock = parts.decision_lock
         self._finisher = parts.finisher
         self._inflight = parts.inflight
         self._lingering = parts.lingering
@@ -204,7 +204,7 @@ class RunLoop(Service):
         self.wake()
 
     def _decided_shards(self) -> OwnShards | None:
-        return self._own_shards if self._decided.has_unbound else ONLY_BOUND
+        return self._own_shards if self._decided_jobs.has_unbound else ONLY_BOUND
 
     # The loop --------------------------------------------------------------------------------
 
@@ -219,7 +219,7 @@ class RunLoop(Service):
     async def _iterate(self) -> float:
         """Do the iteration that the node's state and roles ask for; return the next pause."""
         self._begun_us = self.clock.now_us()
-        may_claim = self._may_claim()
+        may_claim = self._start_ready_and_may_claim()
         node_id = self._events.node_id
         if not (may_claim or (self._is_worker and self._events.may_claim_alerts())):
             return self._poll_s
@@ -244,7 +244,7 @@ class RunLoop(Service):
         """Claim only alerts, so that an overloaded node can still report its problem."""
         self._events.on_active()  # the reporter stores which load is too high
         await self._planned_holds.start_due()
-        async with self._deciding:
+        async with self._decision_lock:
             alerts = await self._queued.take_alerts(node_id, self.clock.now_us())
             self._accept(node_id, alerts)
         return 0.0 if self._queued.has_more else self._poll_s
@@ -262,7 +262,7 @@ class RunLoop(Service):
         run that is taken over only now.
         """
         progress = await self._decide(node_id, self._queued.space())
-        labels = self._decided.labels
+        labels = self._decided_jobs.labels
         next_us = await self._store.next_due_us(self._own_shards, queued=False, labels=labels)
         # Not the current time: on a busy node, further slots come due during every iteration.
         self._first_begun_us = min(self._first_begun_us, self._begun_us)
@@ -274,7 +274,7 @@ class RunLoop(Service):
 
     async def _worker_iteration(self, node_id: str) -> float:
         """Claim queued runs, and then due slots. This is the usual iteration."""
-        async with self._deciding:
+        async with self._decision_lock:
             receives_offers = self._notifier.receives_offers
             taken = await self._queued.take(
                 node_id, self.clock.now_us(), receives_offers=receives_offers
@@ -294,20 +294,14 @@ class RunLoop(Service):
         """Do steps 1 to 3 for the slots of due jobs; claim at most ``free`` of them."""
         if not self._is_scheduler or self.waits_for_host:
             return NO_PROGRESS
-        async with self._deciding:
+        async with self._decision_lock:
             # If a planned hold ends during the reads below, the jobs may lack its release.
             earlier_plans = self._planned_holds.plans
             due = await self._read_due_jobs()
             if not due:
                 return NO_PROGRESS
             await self._catalog.load([(job.id, job.version) for job in due])
-            due = await self._needs.discount_waiting(due)
-            due = await with_late_runs(self._store, self._catalog, due, self.clock.now_us())
-            due = await with_held_catch_ups(self._store, self._catalog, due, self.clock.now_us())
-            due = await with_reported_slots(self._store, self._catalog, due, self.clock.now_us())
-            if self._mode is Mode.STARTING:
-                due = await with_stranded_runs(self._store, due, self.clock.now_us())
-            due = await with_repairs(self._store, self._catalog, due, self.clock.now_us())
+            due = await self._with_planning_facts(due)
             plans = self._plan_jobs(due, free, {*earlier_plans, *self._planned_holds.plans})
             waits_us = [
                 job_plan.wait_until_us
@@ -328,6 +322,17 @@ class RunLoop(Service):
 
     # 1. Due ----------------------------------------------------------------------------------
 
+    async def _with_planning_facts(self, due: list[DueJob]) -> list[DueJob]:
+        """Fill in the fields of ``DueJob`` that the first query leaves out; that class has each."""
+        store = self._store
+        due = await self._needs.discount_waiting(due)
+        due = await with_late_runs(store, self._catalog, due, self.clock.now_us())
+        due = await with_held_catch_ups(store, self._catalog, due, self.clock.now_us())
+        due = await with_reported_slots(store, self._catalog, due, self.clock.now_us())
+        if self._mode is Mode.STARTING:
+            due = await with_stranded_runs(store, due, self.clock.now_us())
+        return await with_repairs(store, self._catalog, due, self.clock.now_us())
+
     async def _read_due_jobs(self) -> list[DueJob]:
         """Return jobs whose next slot comes soon, those of this node's shards first."""
         until_us = self.clock.now_us()
@@ -335,7 +340,7 @@ class RunLoop(Service):
             until_us += self._look_ahead_us
         own_shards = self._decided_shards()
         return await self._due_jobs.read(
-            until_us, self._batch_size, own_shards, self._decided.labels
+            until_us, self._batch_size, own_shards, self._decided_jobs.labels
         )
 
     # 2. Plan ---------------------------------------------------------------------------------
@@ -439,7 +444,7 @@ class RunLoop(Service):
             return True
         entry = self._catalog.latest(job_id)
         run_on = "" if entry is None else entry.job.definition.run_on
-        return bool(run_on) and self._decided.has_other_worker(run_on)
+        return bool(run_on) and self._decided_jobs.has_other_worker(run_on)
 
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
         """Claim queued runs that another node offered."""
@@ -537,9 +542,11 @@ class RunLoop(Service):
         try:
             cached = self._catalog.known(run.key.job_id, run.version, run.project_id)
             job, project = cached or await until_available(self.clock, run, self._catalog.read)(run)
+
+            # The run was claimed a while ago, so check again that it may start here and now.
             is_unsupported = run.key.job_id in self._catalog.unsupported
-            may_wait = run.attempt > 1 or self._other_machines.exist
-            must_wait = may_wait and job is not None and await self._must_wait(attempt, job)
+            needs_check = run.attempt > 1 or self._other_machines.exist
+            must_wait = needs_check and job is not None and await self._must_wait(attempt, job)
             may_continue = await self._attempts.may_continue(attempt)
             is_held = job is not None and self._planned_holds.holds_back(run, job)
             outcome: Outcome | None
@@ -555,6 +562,8 @@ class RunLoop(Service):
                 outcome = await self._attempts.perform(attempt, job, project)
                 if outcome is not None and outcome.reason == "refused":
                     await self._return_if_moved(attempt, job)
+
+            # Store the result, unless the run has left this node or its next step has to wait.
             if attempt.is_dropped and attempt.started_us is None:
                 return  # it was stopped, returned or taken over while it waited for the database
             if attempt.stop_reason == "fenced":
@@ -674,20 +683,22 @@ class RunLoop(Service):
 
     # Capacity and pauses ------------------------------------------------------------------------
 
-    def _may_claim(self) -> bool:
+    def _start_ready_and_may_claim(self) -> bool:
+        """Start the runs that can start, and return whether this node may claim more."""
         self.start_ready()
         return self._events.may_claim()
 
     def offers_wanted(self) -> int:
         """Return how many offers of queued runs to take; 0 while this node may not claim."""
-        return self._queued.offers_wanted() if self._is_worker and self._may_claim() else 0
+        may_claim = self._is_worker and self._start_ready_and_may_claim()
+        return self._queued.offers_wanted() if may_claim else 0
 
     async def next_due_us(self, until_us: int) -> int | None:
         """Return when this node's next slot, or next queued run up to a time, is due; or None."""
         return await self._store.next_due_us(
             self._decided_shards(),
             queued=self._is_worker,
-            labels=self._decided.labels,
+            labels=self._decided_jobs.labels,
             queued_until_us=until_us,
         )
 
@@ -703,7 +714,7 @@ class RunLoop(Service):
         if next_us is None:
             return self._poll_s
         if self._is_scheduler:
-            self._preloader.expect(next_us, self._decided_shards(), self._decided.labels)
+            self._preloader.expect(next_us, self._decided_shards(), self._decided_jobs.labels)
         if next_us > self._begun_us:
             self._queued.expect_run(next_us)
         seconds = pause_s(
@@ -726,7 +737,7 @@ class RunLoop(Service):
 
     async def wait_for_claims(self) -> None:
         """Return when the claims that are under way have arrived."""
-        async with self._deciding:
+        async with self._decision_lock:
             pass
 
     async def wait_until_idle(self) -> None:

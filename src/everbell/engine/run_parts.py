@@ -78,7 +78,7 @@ class RunParts:
         self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
 
         # Claimed runs.
-        self.deciding = asyncio.Lock()
+        self.decision_lock = asyncio.Lock()
         """Held while the run loop decides slots or claims runs, until the database has answered."""
         self.other_machines = OtherMachines(clock, store_for_runs, dependencies.executors)
         self.senders = Senders(clock.now_us)

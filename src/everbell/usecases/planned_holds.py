@@ -79,6 +79,7 @@ async def cancel(services: Services, actor: Actor, plan_id: int) -> Hold:
     project_id = await holds.project_of(services, plan)
     if plan.created_us <= services.clock.now_us():
         # No node has started it. It has held slots back all the same, so it needs a release.
+        # Once it is a hold, the cancellation below raises NotFoundError.
         store = audited_store(services, actor, "hold.start", plan, project_id=project_id)
         await store.start_planned_hold(plan_id)
     store = audited_store(services, actor, "hold.cancel", plan, project_id=project_id)

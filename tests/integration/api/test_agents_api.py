@@ -41,12 +41,12 @@ async def stored(world, run):
 
 async def test_a_token_works_once_but_its_reply_may_be_lost(server):
     caller = await invited(server)
-    early = Caller(server, caller.token, caller.token.secret)
-    assert [(await early.sync()).status, (await early.join()).status] == [401, 422]
+    not_joined = Caller(server, caller.token, caller.token.secret)
+    assert [(await not_joined.sync()).status, (await not_joined.join()).status] == [401, 422]
     assert [(await caller.join()).status for _ in range(2)] == [200, 200]
     other = await Caller(server, caller.token, "t" * 40).join()
     assert (other.status, "everbell agent add" in other.json()["hint"]) == (401, True)
-    assert [(await early.sync()).status, (await caller.sync()).status] == [401, 200]
+    assert [(await not_joined.sync()).status, (await caller.sync()).status] == [401, 200]
     audit = [it["what"] for it in (await server.local.get("/audit")).data]
     assert audit[:2] == ["agent.join", "agent.add"]
 
@@ -64,7 +64,7 @@ async def test_an_expired_token_is_replaced_by_adding_the_agent_again(server):
     ("body", "status"),
     [
         ({"name": "web1"}, 409),
-        ({"name": "host"}, 409),
+        ({"name": "host"}, 409),  # the name of the server's own machine
         ({"name": "a b"}, 422),
         ({"name": "x", "labels": ["host=web1"]}, 422),
         ({"name": "x", "labels": ["everbell.project=1"]}, 422),

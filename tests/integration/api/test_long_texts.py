@@ -46,7 +46,8 @@ async def site(tmp_path_factory):
 
 
 def cases(text):
-    """Yield the fillings to try, each with its largest size. The choice is the same in each run."""
+    """Yield the patterns to fill an input with, each with its largest size."""
+    # The quick suite tries only a sample. A checksum makes that the same in each run.
     number = zlib.crc32(text.place.encode())
     own = syntax.own_syntax(text.field)
     fillings = [*own, *syntax.ANY_TEXT]

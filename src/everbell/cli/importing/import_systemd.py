@@ -191,7 +191,9 @@ def _name_jobs(
 ) -> None:
     """Give the jobs their names and their first state, in place.
 
-    A user's timer gets the user's name in front if its own belongs to another account's timer.
+    A job keeps the name that an earlier move or import gave it. Otherwise, a user's timer gets the
+    user's name in front if another account's timer has the name, and a move adds a suffix if any
+    other job has it. ``recorded_names`` is None unless the timers are moved, that is, switched off.
     """
     taken = {name for names in (recorded_names or {}).values() for name in names}
     imported = {name: job for name, job in stored.items() if job["owner"] == owner}

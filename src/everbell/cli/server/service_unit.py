@@ -23,7 +23,7 @@ SHIPPED_PROGRAM = Path("/opt/everbell/bin/everbell")
 """With this program, the node's unit equals deploy/everbell.service."""
 # Installed units are recognized by their exact text, so even their comments must not change.
 _TEMPLATE = """\
-# `sudo everbell service {install}` installs this unit. Change it with `systemctl edit {name}`.
+# `{install_command}` installs this unit. Change it with `systemctl edit {name}`.
 [Unit]
 Description={description}
 # PostgreSQL and Redis start first if they run on this machine.
@@ -171,7 +171,7 @@ def unit_text(service: Service, program: Path, *, has_sandbox: bool) -> str:
         sandbox += "\n".join(_KEEP_TMP_LINES) + "\n\n"
     environment_file = service.environment_file
     return _TEMPLATE.format(
-        install="install --agent" if service.is_agent else "install",
+        install_command="sudo everbell service install" + (" --agent" if service.is_agent else ""),
         name=service.unit.stem,
         description=service.description,
         user=service.user,

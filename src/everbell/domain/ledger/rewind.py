@@ -92,6 +92,7 @@ def rewind(
     kept_parts: tuple[RangePart, ...] = ()
     past = [version for version in versions if version.since_us <= now_us + AHEAD_US]
     if first_us is not None and past and past[0].since_us < first_us <= past[-1].since_us:
+        # The job was edited after that slot, so only its latest version is planned again.
         since_us = past[-1].since_us
         kept_parts = tuple(_parts(job, past, first_us))
     created_us = job.created_us
@@ -119,7 +120,7 @@ def rewind(
 
 
 def _parts(job: Job, versions: Sequence[JobVersion], range_us: int) -> Iterator[RangePart]:
-    """Split a range between the versions that have ended."""
+    """Split a row for consecutive slots, from ``range_us``, between the versions that ended."""
     slots = [range_us]
     for version, following in pairwise(versions):
         if following.since_us < range_us:

@@ -10,6 +10,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule.exclude import Calendar
 from everbell.domain.schedule.zones import Zone
 
+# The values of ``Options.additions``.
 DAY_RANGE = "this range of the day"
 SEVERAL_PARTS = "several parts"
 COUNTED_DAYS = "counted days"
@@ -22,10 +23,14 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     text: str
     zone: Zone
     key: tuple[Any, ...]
+    """All other arguments, so that equal schedules compare equal."""
     anchor_us: int = 0
     gap: bool = True
+    """Whether a time that a clock change skips runs after the change."""
     overlap: str = "first"
+    """Which of a time that occurs twice runs: first, second or both."""
     hash_key: str = ""
+    """What an ``H`` in a field derives its value from."""
     week_start: int = 1
     sub_second: bool = False
     start_us: int | None = None

@@ -46,7 +46,7 @@ class ClockCorrection(Service):
         store: Store,
         *,
         claims: Claims,
-        deciding: asyncio.Lock,
+        decision_lock: asyncio.Lock,
         finisher: Finisher,
         poll_now: Callable[[], None],
         heartbeat_s: float,
@@ -55,7 +55,7 @@ class ClockCorrection(Service):
         super().__init__(clock)
         self._store = store
         self._claims = claims
-        self._deciding = deciding
+        self._decision_lock = decision_lock
         self._finisher = finisher
         self._poll_now = poll_now
         # Less often if heartbeats are rare: the test kit simulates weeks of virtual time.
@@ -78,7 +78,7 @@ class ClockCorrection(Service):
             if self._lease_ends_s and self._may_correct_others():
                 await self._watch_leases()
             return self._pause_s
-        async with self._deciding, self._claims.claiming:
+        async with self._decision_lock, self._claims.claiming:
             pass  # claims by the wrong time have arrived now, however slow the database is
         now_us = self.clock.now_us()
         await self._claims.return_early(now_us)

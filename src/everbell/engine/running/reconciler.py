@@ -22,10 +22,10 @@ class Reconciler(Service):
     name = "reconciler"
     period_s = 10.0
 
-    def __init__(self, clock: Clock, *, claims: Claims, deciding: asyncio.Lock) -> None:
+    def __init__(self, clock: Clock, *, claims: Claims, decision_lock: asyncio.Lock) -> None:
         super().__init__(clock)
         self._claims = claims
-        self._deciding = deciding
+        self._decision_lock = decision_lock
         self._is_first = True
 
     async def step(self) -> float:
@@ -33,7 +33,7 @@ class Reconciler(Service):
         if not self._is_first:
             # Drops a waiting retry if the database has gone back to an earlier attempt.
             await self._claims.verify()
-            async with self._deciding:  # a claim whose reply is pending isn't lost
+            async with self._decision_lock:  # a claim whose reply is pending isn't lost
                 await self._claims.lost.find(is_routine=True)
         self._is_first = False
         return self.period_s

@@ -145,7 +145,7 @@ def due(
         return []
     jobs = [rows.due_job(row) for row in due_rows]
     jobs.sort(key=attrgetter("next_slot_us", "id"))
-    released_us = due_rows[0][6]
+    *_, released_us = due_rows[0]
     if released_us is None or released_us <= jobs[0].next_slot_us:
         return jobs
     ids = rows.json_list(job.id for job in jobs)
@@ -187,6 +187,7 @@ def _next_slot_us(
 def _next_queued_us(sql: apsw.Cursor, labels_json: str | None, until_us: int) -> int | None:
     """Return when the first queued run that can start is due; None = none up to ``until_us``.
 
+    It pages through the queue, and each page leaves out the jobs that are known to be blocked.
     If the search gives up among runs that can't start, return the time of the last of them.
     """
     ids_by_standing: dict[str, list[int]] = {"open": [], "closed": [], "stopped": []}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError, UserError
@@ -21,20 +23,30 @@ from everbell.web.runs.job_choice import linked_job_name, named_jobs
 from everbell.web.visit import Route, Visit
 
 SHOWN = 50
-GROUPS: dict[str, tuple[str, str, RunFilter]] = {
-    "all": ("All", "", RunFilter(future=None)),
-    "ran": ("Succeeded", "r", RunFilter(states=STATES["ran"])),
-    "failed": ("Failed", "f", RunFilter(states=STATES["failed"])),
-    "missed": ("Missed", "m", RunFilter(states=STATES["missed"])),
-    "skipped": ("Skipped", "s", RunFilter(states=STATES["skipped"], future=None)),
-    "open": (
+
+
+class Group(NamedTuple):
+    """A tab of the list of runs."""
+
+    label: str
+    css_class: str
+    filter: RunFilter
+
+
+GROUPS = {
+    "all": Group("All", "", RunFilter()),
+    "ran": Group("Succeeded", "r", RunFilter(states=STATES["ran"])),
+    "failed": Group("Failed", "f", RunFilter(states=STATES["failed"])),
+    "missed": Group("Missed", "m", RunFilter(states=STATES["missed"])),
+    "skipped": Group("Skipped", "s", RunFilter(states=STATES["skipped"])),
+    "open": Group(
         "Running or waiting",
         "n",
-        RunFilter(states=STATES["running"] + STATES["waiting"], future=None),
+        RunFilter(states=STATES["running"] + STATES["waiting"]),
     ),
-    "late": ("Late", "l", RunFilter(states=STATES["ran"], late=True)),
-    "caught-up": ("Caught up", "c", RunFilter(states=STATES["ran"], triggers=("catch_up",))),
-    "future": ("Future", "", RunFilter(future=True)),
+    "late": Group("Late", "l", RunFilter(states=STATES["ran"], late=True)),
+    "caught-up": Group("Caught up", "c", RunFilter(states=STATES["ran"], triggers=("catch_up",))),
+    "future": Group("Future", "", RunFilter(future=True)),
 }
 
 
@@ -45,7 +57,7 @@ async def list_runs(visit: Visit) -> Response:
     actor = visit.actor
     group = visit.choice("show", GROUPS, "all")
     matches = text_search.FoundRuns([], {}, None)
-    _, _, group_filter = GROUPS[group]
+    group_filter = GROUPS[group].filter
     try:
         matches = await _search(visit, group_filter)
     except UserError as error:

@@ -85,9 +85,9 @@ def test_the_backfill_runs_the_lost_slot(friday, cli, jitter):
 def test_a_program_gets_the_warning_as_a_string_that_it_can_encode(friday):
     friday.start("9")
     warnings = []
-    services = replace(friday.ways.services, warn=warnings.append)
+    services = replace(friday.interfaces.services, warn=warnings.append)
 
-    friday.ways.run(patches.change(services, LOCAL, friday.job, {"schedule": "0 6 * * 1-5"}))
+    friday.interfaces.run(patches.change(services, LOCAL, friday.job, {"schedule": "0 6 * * 1-5"}))
 
     assert b"loses a run" in msgspec.json.encode(warnings)
 
@@ -97,7 +97,7 @@ def test_the_warning_about_a_file_has_its_code(friday):
     job = job_values.smallest_job("http", "extract")
     job |= {"project": "shop", "schedule": "0 6 * * 1-5", "timezone": "Europe/Berlin"}
 
-    answer = json.loads(friday.ways.api("POST", "/apply", {"jobs": [job]}).text)
+    answer = json.loads(friday.interfaces.api("POST", "/apply", {"jobs": [job]}).text)
 
     assert "loses a run" in answer["notes"][answer["note_codes"].index("run_dropped")]
 
@@ -145,7 +145,7 @@ def test_the_jobs_that_a_skip_also_skips_are_named(friday, cli):
 
 def test_the_dashboard_uses_its_zone_and_a_button(friday):
     friday.start("6")
-    interfaces = friday.ways
+    interfaces = friday.interfaces
     interfaces.person.cookies[cookies.ZONE] = "Asia/Tokyo"
     interfaces.open(f"jobs/{friday.job.id}/edit")
 

@@ -1,5 +1,6 @@
-"""Reads one page of owed slots.
+"""Reads one page of owed slots: those of a recurring job that aren't done, and still need a run.
 
+A slot's ``obstacle`` says why a retry would leave it out.
 Pages go through the jobs by id, and through the slots of each job from the oldest. The work for a
 page is limited, so a page can be empty although another follows.
 """
@@ -157,7 +158,8 @@ class _PageReader:
             obstacle = obstacles[slot.key]
             slots[slot.key] = replace(slot, obstacle=obstacle)
             # A needed slot only runs for the sake of a slot that runs.
-            for other in graph.upstream(slot)[1:]:
+            _itself, *needed_slots = graph.upstream(slot)
+            for other in needed_slots:
                 if obstacle is None or other.key not in needed:
                     needed[other.key] = replace(other, obstacle=obstacle)
 

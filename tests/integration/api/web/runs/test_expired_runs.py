@@ -27,13 +27,14 @@ async def expired(world, request):
     world.clock.agrees_with_database = lambda: True
     world.clock.certain_us = world.clock.now_us
     retention = Retention(world.clock, world.store, 30, audit_days=365)
-    while await retention.delete_batch() < retention.period_s:
-        pass
+    pause_s = 0
+    while pause_s < retention.period_s:  # a shorter pause means that more is left to delete
+        pause_s = await retention.delete_batch()
     return (await world.local.get("/jobs?name=vat&include=last")).data[0]["last"]
 
 
 @pytest.fixture
-async def unknown(world):
+async def old_job_without_runs(world):
     await add_yearly_job(world)
     world.clock.us += 40 * DAY_US
 
@@ -59,5 +60,5 @@ async def test_pages_show_a_summary_without_a_link(expired, admin):
 
 
 @pytest.mark.parametrize("path", ["jobs", "jobs/vat"])
-async def test_an_old_job_may_have_run(unknown, admin, path):
+async def test_an_old_job_may_have_run(old_job_without_runs, admin, path):
     assert "No run in the last 30 days" in (await admin.open(path)).text
