@@ -6,8 +6,8 @@ retry* is either claimed by a node or queued, and both mean the same. Lingering 
 
 A run that hasn't had an attempt needs a free permit. A retry has its permit already, so only work
 that really runs can be in its way, as after a limit was lowered. That is why each count exists in
-two forms. The SQL calls a permit a place: PostgreSQL's ``has_place_in_job`` and
-``has_place_in_limits`` have the same rule.
+two forms. PostgreSQL's ``has_place_in_job`` and ``has_place_in_limits`` have the same rule. The
+SQL calls a permit a place, and this module ``stores/places.py``.
 
 So more runs can have a permit than a limit allows. A claimed retry then returns to the queue when
 it is due, instead of starting (``core.waiting.must_queue_again``).
@@ -194,7 +194,7 @@ class PermitCounts:
             self.selected_of_limit[limit] = self.selected_of_limit.get(limit, 0) + 1
 
     def full_limits(self, project_id: int) -> set[str]:
-        """Return the names of a project's limits that are known to have no permit."""
+        """Return the names of a project's limits that are known to have no free permit."""
         own_limits = (limit for limit in self.free_of_limit if limit.project_id == project_id)
         return {limit.name for limit in own_limits if self._is_full(limit)}
 

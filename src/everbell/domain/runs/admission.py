@@ -262,7 +262,7 @@ class Admission:
         return shared or RequestPermit(destination, step.batch, self._on_breaker_changed)
 
     def _open_request_permit(self, destination: Destination, step: Step) -> RequestPermit | None:
-        """Return the permit of a batch that isn't sent yet, and can take one more run."""
+        """Return the request permit of an unsent batch that can take one more run."""
         request_permit = destination.open_batches.get(step.batch)
         has_room = (
             request_permit is not None and len(request_permit.holders) < self._limits.batch_max

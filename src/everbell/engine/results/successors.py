@@ -212,8 +212,8 @@ class Successors(Service):
 
         stored_jobs = await store.get_jobs([end.job.id for end in notable.values()])
         jobs_by_id = {job.id: job for job in stored_jobs}
-        # A count of failures is stored after its alert state, so the alert state must be read after
-        # the count.
+        # A count of failures is stored after the job's alert state, so read that state after the
+        # count.
         failing_ids = {job.id for job in stored_jobs if job.failures}
         failing_ids.update(end.job.id for end in notable.values() if not end.is_success)
         troubles |= await self._read_troubles(failing_ids)

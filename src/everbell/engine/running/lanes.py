@@ -240,7 +240,7 @@ class WorkerQueue:
         return capacity
 
     def _add_prefetch(self, capacity: Capacity, queue_space: int) -> None:
-        """Add capacity for a few runs more than can start now."""
+        """Raise the capacity, so that the node claims a few runs ahead."""
         # Half of the space is for runs that need a worker, half for those that need a connection.
         prefetch_max = max(queue_space // 2, 0)
         # A kind with a backlogged lane gets no prefetch: the extra runs would only wait here, and

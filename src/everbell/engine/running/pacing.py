@@ -61,7 +61,7 @@ class Pacer:
         return int(self._size)
 
     def must_wait(self) -> bool:
-        """Return whether no run may start until the last group has had its iterations.
+        """Return whether no run may start until the pause after the last group has ended.
 
         Groups only reach their full size on a node that keeps up. There, a run that comes due
         during a burst starts at once.
@@ -74,7 +74,7 @@ class Pacer:
             self._start_after(iterations=1)
 
     def pause_after_group(self) -> None:
-        """Call ``start`` when the group that has just started has had its iterations."""
+        """Call ``start`` after the pause for the group that has just started."""
         if self._is_pausing:
             return
         self._start_after(

@@ -186,7 +186,7 @@ class QueuedRuns:
         """Claim only messages to people."""
         capacity = self._capacity()
         # Messages have their own permits, and need neither a worker nor a connection. Every other
-        # run needs one of the two, so it doesn't fit into this capacity.
+        # run needs one of the two, so none of those is claimed.
         capacity.free_workers = 0
         capacity.free_connections = 0
         alerts = await self._claim(node_id, now_us, capacity)

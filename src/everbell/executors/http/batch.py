@@ -121,7 +121,7 @@ class Chunk:
 
     def end(self, task: asyncio.Task[Outcome]) -> None:
         """Pass the outcome to every run that waits for it."""
-        # An interrupted run has stopped waiting an iteration before it leaves the chunk.
+        # An interrupted run stops waiting one loop iteration before it leaves the chunk.
         members = [member for member in self.members if not member.ended.done()]
         self.members = {}
         closing = Outcome(state="cancelled", error="the node is shutting down")

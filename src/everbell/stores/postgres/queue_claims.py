@@ -236,7 +236,7 @@ class QueueClaimer:
         for project_id, candidates in of_project.items():
             if self._keys is None and len(candidates) == _page_size(limit):
                 candidates.extend(await self._read_later_pages(sql, selected, candidates, limit))
-            # A run takes its capacity only at its project's turn, because `filter` is lazy.
+            # A run uses capacity only at its project's turn, because `filter` is lazy.
             startable = filter(selected.take, candidates)
             queues.append(ProjectQueue(project_id, candidates[0].due_us, startable))
         chosen = islice(round_robin(queues, selected.capacity), limit)
