@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from shlex import quote
 from typing import TYPE_CHECKING
 
 import click
@@ -12,7 +13,7 @@ from everbell.cli.base import Command, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
 from everbell.cli.jobs.disabling import disable_before_deleting
 from everbell.cli.jobs.job import show_changed, show_urls
-from everbell.cli.messages import confirm, say, show_notes
+from everbell.cli.messages import UsageError, confirm, say, show_notes
 from everbell.cli.output import Column, count, print_answer
 from everbell.cli.runs.cancelling import stored_waiting_runs
 from everbell.cli.runs.future_runs import count_future
@@ -60,6 +61,8 @@ def delete(key: tuple[str, ...], project: str | None, *, forever: bool, yes: boo
         try:
             job = get_job(api, job_key, project)
             jobs_by_id[job["id"]] = job
+            if forever and project is None and job["name"] == job_key:
+                _refuse_kept_namesake(api, job)
         except NotFoundError:
             if not forever:
                 raise
@@ -90,6 +93,22 @@ def undelete(key: str | None, project: str | None) -> None:
     show_changed(answer, "undeleted")
     if state().form == "table":
         show_urls(answer["data"])
+
+
+def _refuse_kept_namesake(api: Api, job: JobJson) -> None:
+    """Raise UsageError if the name may mean a deleted job of another project instead."""
+    try:
+        kept_jobs = api.pages("jobs_list_deleted", {})["data"]
+    except ApiError:  # an older server, or a key that can only write
+        return
+    for kept in kept_jobs:
+        if kept["name"] == job["name"] and kept["project"] != job["project"]:
+            message = f"`{job['name']}` names a job, and a deleted job of another project"
+            hint = (
+                f"add --project {quote(kept['project'])} to erase the deleted one, or"
+                f" --project {quote(job['project'])} to delete the job"
+            )
+            raise UsageError(message, hint=hint)
 
 
 def _list_kept(project: str | None) -> None:

@@ -39,3 +39,17 @@ def test_without_a_name_the_kept_jobs_are_listed_newest_first(cli):
     assert cli("job", "undelete") == 0
 
     assert cli.out.index("dump") < cli.out.index("certs")
+
+
+def test_forever_spares_a_live_job_if_another_project_keeps_its_name(cli):
+    cli("project", "create", "shop")
+    cli("job", "create", "certs", "--project", "shop", "--", "true")
+    cli("job", "delete", "certs", "--yes")
+    cli("job", "create", "certs", "--", "true")
+
+    assert cli("job", "delete", "certs", "--forever", "--yes") == 2
+    assert "add --project shop" in cli.err
+    assert cli("job", "delete", "certs", "--forever", "--yes", "--project", "shop") == 0
+
+    assert cli("job", "get", "certs") == 0
+    assert cli("job", "undelete", "certs", "--project", "shop") == 5
