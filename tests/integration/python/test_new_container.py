@@ -152,3 +152,13 @@ async def test_our_config_file_with_a_mistake_is_refused(new_container, text):
 
     with pytest.raises(ConfigError, match=r"config\.yml"):
         await runs_a_job()
+
+
+async def test_init_names_the_key_in_the_volume(new_container, volume):
+    assert await runs_a_job()
+    [key_file] = volume.glob(".everbell*.key")
+    new_container()
+
+    done = everbell(Path.cwd(), os.environ, "init")
+
+    assert f"kept {key_file}" in done.stderr + done.stdout

@@ -157,6 +157,16 @@ def test_a_program_that_can_not_be_imported(cli, monkeypatch, text, message):
     assert "hint: see broken_program.py, line" in cli.err
 
 
+def test_a_refused_declaration_names_the_line_of_the_program(cli, monkeypatch):
+    text = "import everbell\napp = everbell.Everbell('shop')\napp.job('61 * * * *')(lambda: 0)\n"
+    Path("refused_program.py").write_text(text)
+    monkeypatch.syspath_prepend(str(Path().absolute()))
+
+    assert cli("start", "--app", "refused_program:app") == 2
+
+    assert "hint: see refused_program.py, line 3" in cli.err
+
+
 def test_an_interrupted_wait_says_that_the_run_continues(cli, monkeypatch):
     def interrupted(*_, **__):
         raise KeyboardInterrupt

@@ -28,6 +28,7 @@ from everbell.config.secrets import (
     new_secret_key,
     permission_note,
     save_cli_key,
+    secrets_path,
 )
 from everbell.config.template import write_config, write_database
 from everbell.domain.errors import ConfigError, ConflictError
@@ -255,7 +256,7 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
                 " temporary, as in a container, set EVERBELL_SECRET_KEY to that key"
             )
     else:
-        secrets_file = (path.parent if path else home) / ".everbell"
+        secrets_file = secrets_path(loaded.secrets_home)
         in_file = secrets_file.exists()
         say(f"kept {secrets_file}" if in_file else "using the secrets in the environment")
         if warning := permission_note(loaded.secrets_home):
@@ -282,8 +283,8 @@ def set_up_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> None:
     admin_key = create_admin(loaded, secrets, create=create)
     if admin_key is None:
         return
-    is_stored = (Path(loaded.directory) / ".everbell").exists()
-    where = "stored in .everbell for commands here" if is_stored else "shown only once"
+    file = secrets_path(loaded.secrets_home)
+    where = f"stored in {file.name} for commands here" if file.exists() else "shown only once"
     say(f"created an admin credential ({where}):")
     click.echo(f"api_key     {admin_key.api_key}")
     click.echo(f"api_secret  {admin_key.api_secret}")
@@ -333,6 +334,6 @@ def create_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> CliKey | 
             return await create_first_admin(services, actor)
 
     key = asyncio.run(create_key())
-    if key is not None and (Path(loaded.directory) / ".everbell").exists():
+    if key is not None and secrets_path(loaded.secrets_home).exists():
         save_cli_key(loaded.secrets_home, key)
     return key

@@ -227,10 +227,11 @@ def _program(target: str) -> Any:
 
 def _import_error(module_name: str, error: Exception) -> UsageError:
     """Return why a module can't be imported, and the line of the program where it fails."""
+    own_package = Path(__file__).parents[2]
     frames = [
         frame
         for frame in traceback.extract_tb(error.__traceback__)
-        if "importlib" not in frame.filename and Path(frame.filename) != Path(__file__)
+        if "importlib" not in frame.filename and own_package not in Path(frame.filename).parents
     ]
     where = f"{Path(frames[-1].filename).name}, line {frames[-1].lineno}" if frames else ""
     if isinstance(error, SyntaxError):
