@@ -38,6 +38,9 @@ def shell(environment, tmp_path):
     """A terminal in the top folder of a fresh clone."""
     clone = tmp_path / "clone"
     copy_tracked_files(clone)
+    # `make run` installs into this directory. Here it only has links, because installing is slow.
+    (clone / ".venv-run").mkdir()
+    (clone / ".venv-run" / "bin").symlink_to(environment / "bin")
     with closing(Shell(clone, installed=True)) as shell:
         shell.run(f"PATH={shlex.quote(str(environment))}/bin:$PATH")
         yield shell
