@@ -254,6 +254,16 @@ async def test_a_new_job_does_not_show_secret_arguments(caplog, args, kwargs):
     assert len(received(celery)) == 1
 
 
+def test_the_name_of_an_entry_does_not_depend_on_the_other_entries():
+    entries = {f"shop.sync('64b7f0c2a1d3e4f5a6b7c8d{end}')": {"task": "shop.sync"} for end in "12"}
+
+    together = celery_jobs.names_without_secrets(entries)
+
+    assert len(set(together.values())) == 2
+    for name, fields in entries.items():
+        assert celery_jobs.names_without_secrets({name: fields}) == {name: together[name]}
+
+
 async def test_a_stored_job_keeps_a_name_with_a_secret(caplog, monkeypatch):
     celery = new_celery({})
     name = celery.add_periodic_task(3600, celery.signature("shop.sync", [], {"token": SECRET}))

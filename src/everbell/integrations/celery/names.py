@@ -15,21 +15,15 @@ _LONG_WORD = re.compile(r"[A-Za-z0-9]{16,}")
 
 def names_without_secrets(entries: Mapping[Any, Any]) -> dict[str, str]:
     """Return another name for each entry whose own shows something like a secret."""
-    redacted = {}
+    names = {}
     for name, fields in entries.items():
         task = fields.get("task") if isinstance(fields, Mapping) else None
         if isinstance(name, str) and name.startswith(f"{task}("):
             arguments = _LONG_WORD.sub(_hide_token, without_secrets(name.removeprefix(str(task))))
             if "***" in arguments:
-                redacted[name] = f"{task}{arguments}"
-    # A digest of the whole call changes with the secret, and lets someone test guesses of it. So
-    # only a call that differs from an earlier one in nothing else gets that.
-    seen_calls = set()
-    names = {}
-    for name, call in redacted.items():
-        digest = hashlib.sha256((name if call in seen_calls else call).encode()).hexdigest()
-        seen_calls.add(call)
-        names[name] = f"{call.partition('(')[0]}(...) {digest[:8]}"
+                # Two entries may differ only in the hidden part, so the digest includes it.
+                digest = hashlib.sha256(name.encode()).hexdigest()
+                names[name] = f"{task}(...) {digest[:8]}"
     return names
 
 
