@@ -236,6 +236,46 @@ def test_a_host_keeps_its_own_forks_and_its_state(tmp_path):
     assert ADVICE in done.stderr
 
 
+BESIDE_ASYNC = """
+import asyncio, contextlib
+
+inside, started, left = threading.Event(), threading.Event(), threading.Event()
+
+@app.job
+async def build():
+    with contextlib.chdir("/"):
+        inside.set()
+        await asyncio.to_thread(started.wait, 60)
+    left.set()
+
+@app.job
+def neighbour():
+    started.set()
+    left.wait(60)
+
+async def main():
+    async with app.running():
+        building = await build.run_now()
+        await asyncio.to_thread(inside.wait, 60)
+        await (await neighbour.run_now()).result()
+        await building.result()
+    print(Path.cwd() == HOME)
+
+from everbell.core.process import OWNED
+OWNED.set()
+asyncio.run(main())
+"""
+
+
+def test_the_temporary_directory_of_an_async_job_is_not_restored(tmp_path):
+    words = [sys.executable, "-c", HEAD + BESIDE_ASYNC]
+
+    done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=True)
+
+    assert done.stdout == "True\n"
+    assert "has changed the working directory" not in done.stderr
+
+
 CRASH = """
 @app.job
 def read_nothing():

@@ -201,7 +201,11 @@ class PythonExecutor:
         ended: calls.Ended | None
         try:
             if function.is_async:
-                stop_reason, ended = await calls.on_loop(call)
+                self._shared_state.async_calls += 1
+                try:
+                    stop_reason, ended = await calls.on_loop(call)
+                finally:
+                    self._shared_state.async_calls -= 1
             elif action.mode == "inline":
                 ended = calls.inline(call)
             else:

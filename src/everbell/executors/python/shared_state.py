@@ -1,6 +1,7 @@
 """Notices when functions in threads leave the process changed for all later jobs.
 
 A function may change the process while it runs, so the state is only compared when none does.
+That includes async functions: their temporary change must not be taken for the original state.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ class SharedState:
     def __init__(self) -> None:
         self.jobs: set[str] = set()
         """The jobs that have run since ``record``. The executor adds them."""
+        self.async_calls = 0
+        """How many async functions are running. The executor counts them."""
         self._before: _State | None = None
         self._umask = 0o077  # only for an instant; see ``_read``
         self._reported: set[tuple[str, str]] = set()
@@ -44,19 +47,18 @@ class SharedState:
     def record(self) -> None:
         """Note the state before the first of several functions starts."""
         self.compare()  # a thread may have ended after its run
-        self._before = self._read()
+        self._before = None if self.async_calls else self._read()
 
     def compare(self) -> None:
         """Report what has changed since ``record``; restore it if Everbell owns the process."""
         before = self._before
-        if before is None:
-            return
         self._before = None
-        after = self._read()
-        if after != before:
-            self._report(before, after)
-            if OWNED.is_set():
-                self._restore(before, after)
+        if before is not None and not self.async_calls:
+            after = self._read()
+            if after != before:
+                self._report(before, after)
+                if OWNED.is_set():
+                    self._restore(before, after)
         self.jobs.clear()
 
     def _read(self) -> _State:
