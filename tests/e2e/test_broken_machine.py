@@ -36,6 +36,7 @@ def test_a_healthy_machine_makes_the_retries(tmp_path, monkeypatch, receiver):
         with monkeypatch.context() as firewall:
             firewall.setenv("EVERBELL_NODE_HOST", "broken")
             firewall.setenv("EVERBELL_CALLBACKS_PROXY", f"http://127.0.0.1:{free_port()}")
+            firewall.setenv("EVERBELL_CALLBACKS_NO_PROXY", "example.invalid")  # not loopback
             broken.start()
         broken.cli("alert", "add", "ops", "--to", f"{url}/alert")
         action = {"kind": "http", "url": f"{url}/work", "method": "POST"}
@@ -46,6 +47,8 @@ def test_a_healthy_machine_makes_the_retries(tmp_path, monkeypatch, receiver):
         for name in ("sync", "backup"):
             broken.cli("job", "run", name)
         until(lambda: "failed" in broken.cli("run", "list", "--job", "backup"), 20, "the failure")
+
+        assert receiver.paths == []
 
         monkeypatch.setenv("EVERBELL_NODE_HOST", "healthy")
         healthy.start()

@@ -400,6 +400,8 @@ class NodeEngine:
         """Pause, and wait for the runs. Unlike after ``stop``, the node can still ``resume``."""
         self.on_stop_signal()
         self.pause()
+        if running := len(self.parts.inflight.running):
+            log.info("waiting up to %g s for running jobs (%d)", grace_s, running)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
                 self.parts.attempts.stop_signals.starts_nothing.set()
