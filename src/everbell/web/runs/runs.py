@@ -31,18 +31,19 @@ class Group(NamedTuple):
     label: str
     css_class: str
     filter: RunFilter
+    """With ``future=None``, it includes the runs that were requested for a later time."""
 
 
 GROUPS = {
-    "all": Group("All", "", RunFilter()),
+    "all": Group("All", "", RunFilter(future=None)),
     "ran": Group("Succeeded", "r", RunFilter(states=STATES["ran"])),
     "failed": Group("Failed", "f", RunFilter(states=STATES["failed"])),
     "missed": Group("Missed", "m", RunFilter(states=STATES["missed"])),
-    "skipped": Group("Skipped", "s", RunFilter(states=STATES["skipped"])),
+    "skipped": Group("Skipped", "s", RunFilter(states=STATES["skipped"], future=None)),
     "open": Group(
         "Running or waiting",
         "n",
-        RunFilter(states=STATES["running"] + STATES["waiting"]),
+        RunFilter(states=STATES["running"] + STATES["waiting"], future=None),
     ),
     "late": Group("Late", "l", RunFilter(states=STATES["ran"], late=True)),
     "caught-up": Group("Caught up", "c", RunFilter(states=STATES["ran"], triggers=("catch_up",))),

@@ -34,7 +34,7 @@ def run_parts(flush=None):
     finisher = Mock(flush=flush or AsyncMock())
     return {
         "claims": AsyncMock(claiming=asyncio.Lock()),
-        "deciding": asyncio.Lock(),
+        "decision_lock": asyncio.Lock(),
         "finisher": finisher,
         "poll_now": Mock(),
     }
@@ -106,7 +106,7 @@ async def test_claims_are_returned_only_after_those_on_their_way_have_arrived(op
     parts = run_parts()
     clock = corrected_clock()
     correction = ClockCorrection(clock, MemoryStore(), **parts, heartbeat_s=2, lease_s=6)
-    async with parts["deciding"] if operation == "decide" else parts["claims"].claiming:
+    async with parts["decision_lock"] if operation == "decide" else parts["claims"].claiming:
         step = asyncio.create_task(correction.step())
         await asyncio.sleep(0)
         parts["claims"].return_early.assert_not_called()
