@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 from celery import Celery, _state
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, connections
 from django.test import Client, override_settings
 
 from support.nodes import until
@@ -118,9 +118,15 @@ def test_a_deployment_follows_the_code_and_keeps_an_override(celery, manage):
 
 
 def beside_a_runner(work):
+    def work_and_close():
+        try:
+            return work()
+        finally:
+            connections.close_all()  # each thread has its own
+
     async def run(project):
         async with project.running():
-            return await asyncio.to_thread(work)
+            return await asyncio.to_thread(work_and_close)
 
     return asyncio.run(run(new_process()))
 
