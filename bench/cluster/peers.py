@@ -3,7 +3,7 @@
 Runs with the interpreter of ``.venv/peers`` (requirements/bench-cluster.lock):
 ``peers.py PEER COUNT DATABASE_OR_BROKER_URL``. N jobs are due at the same time, and record
 it; prints one line of JSON. Each scheduler has its best settings without giving up its default
-guarantees, see ``docs/explanation/performance.md``.
+guarantees.
 """
 
 from __future__ import annotations

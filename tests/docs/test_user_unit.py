@@ -17,7 +17,7 @@ pytestmark = [
 ]
 
 PAGE = ROOT / "docs" / "how-to" / "install.md"
-HOME = "/home/reader"
+HOME = "/srv/reader"
 
 
 def as_reader(machine, command, check=True):
@@ -42,7 +42,7 @@ def machine():
     [commands] = [block for block in blocks(PAGE, "console") if block.info == "root"]
     with booted() as machine:
         machine.install()
-        machine.run("useradd", "--create-home", "reader")
+        machine.run("useradd", "--create-home", "--home-dir", HOME, "reader")
         # The container shares this machine's network, so the node needs a free port.
         wrapper = f'#!/bin/sh\nEVERBELL_SERVER_PORT={free_port()} exec {PROGRAM} "$@"\n'
         machine.file(f"{HOME}/.local/bin/everbell", wrapper, 0o755)
