@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from shlex import quote
 from typing import TYPE_CHECKING
 
 import click
@@ -27,6 +26,7 @@ from everbell.client.errors import (
     NotFound,
 )
 from everbell.domain.errors import NotFoundError
+from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -105,8 +105,8 @@ def _refuse_kept_namesake(api: Api, job: JobJson) -> None:
         if kept["name"] == job["name"] and kept["project"] != job["project"]:
             message = f"`{job['name']}` names a job, and a deleted job of another project"
             hint = (
-                f"add --project {quote(kept['project'])} to erase the deleted one, or"
-                f" --project {quote(job['project'])} to delete the job"
+                f"add{project_flag(kept['project'])} to erase the deleted one, or"
+                f"{project_flag(job['project'])} to delete the job"
             )
             raise UsageError(message, hint=hint)
 
