@@ -5,7 +5,8 @@ A *guess* is the path of a command or group, followed by the word or option that
 A comma separates guesses with the same hint, so ``"pause|suspend, job pause"`` covers three.
 
 Many guesses are habits from systemctl, kubectl, Docker and gh. The hint for ``*`` begins with a
-read-only command, unless the person clearly wants a change.
+read-only command, unless the person clearly wants a change. People type hints as they stand, so
+where they gave a value of their own, the hint has a placeholder instead of an example.
 """
 
 from __future__ import annotations
@@ -17,22 +18,23 @@ import click
 from everbell.cli.advice import WITH_APP
 
 ANY = "*"
+_WITH_END = "; for a limited time, add --until DURATION"
 
 GUESSES: dict[str, str] = {
     # Running and pausing.
     "hold *": (
         "`everbell hold list` lists holds, `everbell hold job NAME` pauses a job,"
-        " `everbell hold all` pauses everything"
+        f" `everbell hold all` pauses everything{_WITH_END}"
     ),
     "pause|suspend, job pause|suspend|hold": (
-        "`everbell hold job NAME` pauses a job, `everbell hold all` pauses everything"
+        f"`everbell hold job NAME` pauses a job, `everbell hold all` pauses everything{_WITH_END}"
     ),
     "release|resume|unpause|unhold, job release|resume|unpause|unhold, hold resume|end": (
         "`everbell hold release NAME` ends a hold,"
         " `everbell job enable NAME` enables a disabled job"
     ),
     "hold cancel": "`everbell hold release ID` cancels a plan, `everbell hold list` has the ids",
-    "hold all|job|project --for|--duration": "use `--until 2h`",
+    "hold all|job|project --for|--duration": "use `--until DURATION`",
     "trigger|exec, job start|trigger|exec|execute|restart|test": (
         "`everbell job run NAME` runs a job now"
     ),
@@ -74,13 +76,14 @@ GUESSES: dict[str, str] = {
     "diff, apply --dry-run": "`everbell apply -f FILE --plan` shows what would change",
     "job create|edit --url|--webhook|--callback": "use `--http URL`",
     "job create|edit --command|--cmd|--exec|--run|--shell": (
-        "leave out this option, and end with the command: `-- sh -c 'echo hello'`"
+        "leave out this option, and end with the command: `-- sh -c 'COMMAND'`"
     ),
     "job create --name": "the name comes first, without an option: `everbell job create NAME`",
     "job create|edit --retry|--restart|--max-retries|--attempts": "did you mean `--retries`?",
-    "job create|edit --daily|--hourly|--on-calendar|--when|--time": (
-        'use `--schedule "every day at 02:00"`, or `--every 1h`'
-    ),
+    "job create|edit --daily|--time": 'use `--schedule "every day at HH:MM"`',
+    "job create|edit --hourly": "use `--schedule @hourly`",
+    "job create|edit --on-calendar|--when": "use `--schedule SCHEDULE`, or `--every DURATION`",
+    "job create|edit --max-duration": "use `--timeout DURATION`",
     "job create|edit --workdir|--dir|-w": "use `--cwd DIRECTORY`",
     "job create|edit|run -e": "use `--env NAME=VALUE`",
     "job create|edit --label": "use `--tag TAG`",
@@ -92,7 +95,8 @@ GUESSES: dict[str, str] = {
     "list-timers|list-units|cronjob|cronjobs|tasks, job get *": "`everbell job list` lists jobs",
     "history|events, run list *": "use `everbell run list --job NAME`",
     "run view|inspect|status": "use `everbell run get ID`",
-    "run list --failed|--status": "use `--state failed`",
+    "run list --failed": "use `--state failed`",
+    "run list --status": "use `--state STATE`",
     "job list --deleted": "`everbell job undelete` lists the deleted jobs",
     "status -a|--all": "`everbell job list` lists all jobs, `everbell run list` their runs",
     "job list --failed": "use `--failing`",

@@ -119,7 +119,9 @@ def _create(api: Api, body: dict[str, Any], job_zone: str | None = None) -> None
         del body["pause_retries"]  # an older server refuses the field
     if start := body.pop("from_"):
         if body["until"] is None:
-            raise UsageError("--from needs --until", hint="say when the hold ends: --until 2h")
+            raise UsageError(
+                "--from needs --until", hint="say when the hold ends: --until DURATION"
+            )
         body["from"] = start
     answer = api.call("holds_create", body=body)
     created = answer["data"]

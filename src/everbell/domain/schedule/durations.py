@@ -58,7 +58,10 @@ def _term(options: Options, match: re.Match[str], at: int) -> Fraction:
         options.fail(at + match.start(3), "a unit is missing", _HINT)
     size = _UNITS.get(unit)
     if size is None:
-        hint = "there is no unit for days: write 24h" if unit in {"d", "day", "days"} else _HINT
+        hint = _HINT
+        if unit in {"d", "day", "days"}:
+            hours = float(f"{whole or 0}.{decimals}") * 24
+            hint = f"there is no unit for days: write {hours:.12g}h for {match[0]}"
         options.fail(at + match.start(3), f"unknown unit {unit[:20]!r}", hint)
     fraction = Fraction(int(decimals or "0"), 10 ** len(decimals))
     return (int(whole or "0") + fraction) * size

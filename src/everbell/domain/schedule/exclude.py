@@ -7,7 +7,6 @@ times with an offset, and the two ends of ``from..to``, are exact points in time
 
 from __future__ import annotations
 
-import difflib
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
@@ -19,6 +18,7 @@ from everbell.domain.fields import MAX_EXCLUSIONS, WEEKDAYS
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, SECOND_US, to_us
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.fields import WEEKDAY
+from everbell.domain.schedule.typos import corrected
 from everbell.domain.schedule.zones import Zone
 
 MAX_ENTRY = 100
@@ -332,8 +332,8 @@ class _Entry:
     def _weekday(self, word: str, at: int) -> int:
         value = WEEKDAY.names.get(word.lower())
         if value is None:
-            close = difflib.get_close_matches(word.lower()[:20], WEEKDAYS, 1)
-            hint = f"did you mean {close[0]}?" if close else _HINT
+            meant = corrected(word.lower(), WEEKDAYS)
+            hint = f"did you mean {meant}?" if meant else _HINT
             self.fail(at, f"unknown weekday {word[:20]!r}", hint)
         return (value + 6) % 7
 

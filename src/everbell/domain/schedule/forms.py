@@ -6,7 +6,6 @@ text in the whole schedule, for error messages.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -19,6 +18,7 @@ from everbell.domain.schedule.durations import parse_clock, parse_go_duration
 from everbell.domain.schedule.fields import WEEKDAY
 from everbell.domain.schedule.intervals import AtSchedule, EverySchedule
 from everbell.domain.schedule.options import Options
+from everbell.domain.schedule.typos import corrected
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import clock_words, join_words
 
@@ -32,6 +32,7 @@ UNITS = {
     "week": 7 * DAY_S,
 }
 _EVERY_HINT = "write every 10 seconds, every 5 minutes, every 2 hours, every 3 days or every minute"
+_MONTHS_HINT = "write monthly, yearly, or the 1st of January and July at 00:00"
 # The maximum of Go's time.Duration: 292 years.
 _LONGEST_US = ((1 << 63) - 1) // 1000
 _INTERVAL = re.compile(r"([0-9]{1,4}):([0-9]{2})(?::([0-9]{2}))?")
@@ -79,8 +80,10 @@ def _every_words(options: Options, word: str, rest: str, at: int) -> Schedule:
         options.fail(at, f"{number[:20]!r} is not a whole number", _EVERY_HINT)
     size = UNITS.get(unit) or UNITS.get(unit.removesuffix("s"))
     if size is None:
-        close = difflib.get_close_matches(unit[:20], [f"{name}s" for name in UNITS], 1)
-        hint = f"did you mean {close[0]}?" if close else _EVERY_HINT
+        meant = corrected(f"{unit.removesuffix('s')}s", [f"{name}s" for name in (*UNITS, "month")])
+        hint = f"did you mean {meant}?" if meant else _EVERY_HINT
+        if meant == "months":
+            hint = _MONTHS_HINT
         options.fail(at + rest.lower().rindex(unit), f"unknown unit {unit[:20]!r}", hint)
     return interval(options, int(number) * size * SECOND_US, at)
 
@@ -163,8 +166,8 @@ def _weekday(options: Options, _word: str, rest: str, at: int) -> Schedule:
     for part in re.finditer(r"[^\s,]+", match[1]):
         value = WEEKDAY.names.get(part[0].lower())
         if value is None:
-            close = difflib.get_close_matches(part[0].lower()[:20], WEEKDAYS, 1)
-            hint = f"did you mean {close[0]}?" if close else "write monday at 10:00PM"
+            meant = corrected(part[0].lower(), WEEKDAYS)
+            hint = f"did you mean {meant}?" if meant else "write monday at 10:00PM"
             options.fail(at + part.start(), f"unknown weekday {part[0][:20]!r}", hint)
         mask |= 1 << value
     if match[2] is None:

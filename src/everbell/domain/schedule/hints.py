@@ -224,6 +224,9 @@ _ROWS = (
     _Row(r"^(?:at )?(?:the )?end of (?:the |every |each )?month\b", "the last day of the month"),
     _Row(rf"({_WEEKDAY})(?:/| & )(?=[a-z])", r"\1, "),  # mon/wed -> mon, wed
     _Row(r"^every other hour\b", "every 2 hours"),
+    _Row(r"^every 1 (day|week)s?(?= at | on )", r"every \1"),
+    _Row(r"^every 1 months?$", "monthly"),
+    _Row(r"^every (?:12 months|1 years?)$", "yearly"),
     # Another order.
     _Row(r"^(at :\d\d) (every hour)", r"\2 \1"),
     _Row(rf"( (?:[23468]|12) hours),? starting (?:at )?({_TIME})$", _around_the_clock),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 from datetime import UTC, date, datetime
 from functools import lru_cache
@@ -11,10 +10,32 @@ from zoneinfo import ZoneInfo, available_timezones
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, MIN_S
+from everbell.domain.schedule.typos import corrected
 
 # Files of the time zone database that are different on each machine.
 _NOT_PORTABLE = frozenset({"localtime", "posixrules", "Factory"})
 _NAME = re.compile(r"[A-Za-z0-9_+-]+(?:/[A-Za-z0-9_+-]+)*")
+_SEPARATORS = re.compile(r"[/_]|-(?![0-9])")
+_REGIONS_OF_CITIES = ("Africa/", "America/", "Asia/", "Atlantic/", "Europe/", "Pacific/")
+_ABBREVIATIONS = {
+    "cet cest mez mesz": ["Europe/Berlin"],
+    "eet eest": ["Europe/Athens"],
+    "wet west": ["Europe/Lisbon"],
+    "bst": ["Europe/London"],
+    "et est edt": ["America/New_York"],
+    "ct cdt": ["America/Chicago"],
+    "cst": ["America/Chicago", "Asia/Shanghai"],
+    "mt mdt": ["America/Denver"],
+    "pt pst pdt": ["America/Los_Angeles"],
+    "ist": ["Asia/Kolkata", "Asia/Jerusalem", "Europe/Dublin"],
+    "jst": ["Asia/Tokyo"],
+    "aest": ["Australia/Sydney", "Australia/Brisbane"],
+    "aedt": ["Australia/Sydney"],
+    "nzst nzdt": ["Pacific/Auckland"],
+}
+_BY_ABBREVIATION = {
+    word: zones for words, zones in _ABBREVIATIONS.items() for word in words.split()
+}
 
 
 class Segment(NamedTuple):
@@ -181,16 +202,38 @@ def get_zone(name: str, text: str, position: int) -> Zone:
 
 @lru_cache(maxsize=64)
 def _zone_hint(name: str) -> str:
-    offset = re.fullmatch(r"(?:UTC|GMT)([+-])0?([0-9]{1,2})(?::?00)?", name)
-    if offset and int(offset[2]) <= 12:
-        sign = "-" if offset[1] == "+" else "+"
-        return f"use a place such as Europe/Stockholm, or Etc/GMT{sign}{offset[2]} (sign reversed)"
     lowered = name[:64].lower().replace(" ", "_")
-    folded = {zone.lower(): zone for zone in zone_names()}
-    places = {zone.rpartition("/")[2]: zone for zone in folded}
-    close = difflib.get_close_matches(lowered, folded, 3, 0.7)
-    close += [places[place] for place in difflib.get_close_matches(lowered, places, 2, 0.8)]
-    if close:
-        suggestions = dict.fromkeys(folded[zone] for zone in close)
-        return "did you mean " + " or ".join(suggestions) + "?"
+    offset = re.fullmatch(r"(?:utc|gmt)?([+-])0?([0-9]{1,2})(?::?00)?", lowered)
+    if offset:
+        fixed = f"Etc/GMT{'-' if offset[1] == '+' else '+'}{offset[2]}"
+        if fixed in zone_names():
+            return f"use {fixed} (sign reversed), or for summer time the name of your place"
+    if zones := _BY_ABBREVIATION.get(lowered) or _respelled(lowered):
+        return "did you mean " + " or ".join(zones[:3]) + "?"
     return "give an IANA name such as UTC, Europe/Stockholm or America/New_York"
+
+
+def _respelled(name: str) -> list[str]:
+    """Return the zones that a name in lower case means, if it is misspelled or lacks its region."""
+    zones = {zone.lower(): zone for zone in zone_names()}
+    for lowered, zone in zones.items():
+        if _SEPARATORS.sub("", lowered) == _SEPARATORS.sub("", name):
+            return [zone]
+
+    # Compare the places alone. With their common region, Asia/Delhi would resemble Asia/Dili.
+    region = name.partition("/")[0] if "/" in name else ""
+    place = name.rpartition("/")[2]
+    region = corrected(region, {zone.partition("/")[0] for zone in zones if "/" in zone}) or region
+    by_place: dict[str, list[str]] = {}
+    for lowered, zone in zones.items():
+        zone_place = lowered.rpartition("/")[2]
+        # A city may be in another region than the user thinks, as in Asia/Cairo.
+        is_same_city = zone_place == place and zone.startswith(_REGIONS_OF_CITIES)
+        if not region or lowered.startswith(f"{region}/") or is_same_city:
+            by_place.setdefault(zone_place, []).append(zone)
+
+    # In an abbreviation or an offset, one other character means another time.
+    is_abbreviation = not region and len(place) <= 4
+    if not is_abbreviation and not any(map(str.isdigit, place)):
+        place = corrected(place, by_place)
+    return by_place.get(place, [])

@@ -119,7 +119,8 @@ async def invite(
         await store.purge_credentials(now_us)
     _, people_count = await store.list_credentials(Page(limit=1), "person")
     if people_count >= MAX_PEOPLE:
-        raise LimitError(f"there are {MAX_PEOPLE:,} people", hint="remove some")
+        hint = "remove some, and try again later: they still count until a node purges old data"
+        raise LimitError(f"there are {MAX_PEOPLE:,} people", hint=hint)
 
     uuid = uuid7(services.clock, services.entropy)
     new = Credential(0, uuid, name, key, "", scopes, project_id, now_us, kind="person")
@@ -155,7 +156,8 @@ async def get(services: Services, actor: Actor, key: int | str) -> Credential:
 async def list_all(services: Services, actor: Actor) -> list[Credential]:
     """Return all people by name. Raises ForbiddenError."""
     _require_administrator(actor)
-    # The limit leaves room for the rows of removed people that haven't been purged yet.
+    # Removed people count towards `MAX_PEOPLE` too. But concurrent invitations can exceed it,
+    # because `invite` counts before it writes, so leave room.
     people, _ = await services.store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
     return sorted(
         (person for person in people if not person.archived),

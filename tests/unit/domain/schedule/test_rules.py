@@ -118,7 +118,7 @@ def test_slots(text, expected):
         ("times 24:00", 6, "23:59:59"),
         ("interval 5", 9, "MM:SS"),
         ("monday at 13:00PM", 10, "12-hour"),
-        ("munday at 10:00", 0, "sunday"),
+        ("munday at 10:00", 0, "monday"),
         ("TZ=0", 4, "CRON_TZ="),
         ("TZ=", 3, "CRON_TZ="),
         ("CRON_TZ=Europe/Stokholm 0 0 * * *", 8, "Europe/Stockholm"),
