@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from everbell.cli.messages import note, plain, warn
 from everbell.domain.projects.hints import project_flag
+from everbell.domain.shell.builtins import is_assignment
 
 if TYPE_CHECKING:
     from everbell.cli.responses import JobJson
@@ -46,9 +47,9 @@ def use_full_paths(body: dict[str, Any], stored: JobJson, loaded: Loaded) -> Non
         # `Path` would raise an error for a word that is too long for a file name, or that leads
         # through a directory without permission. `os.path` answers that there is no such file.
         is_program = os.path.exists(typed)  # noqa: PTH110
-        # A word such as "/opt/backup.sh --full" is a whole command line, not a path. Leave it, so
-        # that the error about it shows what the user typed.
-        is_shell_line = " " in typed and not is_program
+        # A word such as "/opt/backup.sh --full" or "PATH=/opt/bin" is for a shell, not a path.
+        # Leave it, so that the error about it shows what the user typed.
+        is_shell_line = (" " in typed or is_assignment(typed)) and not is_program
         if os.sep in typed and not is_shell_line:
             program = Path(typed)
             argv[0] = str(_full_directory(program.parent, account) / program.name)

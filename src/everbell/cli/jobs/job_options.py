@@ -58,6 +58,7 @@ from everbell.domain.job import (
     ThenOn,
 )
 from everbell.domain.machines.containers import OWNER_PREFIX
+from everbell.domain.shell.builtins import shell_word_hint
 from everbell.domain.times import duration_text, parse_duration
 
 if TYPE_CHECKING:
@@ -335,21 +336,8 @@ def create(
     elif "timezone" not in body:
         note_default_zone(answer["data"])
 
-    # Point out a program that doesn't seem to exist on this machine.
-    program = (body["action"].get("argv") or [""])[0]
-    if "/" in program and body["action"].get("cwd"):
-        program = str(Path(body["action"]["cwd"], program))
-    is_here = api.is_local and body["action"]["kind"] == "command"
-    if is_here and program and not shutil.which(program):
-        where = "an executable file here" if "/" in program else "in this shell's PATH"
-        advice = "make sure that the node finds it"
-        directory = body["action"].get("cwd") or "."
-        # Unlike `Path`, `os.path` accepts a word that is too long for a file name.
-        if "/" not in program and os.path.isfile(Path(directory, program)):  # noqa: PTH113
-            words = shlex.join([f"./{program}", *body["action"]["argv"][1:]])
-            edit = f"everbell job edit {job_in_hint(api, answer['data'])} -- {words}"
-            advice = f"to run the file of that name, use `{edit}`"
-        note(f"`{program}` is not {where}; {advice}")
+    _note_shell_word(command)
+    _note_missing_program(api, body, answer["data"])
 
     has_schedule = "schedule" in body or "override" in body
     if not has_schedule and not options["start_url"] and not options["external"]:
@@ -357,6 +345,32 @@ def create(
         say(f"no schedule; start it with `everbell job run {job_in_hint(api, answer['data'])}`")
     if not options["external"]:
         note_if_no_node(api)
+
+
+def _note_shell_word(command: tuple[str, ...]) -> None:
+    """Point out a command that begins with a word that only a shell knows, such as `cd`."""
+    if command and (hint := shell_word_hint(command[0])):
+        word = "".join(command[0].partition("=")[:2])  # the value of a variable may be a password
+        note(f"the command can't start, because `{word}` needs a shell; {hint}")
+
+
+def _note_missing_program(api: Api, body: dict[str, Any], job: JobJson) -> None:
+    """Point out a program that doesn't seem to exist on this machine."""
+    first_word = (body["action"].get("argv") or [""])[0]
+    program = first_word
+    if "/" in program and body["action"].get("cwd"):
+        program = str(Path(body["action"]["cwd"], program))
+    is_here = api.is_local and body["action"]["kind"] == "command"
+    if is_here and program and not shell_word_hint(first_word) and not shutil.which(program):
+        where = "an executable file here" if "/" in program else "in this shell's PATH"
+        advice = "make sure that the node finds it"
+        directory = body["action"].get("cwd") or "."
+        # Unlike `Path`, `os.path` accepts a word that is too long for a file name.
+        if "/" not in program and os.path.isfile(Path(directory, program)):  # noqa: PTH113
+            words = shlex.join([f"./{program}", *body["action"]["argv"][1:]])
+            edit = f"everbell job edit {job_in_hint(api, job)} -- {words}"
+            advice = f"to run the file of that name, use `{edit}`"
+        note(f"`{program}` is not {where}; {advice}")
 
 
 def _show_created(api: Api, answer: Response[JobJson]) -> None:
@@ -432,6 +446,7 @@ def edit(
             show_urls(changed["data"])
     if schedule_note:
         note(schedule_note)
+    _note_shell_word(command)
     note_single_run(api, options, changed["data"], before=job)
     is_labeled = (job.get("owner") or "").startswith(OWNER_PREFIX)
     if is_labeled and body.keys() - {"override", "start_url_number"}:

@@ -29,7 +29,9 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Action, CommandAction, Record, ScriptAction
 from everbell.domain.jobs.kinds import check_action
-from everbell.domain.jobs.script_hints import hides_failures
+from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, hides_failures
+from everbell.domain.shell.builtins import BASH_WORDS, shell_word_hint
+from everbell.domain.shell.lines import read_line
 from everbell.executors.launcher import lookup
 from everbell.executors.process import environment
 from everbell.executors.process.users import User, find_user
@@ -243,6 +245,10 @@ def _file_refusal(
             hint = f"if this is the job's schedule, give it as --schedule {shlex.quote(name)}"
         # Not shortened: a secret that is cut in the middle of a text can't be hidden.
         return RefusedError(f"{name!r} is a shell command, not a program", hint=hint)
+    if is_missing and (hint := shell_word_hint(name)):
+        # The value of a variable may be a password, so leave it out.
+        word = "".join(name.partition("=")[:2])
+        return MissingInProcess(f"no program {word!r} on this node: it needs a shell", hint=hint)
     if not is_path:
         message = f"no program {name!r} on this node"
         if problem == lookup.DENIED and user is not None:
@@ -264,6 +270,9 @@ def _with_shell(line: str) -> str:
     plain = ("sh", "-c", line)
     if hides_failures(CommandAction(argv=plain)):
         return shlex.join(("bash", "-o", "pipefail", "-c", line))
+    commands = read_line(line[:SEARCHED_LENGTH]).commands
+    if any(command.program in BASH_WORDS for command in commands):
+        return shlex.join(("bash", "-c", line))
     return shlex.join(plain)
 
 
