@@ -10,6 +10,7 @@ import shutil
 from collections.abc import AsyncIterator
 
 from everbell.domain.attempts.closing_notes import FILES_NOTE
+from everbell.domain.jobs.directory_notes import is_about_other_directory
 from everbell.executors.process.environment import ProcessAction, new_directory
 from everbell.ports.executor import OutputSink
 
@@ -40,15 +41,19 @@ class _LastErrors:
             self._text = (self._text + data[-SEARCHED:])[-SEARCHED:]
         self._sink.write(stream, data)
 
-    def has_refused_write(self, directory: str) -> bool:
+    def has_refused_write(self, action: ProcessAction, directory: str) -> bool:
         """Return whether the errors suggest that the job tried to write in its working directory.
 
         A line must name that directory, or have no absolute path, which suggests a relative one.
+        After a `cd` or `tar -C`, a relative path is in another directory.
         """
         if b"denied" not in self._text.lower():
             return False
         lines = _DENIED.findall(self._text)
-        return any(os.fsencode(directory) in line or not _FULL_PATH.search(line) for line in lines)
+        if any(os.fsencode(directory) in line for line in lines):
+            return True
+        relative = b"\n".join(line for line in lines if not _FULL_PATH.search(line))
+        return bool(relative) and not is_about_other_directory(action, os.fsdecode(relative))
 
 
 class EmptyDirectories:
@@ -82,7 +87,7 @@ class EmptyDirectories:
                 self._free.append((path, stamp))
             else:
                 has_files = not _remove_if_empty(path)
-            if has_files or errors.has_refused_write(path):
+            if has_files or errors.has_refused_write(action, path):
                 sink.write("err", HINT)
             if has_files:  # in a thread, because there may be many
                 await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)

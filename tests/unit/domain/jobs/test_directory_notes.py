@@ -112,3 +112,18 @@ def test_the_directory_explains_no_missing_full_path():
 
     assert may_lack_directory(job("cat list").action, missing.format("list"))
     assert not may_lack_directory(job("cat /srv/list").action, missing.format("/srv/list"))
+
+
+@pytest.mark.parametrize(
+    "line", ["tar czf /backup/a.tgz -C /srv list", "sh -c 'cd /srv && tar czf /backup/a.tgz list'"]
+)
+def test_the_directory_explains_no_missing_file_of_another_directory(line):
+    error = "tar: list: Cannot stat: No such file or directory"
+
+    assert not may_lack_directory(job(line).action, error)
+
+
+def test_the_directory_explains_a_missing_relative_directory():
+    error = "fatal: cannot change to 'app': No such file or directory"
+
+    assert may_lack_directory(job("git -C app pull").action, error)
