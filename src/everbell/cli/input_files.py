@@ -12,7 +12,7 @@ from everbell.cli.messages import UsageError
 from everbell.config.limited_files import KIB, MIB, FileKind
 
 JOBS = FileKind("a file of jobs", 256 * MIB, UsageError, max_values=25_000_000)
-PART_OF_JOB = FileKind("a script or data", 8 * MIB, UsageError)
+PART_OF_JOB = FileKind("a script or data", 8 * MIB, UsageError, keeps_line_ends=True)
 CRONTAB = FileKind("a crontab", 4 * MIB, UsageError)
 CALENDAR = FileKind("a calendar", 8 * MIB, UsageError)
 UNIT = FileKind("a file of systemd", MIB, UsageError)

@@ -28,7 +28,7 @@ SETTINGS = {
 don't, because Everbell's settings have sections with the same names."""
 
 MAX_DEPTH = 8
-_TOKEN = re.compile(r'\s+|#[^\n]*|"((?:[^"\\\n]|\\.)*)"|[{}\[\],]|[^\s{}\[\],"#]+')
+_TOKEN = re.compile(r'\s+|#[^\r\n]*|"((?:[^"\\\n]|\\.)*)"|[{}\[\],]|[^\s{}\[\],"#]+')
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
 
 

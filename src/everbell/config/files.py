@@ -23,6 +23,7 @@ DEFAULT_NAMES = ("everbell.toml", "everbell.yml", "everbell.yaml", *CONFIG_FILES
 MISSPELT = 0.75
 """How similar a key must be to a known one to count as its misspelling, as `Prot` of `Port`."""
 MAX_INCLUDES = 32
+_OWN_SUFFIXES = (".toml", ".yml", ".yaml")
 Lines = dict[tuple[str, ...], int]
 
 
@@ -114,10 +115,13 @@ def read_document(path: Path, env: Mapping[str, str] | None = None) -> Document:
     ``env`` has the values for ``${NAME}`` in a .conf file.
     """
     suffix = path.suffix.lower()
-    if suffix not in {".toml", ".yml", ".yaml", ".conf"}:
+    if suffix not in {*_OWN_SUFFIXES, ".conf"}:
         message = f"{path}: unknown format of a configuration file"
         raise ConfigError(message, hint="use the extension .toml, .yml, .yaml or .conf")
     text = _read_text(path)
+    if text.startswith("```"):
+        message = f"{path}, line 1: begins with a Markdown fence"
+        raise ConfigError(message, hint="remove the lines that begin with ```")
     if suffix == ".conf":
         return _parse_conf(path, text, env or {})
     if suffix == ".toml":
@@ -157,6 +161,8 @@ def _read_text(path: Path) -> str:
             "restore it, or reset all settings, including the choice of database, with"
             " `everbell config init --force`"
         )
+        if path.suffix.lower() not in _OWN_SUFFIXES:  # `config init` can't write djinn's format
+            hint = "restore it from a backup"
         raise ConfigError(message, hint=hint)
     return text
 

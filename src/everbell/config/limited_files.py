@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from everbell.domain.errors import ConfigError, EverbellError
+from everbell.domain.line_ends import undecodable_line, with_newlines
 
 KIB = 1024
 MIB = 1024 * 1024
@@ -48,6 +49,8 @@ class FileKind(NamedTuple):
     hint: str = "check that this is the right file"
     max_values: int = 0
     """A higher limit than ``MAX_VALUES``, for kinds of file that can be long; 0 = none."""
+    keeps_line_ends: bool = False
+    """Whether CR-only line ends are data, as in the body of a callback."""
 
     def read_bytes(self, file: str | Path) -> bytes:
         """Return a file, or stdin (``-``). Raises OSError, and ``error`` if it is too large."""
@@ -61,14 +64,17 @@ class FileKind(NamedTuple):
         return raw
 
     def read_text(self, file: str | Path) -> str:
-        """Return UTF-8 text without a byte order mark. Raises OSError and ``error``."""
+        """Return UTF-8 text without a byte order mark. Raises OSError and ``error``.
+
+        CR-only line ends become LF, unless ``keeps_line_ends`` is set.
+        """
         raw = self.read_bytes(file)
         try:
-            return raw.decode("utf-8-sig")
+            text = raw.decode("utf-8-sig")
         except UnicodeDecodeError as error:
-            line = error.object.count(b"\n", 0, error.start) + 1
-            message = f"{_shown(file)}, line {line}: not UTF-8 text"
+            message = f"{_shown(file)}, line {undecodable_line(error)}: not UTF-8 text"
             raise self.error(message, hint="save it as UTF-8, if this is the right file") from None
+        return text if self.keeps_line_ends else with_newlines(text)
 
     def check(self, text: str, syntax: Literal["json", "toml", "yaml"], file: str | Path) -> None:
         """Raise ``error`` if a text is past a limit. Errors of syntax are left to the parser."""

@@ -13,6 +13,7 @@ from socket import socket
 from everbell.config.limited_files import KEYS
 from everbell.config.schema import Server
 from everbell.domain.errors import ConfigError
+from everbell.domain.line_ends import is_cr_only
 from everbell.serving.connections import BoundedConnection
 
 log = logging.getLogger(__name__)
@@ -99,6 +100,9 @@ def _read_pem(path: Path, setting: str, header: bytes, description: str) -> byte
     if header not in text:
         message = f"server.tls.{setting}: {path} does not contain {description}"
         raise ConfigError(message, hint="it must be a PEM file")
+    if is_cr_only(text.decode("latin-1")):  # OpenSSL opens the file itself, and only knows LF
+        message = f"server.tls.{setting}: {path} has CR-only line ends"
+        raise ConfigError(message, hint="save it with LF line ends")
     return text
 
 

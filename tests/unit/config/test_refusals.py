@@ -59,3 +59,16 @@ def test_lost_secrets_are_to_be_restored_where_a_database_needs_them(tmp_path):
         require_secrets(tmp_path, {}, database)
     assert "restore it" in caught.value.hint
     assert "credential init" not in caught.value.hint
+
+
+@pytest.mark.parametrize("name", ["everbell.toml", "everbell.yml", "djinn-scheduler.conf"])
+def test_a_markdown_fence_is_named(tmp_path, name):
+    error = refused(tmp_path, "```\n# ours\n```\n", name=name)
+
+    assert error.message.endswith("line 1: begins with a Markdown fence")
+
+
+def test_a_damaged_file_of_djinn_can_only_be_restored(tmp_path):
+    error = refused(tmp_path, "\0", name="djinn-scheduler.conf")
+
+    assert error.hint == "restore it from a backup"

@@ -18,6 +18,7 @@ from everbell.compat.crontab.meanings import different_lines
 from everbell.compat.crontab.model import Crontab, Dialect, Finding, Limits, Source
 from everbell.compat.crontab.names import STDIN, Names, Owner
 from everbell.compat.crontab.parse import parse_crontab
+from everbell.domain.line_ends import with_newlines
 
 _SPOOLS = (("cron", "crontabs"), ("cron", "tabs"), ("spool", "cron"))
 ETC = Path("/etc")
@@ -122,9 +123,7 @@ def decoded(raw: bytes) -> str:
     except UnicodeDecodeError:
         text = raw.decode("utf-8", "surrogateescape")
 
-    # A text without newlines between its lines may end them with a carriage return alone.
-    if "\n" not in text.rstrip("\n"):
-        text = re.sub(r"\r(?!\n)", "\n", text)
+    text = with_newlines(text)
     return re.sub(r"(?m)^[ \t]*#.*[\udc80-\udcff].*", _as_windows_1252, text)
 
 

@@ -231,13 +231,14 @@ def _check_files(files: dict[str, str | None]) -> None:
             context.load_verify_locations(files["ca"])
     except ssl.SSLError:
         message = f"redis.tls.ca is not a valid certificate: {files['ca']}"
-        raise ConfigError(message, hint="use a PEM file") from None
+        raise ConfigError(message, hint="use a PEM file with LF or CRLF line ends") from None
     try:
         if files["cert"]:
             context.load_cert_chain(files["cert"], files["key"], password=_refuse_passphrase)
     except ssl.SSLError:
         message = "redis.tls.cert and redis.tls.key do not match, or are not PEM files"
-        raise ConfigError(message, hint=f"{files['cert']}, {files['key']}") from None
+        hint = f"check {files['cert']} and {files['key']}; their lines must end with LF or CRLF"
+        raise ConfigError(message, hint=hint) from None
 
 
 def _refuse_passphrase() -> NoReturn:

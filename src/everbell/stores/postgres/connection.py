@@ -103,7 +103,8 @@ def context(tls: Tls) -> ssl.SSLContext:
 
 def _unusable(key: str, path: str, error: Exception) -> ConfigError:
     message = f"database.tls.{key}: {path} can't be used ({error})"
-    return ConfigError(message, hint="name a readable PEM file; cert and key must belong together")
+    hint = "name a readable PEM file with LF or CRLF line ends; cert and key must belong together"
+    return ConfigError(message, hint=hint)
 
 
 class _Connection(asyncpg.Connection):  # type: ignore[misc]  # the driver has no types

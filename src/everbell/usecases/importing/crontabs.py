@@ -33,6 +33,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import Job, Record
+from everbell.domain.line_ends import with_newlines
 from everbell.ports.store import JobFilter
 from everbell.shapes.job import as_body, to_draft
 from everbell.shapes.times import zone_of
@@ -131,7 +132,7 @@ async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds:
     machine = _target_machine(services, actor, paste)
     if machine.is_local:
         # Warn of the lines that this machine's cron reads differently than we do.
-        text = paste.text.replace("\r\n", "\n")  # as browsers send it
+        text = with_newlines(paste.text).replace("\r\n", "\n")  # as browsers send it
         crontab = await services.offload.run(partial(files.with_meanings, crontab, text))
 
     # Build a job for each line, bound to the machine that runs it.
@@ -401,7 +402,7 @@ async def _parsed(services: Services, text: str, timezone: str, *, system: bool)
         problem = FieldProblem("/timezone", "is not a time zone", hint="such as Europe/Berlin")
         raise ValidationError.of(problem)
     now_us = services.clock.now_us()
-    text = text.removeprefix("\ufeff").removesuffix("\n") + "\n"
+    text = with_newlines(text).removeprefix("\ufeff").removesuffix("\n") + "\n"
     limits = Limits(jobs=services.settings.api.max_batch, size=MAX_SIZE)
     read = partial(files.read_crontabs, "-", lambda _: text, timezone, None, now_us)
     try:

@@ -214,6 +214,14 @@ async def test_a_crontab_is_shown_before_its_jobs_are_created(world, admin):
     assert "Changed 1 job." in (await admin.press("Change 1 job without 1 line")).text
 
 
+async def test_the_lines_of_a_crontab_may_end_with_a_carriage_return(admin):
+    await admin.open("jobs/crontab")
+
+    page = await admin.press("Show the jobs", text="# Polls\r@hourly /bin/poll\r")
+
+    assert "Create 1 job" in page.text
+
+
 async def test_a_crontab_needs_the_scope_exec(world, with_key):
     person = await with_key(scopes=["read", "write"])
     assert "Paste a crontab" not in (await person.open("jobs")).links

@@ -12,6 +12,7 @@ from everbell.cli.files.job_file.lines import Lines, RepeatedKeyError, json_line
 from everbell.cli.input_files import JOBS, encoding_of, reading
 from everbell.cli.messages import UsageError
 from everbell.config.toml import syntax_hint
+from everbell.domain.line_ends import undecodable_line, with_newlines
 
 _Syntax = Literal["json", "toml", "yaml"]
 _SYNTAX: dict[str, _Syntax] = {".toml": "toml", ".yaml": "yaml", ".yml": "yaml", ".json": "json"}
@@ -99,10 +100,9 @@ def _decoded(raw: bytes, file: str) -> str:
     try:
         text = raw.decode(encoding).removeprefix("\ufeff")
     except UnicodeDecodeError as error:
-        line = raw.count(b"\n", 0, error.start) + 1
-        message = f"{file}, line {line}: not {encoding.upper()} text"
+        message = f"{file}, line {undecodable_line(error)}: not {encoding.upper()} text"
         raise UsageError(message, hint="save it as UTF-8, if this is the right file") from None
-    return text if "\n" in text else text.replace("\r", "\n")
+    return with_newlines(text)
 
 
 def _json(text: str, file: str) -> Parsed:
