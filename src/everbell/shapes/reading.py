@@ -195,6 +195,10 @@ def _problem(message: str, pointer: str, kind: Any, value: Any) -> FieldProblem:
         hint = f"an object {_EXAMPLES['action']}"
     elif message.startswith("Expected `array") and steps == ["argv"]:
         hint = f"an array with {_EXAMPLES['argv']}"
+    if message.endswith("got `null`"):  # in YAML, a key with nothing after its colon
+        example_if_required = _EXAMPLES.get(pointer.rpartition("/")[2])
+        hint = example_if_required or f"remove it, or write {hint}"
+        return FieldProblem(pointer, "has no value", hint=hint)
     return FieldProblem(pointer, message[:1].lower() + message[1:200], hint=hint)
 
 

@@ -152,6 +152,9 @@ def _check_top_level(file: JobFile) -> None:
     if not isinstance(tree.get("jobs"), list):
         raise UsageError(f"{file.where('jobs')}: `jobs` must be a list", hint=EXAMPLE)
     for name in ("project", "owner"):
+        if tree.get(name, "") is None:
+            message = f"{file.where(name)}: `{name}` has no value"
+            raise UsageError(message, hint="remove it, or write a name")
         if not isinstance(tree.get(name, ""), str):
             raise UsageError(f"{file.where(name)}: `{name}` must be text", hint="put it in quotes")
     defaults = tree.get("defaults") or {}
