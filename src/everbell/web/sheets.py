@@ -62,6 +62,10 @@ async def submit(
             raise  # nothing was typed that the form could keep
 
         def field_of(pointer: str) -> str:
+            # A node that refuses an alert's address points to the whole action.
+            if pointer == "/action" and "to" in fields:
+                return "to"
+
             # Find the form field that an error's JSON pointer names; "" = the whole form. `min`
             # just picks one if it names several.
             named_fields = set(fields) & set(pointer.split("/"))
