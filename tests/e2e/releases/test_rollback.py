@@ -289,9 +289,6 @@ class Installation:
         definitions = [msgspec.json.decode(text, type=Definition) for (text,) in rows]
         return {definition.name: definition.timeout_s for definition in definitions}
 
-    def has_quarantined_job(self):
-        return bool(self.tables.query("SELECT 1 FROM jobs WHERE quarantined <> ''"))
-
     def trial_slots_s(self):
         """Return the slots for which the schedule with bounds has called its function."""
         path = self.directory / "trial.slots"
@@ -381,18 +378,17 @@ def test_both_releases_change_a_declared_job_and_set_and_remove_schedules(databa
 
 
 @pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
-def test_a_schedule_with_bounds_waits_and_catches_up_with_changed_options(database, install):
+def test_the_previous_release_runs_a_schedule_within_its_bounds(database, install):
     shop = install("shop")
     first_s = math.ceil(time.time()) + LEAD_S
     shop.deploy(None, f"--timeout 101 --trial-s {first_s} --without-node")
 
-    # Release 1.10 can't read bounds. It stays until a fourth slot would have been due.
-    shop.deploy(
-        PREVIOUS, "--timeout 102", lambda: time.time() > first_s + 3 and shop.has_quarantined_job()
-    )
-    assert shop.trial_slots_s() == []
+    def is_past_the_end():
+        """Return whether the three slots have run, and a fourth would have been due."""
+        return len(shop.trial_slots_s()) >= 3 and time.time() > first_s + 4
 
-    shop.deploy(None, f"--timeout 103 --trial-s {first_s}", lambda: len(shop.trial_slots_s()) >= 3)
+    shop.deploy(PREVIOUS, "--timeout 102", is_past_the_end)
+
     assert shop.trial_slots_s() == [first_s, first_s + 1, first_s + 2]
     shop.node.cli("verify")
 
