@@ -36,6 +36,7 @@ need chromium-headless-shell chromium-headless-shell
 if [ -n "${DEEP:-}" ]; then # only for `make test-deep`
     need rabbitmq-server rabbitmq-server
     .venv/bin/python scripts/setup_newest.py .venv/newest
+    .venv/bin/python scripts/setup_newest.py .venv/python-3.13.5 3.13.5
 fi
 
 [ -n "$missing" ] || exit 0

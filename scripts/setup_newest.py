@@ -1,6 +1,7 @@
 """Installs the locked dependencies into an environment with Python 3.14 or later.
 
-Usage: setup_newest.py DIRECTORY. Does nothing if the environment already has these versions.
+Usage: setup_newest.py DIRECTORY [VERSION]. With a version, it takes exactly that Python from
+conda-forge instead. Does nothing if the environment is up to date.
 """
 
 import shutil
@@ -37,14 +38,18 @@ def packages() -> list[str]:
     return wanted + [Requirement(pin).name for pin in HOSTS]
 
 
-def main(directory: Path) -> None:
+def main(directory: Path, version: str = "") -> None:
     """Create the environment, unless it is up to date."""
     wanted = "\n".join([*packages(), LOCK.read_text()])
     stamp = directory / "installed.txt"
     if stamp.is_file() and stamp.read_text() == wanted:
         return
-    print(f"installing the newest Python and the dependencies into {directory}")
-    python = newest_python(directory.with_name(f"{directory.name}-python"))
+    print(f"installing Python {version or VERSIONS[0]} and the dependencies into {directory}")
+    download = directory.with_name(f"{directory.name}-python")
+    if version:
+        python = conda_forge.install(f"python={version}", download) / "python"
+    else:
+        python = newest_python(download)
     subprocess.run([python, "-m", "venv", "--clear", "--without-pip", directory], check=True)
     pip = [sys.executable, "-m", "pip", "--python", str(directory / "bin/python")]
     if subprocess.call([*pip, "install", "--quiet", "--constraint", LOCK, *packages()]):
@@ -53,4 +58,4 @@ def main(directory: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).absolute())
+    main(Path(sys.argv[1]).absolute(), *sys.argv[2:])

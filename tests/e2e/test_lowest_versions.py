@@ -26,6 +26,9 @@ from support.requirements import require
 
 PYTHON = Path(sys.prefix) / "lowest/bin/python"
 NEWEST_PYTHON = Path(sys.prefix) / "newest/bin/python"
+PYTHON_WITH_SLOW_EXIT = Path(sys.prefix) / "python-3.13.5/bin/python"
+"""Its exit waits for multiprocessing's resource tracker. Those of 3.11 and the newest don't."""
+GIVEN_UP_WORK = "e2e/test_scripts_as_jobs.py::test_work_that_a_shutdown_gives_up_ends_unnoticed"
 AT_EXIT = "test_a_job_can_use_threads_and_start_runs_while_its_program_exits"
 # If a library changed one of its private parts, only these tests would notice.
 OF_DEPENDENCIES = (
@@ -52,7 +55,7 @@ OF_HOSTS = (
     # threading's `_register_atexit`
     f"e2e/test_python_programs.py::{AT_EXIT}",
     # what Python joins at exit
-    "e2e/test_scripts_as_jobs.py::test_work_that_a_shutdown_gives_up_ends_unnoticed",
+    GIVEN_UP_WORK,
     # how a pool breaks, which depends on Python's default start method
     "e2e/test_scripts_as_jobs.py::test_a_run_whose_pool_a_stop_signal_breaks_is_repeated",
 )
@@ -247,6 +250,11 @@ def test_the_private_parts_of_old_hosts_have_their_effect(tmp_path):
 @pytest.mark.deep
 def test_the_private_parts_have_their_effect_on_the_newest_python(tmp_path):
     run_tests(NEWEST_PYTHON, OF_DEPENDENCIES + OF_HOSTS, tmp_path)
+
+
+@pytest.mark.deep
+def test_given_up_work_ends_on_a_python_that_waits_for_its_resource_tracker(tmp_path):
+    run_tests(PYTHON_WITH_SLOW_EXIT, [GIVEN_UP_WORK], tmp_path)
 
 
 @pytest.mark.deep

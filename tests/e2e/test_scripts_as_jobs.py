@@ -149,6 +149,8 @@ LONG_FUNCTIONS = (
     "busy_thread_pool",
     "plain_pool",
     "process_pool",
+    "spawned_pool",
+    "pool_in_system_call",
     "beside_idle_pool",
     "in_shared_pool",
     "logging_loop",

@@ -6,6 +6,7 @@ The file `noticed` appears if a function or its program gets past that point in 
 import atexit
 import logging
 import multiprocessing
+import os
 import subprocess
 import threading
 import time
@@ -16,6 +17,7 @@ from multiprocessing.shared_memory import SharedMemory
 from pathlib import Path
 
 FORK_SERVER = multiprocessing.get_context("forkserver")
+SPAWN = multiprocessing.get_context("spawn")
 
 
 @contextmanager
@@ -56,6 +58,18 @@ def process_pool():
     # The later tasks are too large for the pipe, so the queue's thread is blocked too.
     with ProcessPoolExecutor(1) as pool, never_left():
         list(pool.map(program, [b"x" * 2**20] * 3))
+
+
+def spawned_pool():
+    """Its workers keep the pipe of multiprocessing's resource tracker open."""
+    with ProcessPoolExecutor(1, SPAWN) as pool, never_left():
+        pool.submit(program).result()
+
+
+def pool_in_system_call():
+    """Unlike ``subprocess``, ``os.system`` also passes the tracker's pipe to the program."""
+    with SPAWN.Pool(1) as pool, never_left():
+        pool.map(os.system, ["echo $$ >> pids; sleep 600; touch noticed"])
 
 
 @cache

@@ -94,6 +94,8 @@ def _end_programs_after_exit(threads: Threads) -> None:
     if not programs:
         return
 
+    _skip_resource_trackers()
+
     # Start a helper that waits for the end of this pipe. We never close the writing end, so that
     # comes when this process is gone.
     exit_pipe, _open_until_exit = os.pipe()
@@ -111,6 +113,18 @@ def _end_programs_after_exit(threads: Threads) -> None:
     )
     for pipe in pipes:
         os.close(pipe)
+
+
+def _skip_resource_trackers() -> None:
+    """Keep the exit from waiting for the processes that free shared memory and semaphores.
+
+    Some versions of Python, such as 3.13.5, wait for such a tracker. The tracker waits for a pool's
+    workers and their programs, which end only after the exit. If Python doesn't know the tracker's
+    id, it doesn't wait, and the tracker still cleans up once the workers have ended.
+    """
+    for package in ("multiprocessing", "joblib.externals.loky.backend"):
+        with contextlib.suppress(*_MISSING_NAME):
+            sys.modules[f"{package}.resource_tracker"]._resource_tracker._pid = None
 
 
 def _duplicate_pipes_to(programs: list[psutil.Process]) -> list[int]:
