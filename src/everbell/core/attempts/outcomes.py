@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from everbell.core.attempts.error_reports import log_failure
 from everbell.domain.attempts.retries import Defaults, decide_retry
 from everbell.domain.errors import RefusedError, UserError
-from everbell.domain.job import Job
+from everbell.domain.job import US, Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import CUT_OFF
 from everbell.domain.pipelines.needs import NEEDS, reason_after_wait
@@ -31,6 +31,9 @@ log = logging.getLogger(__name__)
 
 OVERRUN_GRACE_S = 15.0
 """An executor is abandoned if it runs this much longer than its timeout and ``kill_grace``."""
+EXIT_WAIT_US = 5 * US
+"""How long the repeat of a function waits if a shutdown has given it up. Its thread and programs
+end only with the old process, and may hold a lock that the repeat needs."""
 
 
 def refused(message: str) -> Outcome:
@@ -71,7 +74,8 @@ def decide_after_attempt(
         only_waits = kind_of(job.definition.action).runs_elsewhere
         may_run_twice = may_repeat and job.definition.delivery == "at_least_once"
         if only_waits or may_run_twice:
-            return RetryDecision(state="cancelled", next_due_us=now_us)
+            wait_us = EXIT_WAIT_US if outcome.lingers else 0
+            return RetryDecision(state="cancelled", next_due_us=now_us + wait_us)
         outcome = Outcome(state="failed", error=CUT_OFF, retryable=False)
     decision = decide_retry(run, outcome, job.definition, defaults, now_us)
     if outcome.reason == NEEDS:
