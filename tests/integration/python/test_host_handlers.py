@@ -8,6 +8,7 @@ from fastapi import FastAPI
 
 from everbell import every
 from everbell.bootstrap import host_pause
+from everbell.core.attempts import stop_signals
 
 pytestmark = pytest.mark.slow
 
@@ -248,3 +249,68 @@ async def test_a_run_that_a_shutdown_handler_waits_for_can_fail(program):
         pass
 
     assert [(run.state, run.attempt) for run in runs] == [("failed", 1)]
+
+
+async def test_a_job_that_a_handler_breaks_is_repeated_if_the_handler_requests_a_run(
+    program, monkeypatch
+):
+    monkeypatch.setattr(host_pause, "BEFORE_HANDLERS_S", 0.1)
+    monkeypatch.setattr(stop_signals, "HANDLERS_S", 600, raising=False)
+    jobs = program()
+    is_running, is_closed, has_failed = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    @jobs.job
+    async def export():
+        if not is_running.is_set():
+            is_running.set()
+            await is_closed.wait()
+            has_failed.set()
+            raise ConnectionError("the pool is closed")
+
+    @jobs.job
+    async def flush():
+        pass
+
+    async def flush_and_close_pool():
+        await flush.run_now()
+        is_closed.set()
+        await has_failed.wait()
+        await asyncio.sleep(0.5)  # the node has time to store a failure
+
+    async with served(jobs, lambda: asyncio.sleep(0), flush_and_close_pool):
+        handle = await export.run_now()
+        await is_running.wait()
+    async with jobs.running():
+        run = await handle.wait()
+
+    assert run.state == "succeeded"
+    assert run.attempt == 2
+
+
+async def test_a_shutdown_handler_can_wait_for_a_running_job_that_fails(program, monkeypatch):
+    monkeypatch.setattr(host_pause, "BEFORE_HANDLERS_S", 0.1)
+    monkeypatch.setattr(stop_signals, "HANDLERS_S", 0.2, raising=False)
+    jobs = program()
+    is_running, is_closed = asyncio.Event(), asyncio.Event()
+    ended_runs = []
+
+    @jobs.job
+    async def export():
+        is_running.set()
+        await is_closed.wait()
+        raise ConnectionError("the pool is closed")
+
+    @jobs.job
+    async def flush():
+        pass
+
+    async def close_pool_and_wait():
+        await flush.run_now()
+        is_closed.set()
+        ended_runs.append(await handle.wait())
+
+    async with served(jobs, lambda: asyncio.sleep(0), close_pool_and_wait):
+        handle = await export.run_now()
+        await is_running.wait()
+
+    assert ended_runs[0].state == "failed"

@@ -68,12 +68,17 @@ async def perform(
 
     Without a check, nothing waits between this call and the executor.
     """
+    signals = worker.stop_signals
+    predates_handlers = signals is None or not signals.have_handlers_begun
+
     # 1. The check decides whether there is anything to do.
     checked = None
     if check is not None:
         request = replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
         checked = await with_lease(worker, request, _WithoutResult(worker.sink))
-        checked = await _cancelled_if_interrupted(worker, check, checked)
+        checked = await _cancelled_if_interrupted(
+            worker, check, checked, predates_handlers=predates_handlers
+        )
         if await _is_stopped(worker):
             return _with_usage_of(checked, Outcome(state="cancelled"))
         ended = _end_by_check(worker, check, checked)
@@ -89,32 +94,43 @@ async def perform(
         outcome = await with_lease(worker, work, worker.sink)
     else:
         outcome = await _call_expecting(worker, work, expect)
-    outcome = await _cancelled_if_interrupted(worker, work.action, outcome)
+    outcome = await _cancelled_if_interrupted(
+        worker, work.action, outcome, predates_handlers=predates_handlers
+    )
     # If the action has no CPU time, the usage of the check would look like the whole run's.
     if checked is None or outcome.cpu_ms is None:
         return outcome
     return _with_usage_of(checked, outcome)
 
 
-async def _cancelled_if_interrupted(worker: Worker, action: Action, outcome: Outcome) -> Outcome:
-    """Turn a failure into a cancellation if a shutdown may have caused it."""
-    if outcome.state != "failed" or worker.stop_signals is None:
+async def _cancelled_if_interrupted(
+    worker: Worker, action: Action, outcome: Outcome, *, predates_handlers: bool
+) -> Outcome:
+    """Turn a failure into a cancellation if a shutdown may have caused it.
+
+    ``predates_handlers``: the attempt began before the application's shutdown handlers.
+    """
+    signals = worker.stop_signals
+    if outcome.state != "failed" or signals is None:
         return outcome
-    if not await _was_interrupted(worker.stop_signals, action, outcome):
+    if not await _was_interrupted(signals, action, outcome, predates_handlers=predates_handlers):
         return outcome
     worker.on_interrupted()
     return replace(outcome, state="cancelled")
 
 
-async def _was_interrupted(signals: StopSignals, action: Action, failure: Outcome) -> bool:
+async def _was_interrupted(
+    signals: StopSignals, action: Action, failure: Outcome, *, predates_handlers: bool
+) -> bool:
     # The application that embeds this node is running its shutdown handlers. A function in the same
     # process may have raised only because a handler has closed something, such as a database pool.
     shares_process = isinstance(action, PythonAction) and action.mode != "subprocess"
-    if shares_process and isinstance(failure, Raised) and signals.is_host_closing:
+    raised_here = shares_process and isinstance(failure, Raised)
+    if raised_here and await signals.has_host_interrupted(predates_handlers=predates_handlers):
         return True
 
     # Otherwise, the job's process must have been terminated at about the time of a stop signal.
-    # `terminated_ago_s` is None if it has failed in another way.
+    # A broken pool counts as just terminated, whatever broke it. Other failures have None.
     if failure.terminated_ago_s is None:
         return False
     return await signals.have_interrupted(failure.terminated_ago_s)

@@ -19,6 +19,9 @@ BEFORE_S = 2.0
 of a job that was killed alone is delayed by this much."""
 AFTER_S = 5.0
 """How long after the stop signal a process may end: it may clean up first."""
+HANDLERS_S = 3.0
+"""How long after the start of shutdown handlers a failure may wait for their end. They start up to
+five seconds after the signal, and Docker kills the process after ten."""
 POLL_S = 0.05
 """Pause between checks for a stop signal."""
 
@@ -31,18 +34,30 @@ class StopSignals:
         self._times_s: list[float] = []
         self.starts_nothing = asyncio.Event()
         """The node or agent sets this when its shutdown lets no more attempts start."""
-        self._has_host_shutdown_begun = False
+        self._handlers_began_s: float | None = None
 
     def on_host_shutdown(self) -> None:
         """Record that the application around the node now runs its shutdown handlers."""
-        self._has_host_shutdown_begun = True
+        self._handlers_began_s = self._clock.monotonic()
 
     @property
-    def is_host_closing(self) -> bool:
-        """Whether a function may fail only because a shutdown handler has closed what it uses."""
-        # A handler that requests a run lets attempts start again. A failure must then count, or
-        # this node would repeat the run forever while the handler waits for it.
-        return self._has_host_shutdown_begun and self.starts_nothing.is_set()
+    def have_handlers_begun(self) -> bool:
+        """Whether the application around the node has begun its shutdown handlers."""
+        return self._handlers_began_s is not None
+
+    async def has_host_interrupted(self, *, predates_handlers: bool) -> bool:
+        """Return whether a function may have failed only on what a shutdown handler has closed."""
+        if self._handlers_began_s is None:
+            return False
+        # A handler that requests a run lets attempts start again. While they can, a failure must
+        # count, or this node would repeat the run forever while the handler waits for it. So an
+        # attempt that was already running waits until the handlers have ended. That wait is short,
+        # because a handler may be waiting for this very run.
+        if predates_handlers:
+            deadline_s = self._handlers_began_s + HANDLERS_S
+            while not self.starts_nothing.is_set() and self._clock.monotonic() < deadline_s:
+                await self._clock.sleep(POLL_S)
+        return self.starts_nothing.is_set()
 
     def on_signal(self) -> None:
         """Record a stop signal. A shutdown must follow."""
