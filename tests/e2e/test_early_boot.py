@@ -67,3 +67,32 @@ def test_other_failures_stay_final(everbell):
     assert everbell("start", uptime_s=601).returncode == 2
     assert everbell("start", is_service=False).returncode == 2
     assert everbell("start", refusal="EADDRINUSE").returncode == 2
+
+
+# A stand-in for rqlite prints these last lines of version 8.26, so the addresses are never used.
+@pytest.mark.parametrize(
+    ("last_line", "exit_code"),
+    [
+        ("listen tcp 10.9.9.9:7071: bind: cannot assign requested address", 7),
+        ("listen tcp: lookup vpn-host on 127.0.0.53:53: no such host", 7),
+        ("listen tcp 127.0.0.1:7071: bind: address already in use", 2),
+    ],
+)
+def test_a_late_cluster_address_is_tried_again_but_not_a_taken_one(tmp_path, last_line, exit_code):
+    rqlite = tmp_path / "rqlited"
+    rqlite.write_text(f"#!/bin/sh\necho '[rqlited] failed to listen: {last_line}' >&2\nexit 1\n")
+    rqlite.chmod(0o700)
+    address = f"127.0.0.1:{free_port()}"
+    (tmp_path / "everbell.toml").write_text(
+        f"server.port = {free_port()}\n[cluster]\nport = {free_port()}\n"
+        f"members = ['{address}']\naddress = '{address}'\nprogram = './rqlited'\n"
+    )
+    env = os.environ | {"NOTIFY_SOCKET": str(tmp_path / "notify")}
+    command = [sys.executable, "-c", START, "30", "", "start", "--init"]
+
+    failed = subprocess.run(
+        command, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=60, check=False
+    )
+
+    assert last_line in failed.stderr
+    assert failed.returncode == exit_code

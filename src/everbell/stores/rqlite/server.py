@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import errno
 import fcntl
 import logging
 import os
@@ -14,6 +15,7 @@ import signal
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
+from typing import NoReturn
 
 import msgspec
 
@@ -43,6 +45,8 @@ START_TRIES = 3
 """A starting node gives up if rqlite exits at once this many times in a row."""
 _PR_SET_PDEATHSIG = 1
 _REFUSED_FLAG = re.compile(rb"^flag provided but not defined: .*", re.MULTILINE)
+_MISSING_ADDRESS = re.compile(r"cannot assign requested address|: lookup ")
+"""Go's words for an address that this machine lacks, and for a name that it can't resolve."""
 
 
 class Server:
@@ -224,6 +228,17 @@ class Server:
             return file.read().decode(errors="replace").strip().split("\n")
         return [""]
 
+    def _raise_failed_start(self, last_line: str) -> NoReturn:
+        hint = f"check cluster.address, cluster.port and cluster.tls; see {self._log}"
+        if _REFUSED_FLAG.match(last_line.encode()):
+            hint = versions.INSTALL
+        error = ConfigError(f"rqlite doesn't start: {last_line}", hint=hint)
+        if _MISSING_ADDRESS.search(last_line):
+            # Early in a boot, a VPN may still bring the address. With this cause, the service
+            # exits so that systemd tries again (`cli/server/early_boot.py`).
+            raise error from OSError(errno.EADDRNOTAVAIL, self._settings.address)
+        raise error
+
     async def wait_for_leader(self, client: Client) -> None:
         """Return when more than half of the nodes are running, and this one has all data.
 
@@ -237,10 +252,7 @@ class Server:
             if await client.is_caught_up():
                 return
             if len(self._failures) == START_TRIES:
-                hint = f"check cluster.address, cluster.port and cluster.tls; see {self._log}"
-                if _REFUSED_FLAG.match(self._failures[-1].encode()):
-                    hint = versions.INSTALL
-                raise ConfigError(f"rqlite doesn't start: {self._failures[-1]}", hint=hint)
+                self._raise_failed_start(self._failures[-1])
             await self._clock.sleep(READY_S)
             if self._clock.monotonic() > warn_at_s:
                 refusals = [line for line in self.last_lines() if "x509" in line]
