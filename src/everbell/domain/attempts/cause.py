@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import pairwise
 
 SEARCHED_LINES = 10
 """An error further from the end may be one that the program survived.
@@ -31,6 +32,10 @@ _SUMMARY = re.compile(
     re.IGNORECASE,
 )
 """What tools print after the error: that they gave up, their version, details or advice."""
+_BARE_CLOSING = re.compile(r"([\w-]{1,30} ){1,2}(failed|with errors)[.!]?", re.IGNORECASE)
+"""A script's last words, such as "Backup failed". A longer line may be the real error, as in
+"Host key verification failed."."""
+_LABELLED = re.compile(r"(fatal|FATAL|ERROR): ")
 _RULE = re.compile(r"[-=_*#~ ]+")
 _TRACEBACK = "Traceback (most recent call last)"
 _FRAME = re.compile(r"\s++at \S")
@@ -62,7 +67,20 @@ def cause_line(lines: Sequence[str]) -> str:
     another line, and what precedes a traceback is older than its exception.
     """
     written = _without_statistics([line.rstrip() for line in lines if line.strip()])
-    return _last_error(written)
+    cause = _last_error(written)
+    return _error_above_closing(written, cause) or cause
+
+
+def _error_above_closing(written: list[str], cause: str) -> str:
+    """Return the labelled error right above a cause that only says "Backup failed"; "" = none."""
+    if not _BARE_CLOSING.fullmatch(cause):
+        return ""
+    lines_above = [above for above, line in pairwise(written) if line == cause]
+    if not lines_above:
+        return ""
+    above = lines_above[-1]
+    is_error = _LABELLED.match(above) and not _SUMMARY.search(above[:_SEARCHED_LENGTH])
+    return above if is_error else ""
 
 
 def _without_statistics(written: list[str]) -> list[str]:

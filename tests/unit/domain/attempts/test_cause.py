@@ -184,6 +184,20 @@ ERROR:root:the cache is cold
 $ an error of psql that the script survived
 psql:a.sql:1: ERROR:  relation "orders" already exists
 >upload failed
+$ a bare closing line
+>FATAL: disk quota exceeded on /backup
+Backup failed
+cleaning up
+$ a bare closing line of two words
+>ERROR: bucket not found
+Nightly sync failed!
+$ a bare closing line, long after an error
+ERROR: the cache is cold
+uploading
+>upload failed
+$ a closing line that says more
+ERROR: the cache is cold
+>Host key verification failed.
 $ the details of an error of psql
 >ERROR:  insert or update on table "orders" violates foreign key constraint "customer"
 DETAIL:  Key (customer)=(7) is not present in table "customers".
