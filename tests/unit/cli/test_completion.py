@@ -61,6 +61,8 @@ def test_bash_takes_the_script(bare_cli, tmp_path):
         (("job", "list", "-p", "o"), ["ops"]),
         (("credential", "revoke", "o"), []),
         (("sched",), ["schedule"]),
+        (("logs",), ["logs"]),
+        (("ps",), ["ps"]),
         (("--vers",), ["--version"]),
         (("create", "j"), ["job"]),
         (("run", "list", "--state", "fa"), ["failed"]),
@@ -111,15 +113,17 @@ def test_looking_leaves_nothing_behind_and_is_quick(cli):
     assert sorted(os.listdir()) == before
 
 
-@pytest.mark.parametrize("group", [(), ("job",), ("run",)])
-def test_the_commands_of_the_help_are_offered(bare_cli, capsys, monkeypatch, group):
+@pytest.mark.parametrize(
+    ("group", "shortcuts"), [((), ["logs", "ps"]), (("job",), []), (("run",), [])]
+)
+def test_the_commands_of_the_help_are_offered(bare_cli, capsys, monkeypatch, group, shortcuts):
     assert bare_cli(*group, "--help") == 0
     listed = re.findall(r"^  ([a-z][a-z-]*)  ", bare_cli.out, re.MULTILINE)
 
     commands = offered(capsys, monkeypatch, *group, "")
 
     assert listed
-    assert sorted(commands) == sorted(listed)
+    assert sorted(commands) == sorted(listed + shortcuts)
 
 
 def test_commands_are_offered_without_importing_them():
