@@ -463,6 +463,25 @@ async def test_a_subprocess_imports_asyncio_only_for_a_coroutine(
     assert sink.text("out") == f"{is_imported}\n"
 
 
+async def test_a_subprocess_runs_a_coroutine_beside_the_applications_signal_module(
+    tmp_path, monkeypatch
+):
+    (tmp_path / "signal.py").write_text("raise RuntimeError('this is not the standard module')")
+    (tmp_path / "plain_script.py").write_text("async def main(): print('done')")
+    monkeypatch.syspath_prepend(tmp_path)
+    executor = PythonExecutor(Settings(python=Python(allow=("plain_script",))), Functions())
+    action = PythonAction(function="plain_script:main", mode="subprocess")
+
+    try:
+        outcome, sink = await perform(executor, action)
+    finally:
+        await executor.close()
+        sys.modules.pop("plain_script", None)
+
+    assert outcome.state == "succeeded", outcome.error
+    assert sink.text("out") == "done\n"
+
+
 def test_an_annotation_may_be_any_text():
     def purge(context, days):
         pass
