@@ -1,6 +1,6 @@
 """The last check before an attempt starts: may this run still start here, and now?
 
-A node claims a slot half a second ahead, and keeps a retry during its whole backoff. Meanwhile, a
+A node claims a slot half a second ahead, and usually keeps a retry during its backoff. Meanwhile, a
 user may cancel the run, a hold may begin, or this node may lose the job's function.
 """
 

@@ -51,9 +51,9 @@ async def run_at(
 ) -> Run:
     """Queue a run for a time; one in the past means now.
 
-    ``plan`` is set if the request has an idempotency key. It holds the time and the random id of
-    the first request with that key, so a repeated request builds the same run key and queues
-    nothing.
+    The API passes a ``plan``, which holds the request's time and random id. With an idempotency
+    key, they are those of the first request with that key, so a repeated request builds the same
+    run key and queues nothing.
 
     Raises what ``runs.trigger`` does, ValidationError and LimitError.
     """
