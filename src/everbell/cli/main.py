@@ -280,25 +280,14 @@ def _similar_options(error: click.NoSuchOption, context: click.Context) -> list[
 
     Click compares the dashes too, and so takes ``--at`` for a misspelling of ``--then``.
     """
-    import difflib
+    from everbell.domain.spelling import similar_names
 
     options = {option.lstrip("-"): option for option in error.possibilities or ()}
     # For a job, only a typo counts: an option that merely looks similar would give a wrong job.
     takes_command = any(param.name == "command" for param in context.command.params)
     cutoff = 0.75 if takes_command else 0.6
-    typed = error.option_name.lstrip("-")
-    names = difflib.get_close_matches(typed, options, cutoff=cutoff)
-    return [options[name] for name in names if not _are_opposites(typed, name)]
-
-
-def _are_opposites(first: str, second: str) -> bool:
-    """Return whether two options differ only in a prefix that reverses their meaning."""
-    prefixes = (("no-", ""), ("en", "dis"), ("in", "ex"), ("min", "max"))
-    return any(
-        word.startswith(prefix) and other == opposite + word.removeprefix(prefix)
-        for word, other in ((first, second), (second, first))
-        for prefix, opposite in prefixes
-    )
+    names = similar_names(error.option_name.lstrip("-"), options, cutoff)
+    return [options[name] for name in names]
 
 
 def _usage_hint(error: click.UsageError, context: click.Context) -> str:

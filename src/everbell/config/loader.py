@@ -8,7 +8,6 @@ there if PGHOST and REDISHOST appear in its environment, and reports that it ign
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -30,6 +29,7 @@ from everbell.config.schema import Settings
 from everbell.config.secrets_home import SecretsHome
 from everbell.domain.errors import ConfigError
 from everbell.domain.job import Record
+from everbell.domain.spelling import similar_names
 
 RESERVED_ENV = frozenset(
     {
@@ -372,7 +372,7 @@ def _suggest(name: str) -> str:
     section, _, key = name.rpartition(".")
     fields = all_fields().values()
     section_keys = [field.key for field in fields if field.section == section]
-    similar_keys = difflib.get_close_matches(key, section_keys, n=1)
+    similar_keys = similar_names(key, section_keys)
     if similar_keys:
         return f"did you mean `{section}.{similar_keys[0]}`?"
     if meant := _field_called(key):
@@ -400,7 +400,7 @@ def _keys_of(section: str) -> str:
 
 def _closest(word: str, names: Iterable[str]) -> str:
     folded = {name.casefold(): name for name in names}
-    similar_names = difflib.get_close_matches(word.casefold(), folded, n=1)
-    if similar_names:
-        return f"did you mean `{folded[similar_names[0]]}`?"
+    similar = similar_names(word.casefold(), folded)
+    if similar:
+        return f"did you mean `{folded[similar[0]]}`?"
     return "`everbell config schema` lists all settings"

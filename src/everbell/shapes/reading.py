@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Mapping
 from typing import Any, Literal, TypeVar, get_args, get_origin
@@ -10,6 +9,7 @@ from typing import Any, Literal, TypeVar, get_args, get_origin
 import msgspec
 
 from everbell.domain.errors import FieldProblem, ValidationError, invalid_fields_text
+from everbell.domain.spelling import similar_names
 
 T = TypeVar("T", bound=msgspec.Struct)
 Key = int | str
@@ -119,7 +119,7 @@ def closest(name: str, known_names: list[str]) -> tuple[str, ...]:
     synonym = OTHER_WORDS.get(name.lower())
     if synonym is not None and synonym in known_names:
         return (synonym,)
-    return tuple(difflib.get_close_matches(name.lower()[:100], known_names, n=3, cutoff=0.6))
+    return tuple(similar_names(name.lower()[:100], known_names))
 
 
 def unknown_field(name: str, known_names: list[str], pointer: str) -> FieldProblem:

@@ -6,6 +6,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
+from everbell.shapes.reading import unknown_field
 from everbell.usecases.rights import people
 
 
@@ -147,3 +148,9 @@ def test_the_limit_on_people_says_that_removed_ones_count(cli, monkeypatch):
     assert cli("person", "remove", "ann", "--yes") == 0
 
     assert "still count" in hint_of(cli, "person", "invite", "bob", "--role", "viewer")
+
+
+def test_an_unknown_field_is_not_offered_its_opposite():
+    problem = unknown_field("disabled", ["name", "enabled"], "")
+
+    assert problem.hint == "known: name, enabled"
