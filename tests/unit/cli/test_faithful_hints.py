@@ -129,6 +129,7 @@ def test_a_typo_is_still_corrected(bare_cli, typed, meant):
         ("AEST", "Australia/Sydney or Australia/Brisbane"),
         ("Europe/Berln", "Europe/Berlin"),
         ("Europ/Berlin", "Europe/Berlin"),
+        ("Europe/Kiew", "Europe/Kiev"),
         ("Europe-Berlin", "Europe/Berlin"),
         ("Asia/Cairo", "Africa/Cairo"),
     ],

@@ -7,6 +7,7 @@ from difflib import SequenceMatcher
 
 _SIMILAR = 0.8
 """The lowest similarity of a typo. Just below it are "weekdays" and "weeks"."""
+_ABBREVIATION_LETTERS = 3
 
 
 def corrected(word: str, names: Iterable[str]) -> str:
@@ -20,5 +21,13 @@ def corrected(word: str, names: Iterable[str]) -> str:
 
 def _similarity(word: str, name: str) -> float:
     ratio = SequenceMatcher(None, word, name).ratio()
-    # In a short word such as "dyas", two swapped letters cost too much of the ratio.
-    return max(ratio, _SIMILAR) if sorted(word) == sorted(name) else ratio
+    # In a short word such as "dyas" or "kiew", one slip costs too much of the ratio.
+    is_one_slip = sorted(word) == sorted(name) or _has_one_wrong_letter(word, name)
+    return max(ratio, _SIMILAR) if is_one_slip else ratio
+
+
+def _has_one_wrong_letter(word: str, name: str) -> bool:
+    # With three letters, that makes another word: "sat" and "set", "mon" and "min".
+    if len(word) != len(name) or len(word) <= _ABBREVIATION_LETTERS:
+        return False
+    return sum(typed != right for typed, right in zip(word, name, strict=True)) == 1
