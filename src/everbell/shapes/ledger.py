@@ -10,6 +10,7 @@ from msgspec import Meta
 from everbell.domain.fields import BACKFILL_RUNS, FILE_FORMAT, PLAN_DAYS
 from everbell.domain.jobs.job_rules import UUID
 from everbell.shapes.forms import In, Out, Time, TimeIn
+from everbell.shapes.job_status import JobStatusOut
 from everbell.shapes.reading import Key
 from everbell.shapes.records import Owner, Reason, RunOut, Seconds, StallOut
 
@@ -125,6 +126,7 @@ class WhyOut(Out, frozen=True, kw_only=True):
     contains runs that were active then; ``version`` is the version of the definition at that time.
     ``wait``: what the run waits for, or what made it late; otherwise, the limit that another run of
     the job waits for. ``relevant_facts`` names policies and other runs only if they are the cause.
+    ``status``: the job's status now.
     """
 
     job_id: int
@@ -145,6 +147,7 @@ class WhyOut(Out, frozen=True, kw_only=True):
     beside: tuple[RunOut, ...]  # runs that were active at that time
     wait: WaitOut | None = None
     relevant_facts: tuple[str, ...] = ()
+    status: JobStatusOut | msgspec.UnsetType = msgspec.UNSET
 
 
 class BackfillIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):

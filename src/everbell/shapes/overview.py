@@ -65,6 +65,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     ``overdue``: jobs that should have started five minutes ago, and aren't held or parked.
     ``timezone``: that of jobs that are created without one. ``attention``: why enabled jobs need
     attention, for up to 100; ``failing`` lists these jobs, and ``stalled`` those with overdue work.
+    The jobs in ``failing``, ``parked`` and ``overdue`` include their ``status``.
     ``waiting``: the runs that wait for a limit, a node or their retry, in the queue or on a node.
     ``future_runs``: how many runs are requested for a later time; they aren't ``waiting``.
     ``lingering``: work that still runs, although its run has timed out or its job was deleted.

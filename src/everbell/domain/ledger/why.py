@@ -18,6 +18,7 @@ from typing import NamedTuple
 from everbell.domain.agents.agents import is_online, is_session_id
 from everbell.domain.job import US, Definition, Job, PythonAction
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
 from everbell.domain.machines.takers import is_live_worker, missing_roles
 from everbell.domain.pipelines.needs import has_waited
@@ -90,6 +91,12 @@ def state_text(state: str, *, has_started: bool = False) -> str:
         return state
     # A short run stays claimed while it runs, to save a write.
     return "running" if has_started else "waiting"
+
+
+def awaits_ping(run: Run, definition: Definition) -> bool:
+    """Return whether a run is "running" only because we wait for a job that runs elsewhere."""
+    is_open = run.state == "running" and not run.cancel_requested
+    return is_open and kind_of(definition.action).runs_elsewhere
 
 
 def reason_text(run: Run) -> str:
@@ -186,6 +193,15 @@ class Summary(NamedTuple):
         return state_text(self.state) + self.detail
 
 
+class _AwaitedPing(Summary):
+    """Programs know this run as "running", but people would think that the job has started."""
+
+    @property
+    def words(self) -> str:
+        """The whole sentence for people."""
+        return AWAITING_PING + self.detail
+
+
 def summarize(run: Run, definition: Definition, waits_for: Wait | None = None) -> Summary:
     """Return what happened to a run and why, based on the definition that it ran with.
 
@@ -201,6 +217,8 @@ def summarize(run: Run, definition: Definition, waits_for: Wait | None = None) -
     # code. We therefore also check that the job has a start URL.
     if run.trigger == "manual" and run.reason_parts.code == START_URL and definition.start_by_url:
         origin = ", started by its start URL"
+    if awaits_ping(run, definition):
+        return _AwaitedPing("running", origin)
     if run.state == "running" or (run.state == "claimed" and run.started_us):
         return Summary("running", f"{origin}{_lateness_text(run)}")
     because = f": {reason}" if reason and run.state != "succeeded" else ""

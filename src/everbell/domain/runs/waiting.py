@@ -110,6 +110,7 @@ class Delay(StrEnum):
     HELD = "held"
     NO_NODE = "no_node"
     LINGERING = "lingering"
+    PING = "ping"  # the job runs elsewhere, and its run counts as running until it reports
 
 
 class BlockedLane(Record, frozen=True):

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from everbell.core.results import last_runs_of
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import US, Job
 from everbell.domain.records import Credential, Hold
@@ -26,6 +27,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health, server
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.health.unreadable import unreadable_jobs
+from everbell.usecases.jobs import job_status
 from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
 from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.rights import credentials
@@ -69,7 +71,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     async def jobs(name: str, where: JobFilter) -> tuple[JobOut, ...]:
         page, total = await store.list_jobs(where, Page(limit=JOBS, max_bytes=PAGE_BYTES))
         totals[name] = total
-        return tuple(await views.jobs(services, actor, page))
+        return await _with_status(services, actor, page)
 
     async def runs(name: str, where: RunFilter) -> list[Run]:
         page = await store.list_runs(where, RUNS)
@@ -93,7 +95,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     unlisted = [
         job for job in await unreadable_jobs(store, project_ids) if job.id not in parked_ids
     ]
-    parked += tuple(await views.jobs(services, actor, unlisted[: JOBS - len(parked)]))
+    parked += await _with_status(services, actor, unlisted[: JOBS - len(parked)])
     totals["parked"] = max(totals["parked"], len(parked_ids) + len(unlisted))
 
     return StatusOut(
@@ -116,7 +118,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         failing=await jobs("failing", attention.where),
         attention=await views.stalls(services, attention.problems),
         parked=parked,
-        overdue=tuple(await views.jobs(services, actor, late[:JOBS])),
+        overdue=await _with_status(services, actor, late[:JOBS]),
         totals=totals,
         server_problems=tuple(
             ServerProblemOut(
@@ -127,6 +129,16 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         expiring_keys=tuple(map(views.credential, await expiring_keys(services, actor))),
         has_uncounted=attention.is_cut or len(late) >= SEARCHED,
         undone_slots=await _undone_slots(services, actor),
+    )
+
+
+async def _with_status(services: Services, actor: Actor, jobs: Sequence[Job]) -> tuple[JobOut, ...]:
+    last_runs = await last_runs_of(services.store, jobs, services.clock.now_us())
+    statuses = await job_status.of_jobs(services, jobs, last_runs)
+    shown_jobs = await views.jobs(services, actor, jobs, last=last_runs)
+    return tuple(
+        replace(shown, status=views.job_status(statuses[job.id], job))
+        for job, shown in zip(jobs, shown_jobs, strict=True)
     )
 
 

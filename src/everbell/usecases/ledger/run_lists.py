@@ -23,7 +23,7 @@ async def explained_runs(services: Services, runs: Sequence[Run]) -> list[RunOut
     for run, view in zip(runs, shown, strict=True):
         cause = causes.get(run.key)
         if cause is None or not cause.text:
-            cause = Explanation(view.why, code=waiting_code(run))
+            cause = Explanation(view.why, code=view.why_code or waiting_code(run))
         explained.append(with_explanation(view, cause))
     return explained
 

@@ -24,8 +24,10 @@ from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.cluster.programs import may_have_function, program_action, start_for_job
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job, PythonAction
+from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.ledger.why import (
     FEWER_CALLS,
+    awaits_ping,
     blocked_text,
     blocking_state,
     is_put_off,
@@ -85,6 +87,8 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
     """Return why a run is in its state."""
     now_us = services.clock.now_us()
     store = services.store
+    if awaits_ping(run, job.definition):
+        return Explanation(AWAITING_PING, code=Delay.PING)
     if run.cancel_requested or not is_unstarted(run):
         return Explanation(reason_text(run))
     if unreadable := await _unreadable_input_text(store, run):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.core.ledger import deleted_until_us
-from everbell.core.results import last_runs
+from everbell.core.results import last_runs_of
 from everbell.domain.job import Job
 from everbell.domain.run import Run
 from everbell.domain.times import DAY_US
@@ -15,8 +15,8 @@ from everbell.usecases.context import Actor, Services, require_on
 async def last_summary(services: Services, actor: Actor, job: Job) -> Run | None:
     """Return a job's last run if only its summary remains. Raises StoreError."""
     require_on(actor, "read", job)
-    last = await last_runs(services.store, [job.id], services.clock.now_us())
-    run, _ = last.get(job.id, (None, None))
+    last = await last_runs_of(services.store, [job], services.clock.now_us())
+    run = last[job.id].begun
     return run if run is not None and run.has_expired else None
 
 

@@ -1,0 +1,29 @@
+"""The public form of a job's status."""
+
+from everbell.shapes.forms import Out, Time
+
+
+class JobStatusOut(Out, frozen=True, kw_only=True):
+    """Whether a job is OK, what happened last, and what starts next.
+
+    ``state`` is the first that applies of ``quarantined``, ``parked``, ``disabled``, ``stalled``,
+    ``retrying`` and ``awaiting_ping``, or else the state of the last run; it is empty if no run is
+    known. ``cause``: why the job is stalled, or why its last run was lost or gave up. ``copy``: for
+    a job that runs on each machine, the name of its worst copy, which the fields up to ``last_at``
+    then describe.
+
+    ``next_kind`` is ``slot``, ``requested``, ``moved`` or ``retry``. The job only starts at
+    ``next_at`` if ``obstacle`` is empty; otherwise, that is ``quarantined``, ``parked``,
+    ``disabled``, ``held`` or ``stalled``. Later releases may add words to these three lists.
+    """
+
+    state: str
+    needs_attention: bool  # the job counts as a problem in the server's status, metrics and alerts
+    cause: str
+    failures: int  # how many runs have failed in a row
+    copy: str
+    last_at: Time | None  # when the last run started, or the last attempt of a waiting retry
+    is_held: bool  # a hold is active now; it may end before `next_at`
+    next_at: Time | None
+    next_kind: str
+    obstacle: str
