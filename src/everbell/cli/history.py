@@ -6,7 +6,7 @@ import click
 
 from everbell.cli.base import Command, job_argument, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
-from everbell.cli.jobs.job import show_changed_with_holds
+from everbell.cli.jobs.job import show_changed
 from everbell.cli.messages import confirm, for_terminal, say
 from everbell.cli.output import Column, local_time, note_rest, print_answer
 from everbell.domain.jobs.changes import difference
@@ -67,7 +67,7 @@ def restore(key: str, version: int, project: str | None, *, with_action: bool) -
     answer = api.call("jobs_restore", get_job(api, key, project)["id"], body=body)
     # A server of 1.4 sends no note about an action that stays, so the result names its parts.
     parts = "" if with_action else " (name, schedule and policies)"
-    show_changed_with_holds(api, answer, f"restored to version {version}{parts}")
+    show_changed(api, answer, f"restored to version {version}{parts}")
 
 
 @click.command("erase-actions", cls=Command)

@@ -13,7 +13,7 @@ from everbell.core.importing import local_zone
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import HoldJson, JobJson
+    from everbell.cli.responses import HoldJson, JobJson, JobStatusJson
 
 NOTES_MAX = 3
 """More notes would push the command's own output off the screen."""
@@ -67,15 +67,18 @@ def _read_holds(api: Api, **query: object) -> list[HoldJson]:
         return []
 
 
-def relevant_holds(api: Api, job: JobJson, all_holds: AllHolds | None = None) -> list[HoldJson]:
-    """Return the active holds of a job, and the planned ones that cover its next run."""
-    is_stopped = job.get("parked") or job.get("quarantined")
-    next_run = None if is_stopped else job["next_run"]
+def relevant_holds(
+    api: Api, job: JobJson, status: JobStatusJson, all_holds: AllHolds | None = None
+) -> list[HoldJson]:
+    """Return the active holds of a job, and the planned ones that stop its next start."""
+    stopped_at = status["next_at"] if status["obstacle"] == "held" else None
+    if not (status["is_held"] or stopped_at):
+        return []
     holds = all_holds.covering(job) if all_holds else holds_of(api, job)
     relevant = []
     for hold in holds:
         is_active = not hold.get("starts_at")
-        if is_active or (next_run and is_held_at([hold], next_run)):
+        if is_active or (stopped_at and is_held_at([hold], stopped_at)):
             relevant.append(hold)
     return relevant
 

@@ -20,6 +20,7 @@ from everbell.cli.base import (
 )
 from everbell.cli.cluster import stall_text
 from everbell.cli.connection import connect, get_job
+from everbell.cli.jobs.job_status import NEXT_KINDS, promised_start
 from everbell.cli.messages import (
     EXIT_FAILED,
     EXIT_OK,
@@ -51,6 +52,7 @@ from everbell.cli.values import (
     time_in,
 )
 from everbell.domain.fields import BACKFILL_RUNS
+from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import NEEDS
 
@@ -102,6 +104,8 @@ def why(key: str, project: str | None, at: str | None) -> None:
     opening = _OPENINGS.get(data["state"], "at {at}: ")
     if data["state"] == "claimed" and run and run["attempt"] > 1:
         opening = _OPENINGS["queued"]  # a retry waits on a node as it does in the queue
+    if run and run.get("why_code") == "ping":
+        opening = f"has been {AWAITING_PING} since {{at}}"
     failed_run = run if data["state"] == "failed" else None
     if failed_run and failed_run["reason"] == NEEDS and not failed_run["started_at"]:
         opening = "failed at {at}"  # it gave up waiting for other jobs, and never ran
@@ -120,8 +124,20 @@ def why(key: str, project: str | None, at: str | None) -> None:
             words = slot["words"].replace(blocked, "see above") if blocked else slot["words"]
             words = _for_people(words, zone)
             print_wrapped(f"{name:<6}  {short_time(slot['at'], zone)}  {words}", indent=0, hang=8)
+    if at is None:
+        _show_next_start(data)
     if data["hint"]:
         print_wrapped(as_typed(data["hint"]))
+
+
+def _show_next_start(data: WhyJson) -> None:
+    """Print the job's next start, if that isn't the slot which the line "after" has shown."""
+    status = data.get("status")  # a server before 1.12 has none
+    next_at = promised_start(status) if status else None
+    after_at = data["after"]["at"] if data["after"] else None
+    if status and next_at and next_at != after_at:
+        words = NEXT_KINDS.get(status["next_kind"], "scheduled")
+        print_wrapped(f"next    {short_time(next_at, data['timezone'])}  {words}", indent=0, hang=8)
 
 
 def _time_of_verdict(data: WhyJson, run: RunJson | None, zone: str) -> str:

@@ -90,7 +90,7 @@ def undelete(key: str | None, project: str | None) -> None:
         return
     api = connect(state(), changes=True)
     answer = api.call("jobs_undelete", key, query={"project": project})
-    show_changed(answer, "undeleted")
+    show_changed(api, answer, "undeleted")
     if state().form == "table":
         show_urls(answer["data"])
 

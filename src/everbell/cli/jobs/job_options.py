@@ -26,7 +26,7 @@ from everbell.cli.jobs.changed_fields import show_fields_of_version
 from everbell.cli.jobs.default_zone import note_default_zone
 from everbell.cli.jobs.full_paths import use_full_paths
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
-from everbell.cli.jobs.job import schedule_in_words, show_changed_with_holds, show_urls
+from everbell.cli.jobs.job import schedule_in_words, show_changed, show_urls
 from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place
 from everbell.cli.jobs.one_time_notes import (
     daily_schedule,
@@ -374,7 +374,7 @@ def _note_missing_program(api: Api, body: dict[str, Any], job: JobJson) -> None:
 
 
 def _show_created(api: Api, answer: Response[JobJson]) -> None:
-    show_changed_with_holds(api, answer, "created")
+    show_changed(api, answer, "created")
     if state().form != "table":
         return
     job = answer["data"]
@@ -439,7 +439,7 @@ def edit(
     schedule_note = _with_schedule(api, body, job["project_id"], job)
     changed = api.call("jobs_change", job["id"], body=body)
     url_options = ("new_ping_url", "external", "new_start_url", "start_url")
-    show_changed_with_holds(api, changed, "changed")
+    show_changed(api, changed, "changed")
     if state().form == "table":
         show_fields_of_version(api, changed["data"])
         if any(options[name] for name in url_options):

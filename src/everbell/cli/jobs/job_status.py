@@ -1,0 +1,111 @@
+"""Requests the status of jobs, and words it. The server decides; see ``domain.jobs.status``."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from everbell.cli.hold_notes import AllHolds, holds_of, is_held_at
+from everbell.cli.runs.future_runs import list_future
+from everbell.client.errors import BadRequest, ClientError, Invalid
+from everbell.domain.jobs.status_words import state_words
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.cli.responses import HoldJson, JobJson, JobStatusJson, Response
+
+NEXT_KINDS = {"requested": "a requested run", "moved": "a moved run", "retry": "a retry"}
+"""The words for a next start that isn't a slot of the schedule."""
+_STATES_WITHOUT_RESULT = frozenset({"stalled", "retrying", "awaiting_ping"})
+_OLD_FUTURE_RUNS = 1000
+
+
+def read_status(api: Api, job: JobJson, all_holds: AllHolds | None = None) -> JobStatusJson:
+    """Return the status of a job whose other fields the caller has read."""
+    try:
+        return api.call("jobs_get", job["id"], query={"include": "status"})["data"]["status"]
+    except ClientError:  # a server before 1.12, or a key that can only write
+        holds = all_holds.covering(job) if all_holds else holds_of(api, job)
+        return _status_from_fields(job, holds)
+
+
+def list_with_status(api: Api, query: dict[str, Any], limit: int) -> Response[list[JobJson]]:
+    """Return jobs with their status and holds; ``next_run`` also considers their future runs."""
+    answer = _list_with_details(api, query, limit)
+    for job in answer["data"]:
+        if job["enabled"] and job.get("future_run"):
+            times = filter(None, (job["next_run"], job["future_run"]))
+            job["next_run"] = min(times, key=datetime.fromisoformat)
+        if "status" not in job:
+            job["status"] = _status_from_fields(job, job.get("held_by", []))
+    return answer
+
+
+def _list_with_details(api: Api, query: dict[str, Any], limit: int) -> Response[list[JobJson]]:
+    # A server before 1.12 doesn't know `status`, and one before 1.3 none of the three.
+    for details in ("future_run,held_by,status", "future_run,held_by"):
+        try:
+            return api.pages("jobs_list", query | {"include": details}, limit)
+        except (BadRequest, Invalid):
+            continue
+    answer = api.pages("jobs_list", query, limit)
+    runs = list_future(api, {"project": query["project"]}, _OLD_FUTURE_RUNS)
+    soonest = {run["job_id"]: run["slot"] for run in reversed(runs)}
+    for job in answer["data"]:
+        job["future_run"] = soonest.get(job["id"])
+    return answer
+
+
+def _status_from_fields(job: JobJson, holds: list[HoldJson]) -> JobStatusJson:
+    """Return as much of a status as the fields of a server before 1.12 tell."""
+    stop = "" if job["enabled"] else "disabled"
+    if job.get("parked"):
+        stop = "parked"
+    if job.get("quarantined"):
+        stop = "quarantined"
+    next_run = job.get("next_run")
+    is_next_held = bool(next_run and is_held_at(holds, next_run))
+    failures = job.get("failures") or 0
+    return {
+        "state": stop or job.get("last_status") or "",
+        "needs_attention": job["enabled"] and bool(failures or stop),
+        "cause": "",
+        "failures": failures,
+        "copy": "",
+        "last_at": job.get("last_run"),
+        "is_held": any(not hold.get("starts_at") for hold in holds),
+        "next_at": next_run,
+        "next_kind": "slot" if next_run else "",
+        "obstacle": stop or ("held" if is_next_held else ""),
+    }
+
+
+def promised_start(status: JobStatusJson) -> str | None:
+    """Return when the job starts next; None = it doesn't, or something is in the way."""
+    return None if status["obstacle"] else status["next_at"]
+
+
+def status_cell(status: JobStatusJson) -> str:
+    """Return a status in a few words for a table, such as "on hold, failed 2 times"."""
+    words = state_words(status["state"], status["failures"])
+    if status["copy"] and status["needs_attention"]:
+        words += f" ({status['copy']})"
+    if status["state"] in {"quarantined", "parked", "disabled"}:
+        return words
+    if status["is_held"]:
+        has_news = status["needs_attention"] or status["state"] == "retrying"
+        return f"on hold, {words}" if has_news else "on hold"
+    if status["obstacle"] == "held":
+        return f"{words}, hold planned" if words else "hold planned"
+    return words
+
+
+def now_text(status: JobStatusJson) -> str:
+    """Return what the state of the last run and the time of the next don't say; "" = nothing."""
+    parts = []
+    if status["copy"] or status["cause"] or status["state"] in _STATES_WITHOUT_RESULT:
+        words = state_words(status["state"], status["failures"]) or "no run yet"
+        parts.append(": ".join(filter(None, (status["copy"], words, status["cause"]))))
+    if promised_start(status) and status["next_kind"] in NEXT_KINDS:
+        parts.append(f"next is {NEXT_KINDS[status['next_kind']]}")
+    return "; ".join(parts)
