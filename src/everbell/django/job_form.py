@@ -185,7 +185,7 @@ class JobForm(forms.ModelForm):
             slots = self._slots(preview)
         except (Invalid, ScheduleError) as error:  # such as a schedule of a later release
             return Explained(words, slots=None, warnings=(error.message,))
-        is_active = self.record.enabled and not is_stopped(self.record)
+        is_active = not is_stopped(self.record)
         return Explained(words, slots, preview.warnings, is_active)
 
     def _slots(self, preview: Preview) -> tuple[Slot, ...]:

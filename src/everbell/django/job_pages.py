@@ -40,7 +40,7 @@ from everbell.django.client import (
     runners,
 )
 from everbell.django.failed_work import Retried, retry_jobs
-from everbell.django.job_facts import argument_problem, next_run_of, task_of
+from everbell.django.job_facts import argument_problem, status_of, task_of
 from everbell.django.job_list import NOT_SKIPPED, JobList, as_model
 from everbell.django.models import Job
 from everbell.domain import start_advice
@@ -120,14 +120,11 @@ def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = Non
     )
 
 
-def _due_before(jobs: Iterable[Record], limit: datetime) -> set[int]:
-    """Return the ids of the jobs whose next planned run is before ``limit``."""
-    job_ids = set()
-    for job in jobs:
-        next_run = next_run_of(job)
-        if next_run is not None and next_run < limit:
-            job_ids.add(job.id)
-    return job_ids
+def _has_missed_runs(record: Record) -> bool:
+    """Return whether a hold has kept a job from a start whose time has passed."""
+    status = status_of(record)
+    is_due = status.next_at is not None and status.next_at < conf.local_now()
+    return is_due and status.obstacle == "held"
 
 
 class ShownRun(NamedTuple):
@@ -203,7 +200,7 @@ class JobPages(admin.ModelAdmin):
     def get_object(self, request: HttpRequest, object_id: str, _: Any = None) -> Job | None:
         """Return a job of this project by its id."""
         try:
-            record = request.everbell.jobs.get(int(object_id))
+            record = request.everbell.jobs.get(int(object_id), include=["status"])
         except (ValueError, NotFound):
             return None
         if record.project != conf.named().project or isinstance(record.action, NotifyAction):
@@ -407,10 +404,10 @@ class JobPages(admin.ModelAdmin):
         jobs = self._chosen(request)
         missed = request.POST.get("missed")
         if missed not in CHOICES:
-            records = [job.record for job in jobs] or list_jobs(client)
+            records = [job.record for job in jobs] or list_jobs(client, ["status"])
             context = {
                 "choices": CHOICES,
-                "late": len(_due_before(records, conf.local_now())),
+                "late": sum(map(_has_missed_runs, records)),
                 "is_missing": request.method == "POST",
                 "back": self._back(jobs),
             }

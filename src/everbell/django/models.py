@@ -22,14 +22,12 @@ class Job(models.Model):
     """A job in Django's admin, which needs a model for its links and permissions.
 
     It has no table: ``job_list`` fills it from Everbell's ``record``. ``app`` is the name of the
-    application that declares it; ``is_held``: it has its own hold; ``before``: the jobs that start
-    it when they end.
+    application that declares it; ``before``: the jobs that start it when they end.
     """
 
     name = models.CharField(max_length=200)
     record: Record
     app: str
-    is_held: bool
     before: list[Job]
 
     objects = NoRows()
