@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from markupsafe import Markup
 from starlette.responses import HTMLResponse, Response
 
-from everbell.domain.ledger.why import state_text
+from everbell.domain.jobs.status_words import AWAITING_PING
+from everbell.domain.ledger.why import awaits_ping, state_text
 from everbell.domain.times import iso, time_text
 from everbell.ports.store import JobFilter
 from everbell.usecases import holds
@@ -101,10 +102,12 @@ def _environment() -> Environment:
         "span": words.span,
     }
     environment.globals |= {
+        "awaits_ping": awaits_ping,
         "count": words.count,
         "managed": navigation.managed,
         "schedule_words": words.schedule_words,
         "state_text": state_text,
+        "AWAITING_PING": AWAITING_PING,
         "SIGNS": strips.SIGNS,
         "WORDS": strips.WORDS,
         "THEMES": THEMES,

@@ -31,6 +31,8 @@ NEAR = 5
 LINKED = 12
 """How many signs get a tooltip and a link, the worst and newest first. It keeps pages small."""
 WHY_LENGTH = 120
+LINE_PLACES = (24, 4)
+"""How many past and coming slots ``line`` draws."""
 
 SIGNS: dict[Mark, str] = {
     "ran": "r",

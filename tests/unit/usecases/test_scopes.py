@@ -14,7 +14,7 @@ from everbell.usecases.context import Actor
 NEEDS = {
     "read": """holds.list_all jobs.get jobs.list_all limits.get limits.list_all nodes.survey
         projects.get projects.list_all runs.get runs.list_all secrets.get secrets.list_all
-        expired.last_summary
+        timeline.by_slot_of_jobs timeline.recorded_if_few overview.last_lines
         simulate.simulate verify.verify ledger.count ledger.search nodes.names outlook.herd
         outlook.outlook overview.group_sizes overview.passed overview.running overview.stalled
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check

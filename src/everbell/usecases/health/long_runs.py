@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from everbell.core.health.durations import of_successes
+from everbell.core.results import recent_results_of_jobs
 from everbell.domain.health import long_run
 from everbell.domain.health.long_run import SHORTEST_S, LongRun, is_long, usual_s
 from everbell.domain.job import US
@@ -17,7 +18,7 @@ PAGE = 200
 PAGES = 5
 """Only the newest ``PAGE * PAGES`` running runs are read."""
 JUDGED = 50
-"""Maximum active runs that are checked, oldest first; each needs two queries."""
+"""Maximum active runs that are checked, oldest first; each long one needs a query."""
 HISTORY = long_run.HISTORY
 MAX_BLOCKED = 1000
 _WAITS = frozenset({"overlap", "queue", "queue_full"})
@@ -31,8 +32,10 @@ async def long_runs(
     ``node``: only runs of this node (an id).
     """
     slow_runs = []
-    for run in await _active(store, now_us, project_ids, node):
-        durations = await recent_durations(store, run)
+    active = await _active(store, now_us, project_ids, node)
+    durations_by_job = await durations_of_jobs(store, {run.key.job_id for run in active}, now_us)
+    for run in active:
+        durations = durations_by_job[run.key.job_id]
         running_s = (now_us - (run.started_us or now_us)) / US
         if is_long(running_s, durations):
             blocked = await _blocked(store, run)
@@ -71,6 +74,24 @@ async def _active(
 async def recent_durations(store: Store, run: Run) -> list[float]:
     """Return the durations of the job's last successful runs in seconds."""
     return await of_successes(store, run)
+
+
+async def durations_of_jobs(
+    store: Store, job_ids: Collection[int], now_us: int
+) -> dict[int, list[float]]:
+    """Return the ``recent_durations`` of each job by its id, with the queries of one job."""
+    if not job_ids:
+        return {}
+    where = RunFilter(states=("succeeded",), future=False, now_us=now_us)
+    successes = await recent_results_of_jobs(store, job_ids, where, HISTORY)
+    return {
+        job_id: [
+            (run.finished_us - run.started_us) / US
+            for run in runs
+            if run.started_us is not None and run.finished_us is not None
+        ]
+        for job_id, runs in successes.items()
+    }
 
 
 async def _blocked(store: Store, run: Run) -> int:

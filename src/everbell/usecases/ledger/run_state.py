@@ -14,9 +14,11 @@ claimed or running, and between its attempts.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from everbell.core.batching import batching, together
 from everbell.core.batching.store import SHARED_READS
 from everbell.core.projects import read_hint_project
 from everbell.core.waiting import full_limit, has_full_shared_limit, lingering_text
@@ -60,7 +62,8 @@ NAMED_MAX = 3
 PERMITS_READ = 10
 """We read this many runs more than a job's ``max_running``, because some may not be in the way."""
 JOBS_MAX = 200
-"""For how many jobs of a list the causes are looked up. Each job can take a query."""
+"""For how many jobs of a list the causes are looked up."""
+_READ_ONCE = SHARED_READS | {"list_projects"}
 
 
 class Explanation(NamedTuple):
@@ -120,22 +123,23 @@ async def _unreadable_input_text(store: Store, run: Run) -> str:
 
 
 class _ReadOnce:
-    """Wraps a store, and repeats the first answers of the reads in ``SHARED_READS``."""
+    """Wraps a store, and repeats the first answers of the reads in ``_READ_ONCE``."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._answers: dict[tuple[Any, ...], Any] = {}
+        self._answers: dict[tuple[Any, ...], asyncio.Task[Any]] = {}
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._store, name)
-        if name not in SHARED_READS:
+        if name not in _READ_ONCE:
             return method
 
         async def read(*arguments: Any) -> Any:
             key = (name, *arguments)
             if key not in self._answers:
-                self._answers[key] = await method(*arguments)
-            return self._answers[key]
+                # Keep the task, so that callers who arrive before its answer share it too.
+                self._answers[key] = asyncio.create_task(method(*arguments))
+            return await self._answers[key]
 
         return read
 
@@ -144,7 +148,7 @@ class DueRuns:
     """Explains many runs that are due and haven't started; use one object per request."""
 
     def __init__(self, services: Services) -> None:
-        self._store: Store = _ReadOnce(services.store)
+        self._store: Store = _ReadOnce(batching(services.store))
         self._now_us = services.clock.now_us()
         self._causes: dict[tuple[Any, ...], Explanation] = {}
 
@@ -155,12 +159,24 @@ class DueRuns:
 
     async def explain(self, run: Run, job: Job) -> Explanation:
         """Return what one of these runs waits for, as ``explain_state`` does."""
-        # Runs that agree in all of this wait for the same thing.
-        rules = (run.attempt > 1, retries(run), ignores_stop(run), _may_be_test(run, job))
-        kind = (job.id, run.node, *rules)
+        kind = _kind_of_wait(run, job)
         if kind not in self._causes:
             self._causes[kind] = await _obstacle(self._store, run, job, self._now_us)
         return _with_time_of_retry(run, _or_stored(run, job, self._causes[kind], self._now_us))
+
+    async def explain_all(
+        self, runs: Sequence[Run], jobs: Mapping[int, Job]
+    ) -> dict[RunKey, Explanation]:
+        """Return ``explain`` of each run. Their ``jobs``, given by id, share the queries."""
+        examples = {_kind_of_wait(run, jobs[run.key.job_id]): run for run in runs}
+        await together(self.explain(run, jobs[run.key.job_id]) for run in examples.values())
+        return {run.key: await self.explain(run, jobs[run.key.job_id]) for run in runs}
+
+
+def _kind_of_wait(run: Run, job: Job) -> tuple[Any, ...]:
+    """Return a key that is equal for the runs that wait for the same thing."""
+    rules = (run.attempt > 1, retries(run), ignores_stop(run), _may_be_test(run, job))
+    return (job.id, run.node, *rules)
 
 
 async def causes_of_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey, str]:
@@ -180,15 +196,12 @@ async def explain_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey,
         waiting += later_retries
     job_ids = list(dict.fromkeys(run.key.job_id for run in waiting))[:JOBS_MAX]
     jobs = {job.id: job for job in await services.store.get_jobs(job_ids)} if job_ids else {}
-    causes = {}
+    waiting = [run for run in waiting if run.key.job_id in jobs]
+
+    causes = await due_runs.explain_all([run for run in waiting if due_runs.includes(run)], jobs)
     for run in waiting:
-        job = jobs.get(run.key.job_id)
-        if job is None:
-            continue
-        if due_runs.includes(run):
-            causes[run.key] = await due_runs.explain(run, job)
-        else:
-            text = _retry_text(run, job, holds)
+        if run.key not in causes:
+            text = _retry_text(run, jobs[run.key.job_id], holds)
             causes[run.key] = Explanation(text, code=next_attempt_code(run))
     return causes
 

@@ -5,19 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.core.ledger import deleted_until_us
-from everbell.core.results import last_runs_of
 from everbell.domain.job import Job
-from everbell.domain.run import Run
 from everbell.domain.times import DAY_US
-from everbell.usecases.context import Actor, Services, require_on
-
-
-async def last_summary(services: Services, actor: Actor, job: Job) -> Run | None:
-    """Return a job's last run if only its summary remains. Raises StoreError."""
-    require_on(actor, "read", job)
-    last = await last_runs_of(services.store, [job], services.clock.now_us())
-    run = last[job.id].begun
-    return run if run is not None and run.has_expired else None
+from everbell.usecases.context import Services
 
 
 async def known_days(services: Services, jobs: Sequence[Job]) -> dict[int, float]:

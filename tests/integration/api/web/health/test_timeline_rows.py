@@ -84,10 +84,11 @@ async def test_the_ledger_is_read_only_for_the_jobs_with_a_row(world, admin):
     await add_jobs(world, "backup", "@every 24h")
     await add_jobs(world, "poll", "@every 1m")
 
-    with patch.object(overview, "job_row", wraps=overview.job_row) as job_row:
+    with patch.object(overview, "job_rows", wraps=overview.job_rows) as job_rows:
         await admin.open()
 
-    assert job_row.call_count == overview.NEXT
+    _, _, read_jobs, *_ = job_rows.call_args.args
+    assert len(read_jobs) == overview.NEXT
 
 
 @pytest.mark.parametrize(
