@@ -137,6 +137,18 @@ def add_reminders(url, count):
         connection.execute("ANALYZE runs")
 
 
+def analyze(connection):
+    connection.execute("ANALYZE")
+
+
+def analyze_as_empty(connection):
+    """Store what ANALYZE stores for a new partition, and for a table whose rows were deleted."""
+    connection.execute(
+        "UPDATE pg_class SET reltuples = 0, relpages = (relkind = 'i' OR NOT relispartition)::int"
+        " WHERE relnamespace = 'everbell'::regnamespace AND relkind IN ('r', 'i')"
+    )
+
+
 def _numbers(count):
     """Return a table whose column ``n`` counts from 0."""
     return f"""(

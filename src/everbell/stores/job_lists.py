@@ -59,14 +59,25 @@ def job_terms(where: JobFilter, parameters: Parameters) -> list[str]:
         # The second part allows the partial index of copies.
         ("copy_of = {} AND copy_of <> 0", where.copy_of or None),
         ("run_on = {}", where.run_on),
-        ("id IN (SELECT l.job_id FROM job_limits l WHERE l.name = {})", where.limit),
+        (_is_among("SELECT l.job_id FROM job_limits l WHERE l.name = {}", dialect), where.limit),
         (conditions.last_state(dialect) + " = {}", where.last_state),
     ):
         if value is not None:
             terms.append(term.format(parameters.add(value)))
     if where.may_owe_each_slot:
         terms.append(_may_owe_each_slot())
-    return terms + _indexed_terms(where)
+    if dialect.is_sqlite:  # PostgreSQL adds these to its conditions on `definitions`
+        for term in text_terms(where):
+            terms.append(f"jobs.id IN (SELECT job_id FROM definitions WHERE {term})")
+    return terms + _indexed_terms(where, dialect)
+
+
+def _is_among(ids_query: str, dialect: Dialect) -> str:
+    """Return the condition that a query returns a job's id."""
+    if dialect.is_sqlite:
+        return f"jobs.id IN ({ids_query})"
+    # With IN, PostgreSQL may repeat the query for each job if it takes the tables for empty.
+    return f"jobs.id = ANY (ARRAY({ids_query}))"
 
 
 def _may_owe_each_slot() -> str:
@@ -101,31 +112,41 @@ def _may_owe_each_slot() -> str:
     )"""
 
 
+def text_terms(where: JobFilter) -> list[str]:
+    """Return the conditions of a filter that search the text in the table ``definitions``."""
+    # Searching the text is several times faster than parsing each definition as JSON.
+    terms = {
+        # The index `definitions_then` has this condition, so a change needs a migration.
+        """definition LIKE '%"then":[{%'""": where.with_followers,
+        # Two fields of a Python action. `of` names the job for which a program has added this
+        # schedule at run time, and `retired` says why the program no longer has the function.
+        _has_text("of"): where.with_parent,
+        _has_text("retired"): where.retired,
+        """definition LIKE '%"exclude":["%'""": where.with_exclusions,
+    }
+    return [term for term, is_wanted in terms.items() if is_wanted]
+
+
 def _has_text(field: str) -> str:
     """Return the condition that a definition has a field of this name whose text isn't empty."""
     without_empty = f"""replace(definition, '"{field}":""', '')"""
-    return f"""jobs.id IN (
-        SELECT job_id FROM definitions WHERE {without_empty} LIKE '%"{field}":"%'
-    )"""
+    return f"""{without_empty} LIKE '%"{field}":"%'"""
 
 
-def _indexed_terms(where: JobFilter) -> list[str]:
+def _indexed_terms(where: JobFilter, dialect: Dialect) -> list[str]:
     """Return the conditions that have a partial index, which a parameter would make unusable."""
     # The first condition allows the index of active runs, and `|| ''` keeps the second from
     # replacing it.
     running = (
         f"SELECT job_id FROM runs WHERE state IN {rows.ACTIVE_STATES} AND state || '' = 'running'"
     )
-    # Searching the text is several times faster than parsing each definition as JSON.
-    # The index `definitions_then` has this condition, so a change needs a migration.
-    chained = """SELECT job_id FROM definitions WHERE definition LIKE '%"then":[{%'"""
-    excluding = """SELECT job_id FROM definitions WHERE definition LIKE '%"exclude":["%'"""
     is_failing = "failures > 0"
     if where.also_failing:
-        is_failing = (
-            "jobs.id IN (SELECT id FROM jobs WHERE failures > 0"
-            f" UNION SELECT id FROM jobs WHERE id IN ({rows.id_list(where.also_failing)}))"
+        failing = (
+            "SELECT id FROM jobs WHERE failures > 0"
+            f" UNION SELECT id FROM jobs WHERE id IN ({rows.id_list(where.also_failing)})"
         )
+        is_failing = _is_among(failing, dialect)
 
     # Each condition, with whether the filter asks for it.
     terms = {
@@ -139,13 +160,7 @@ def _indexed_terms(where: JobFilter) -> list[str]:
         # A job with `run_on` set to `each` or `each LABEL`, or its copy for one machine.
         "run_on <> '' AND (copy_of <> 0 OR run_on || ' ' LIKE 'each %')": where.on_each,
         "copy_of = 0": where.without_copies,
-        f"jobs.id IN ({chained})": where.with_followers,
-        # Two fields of a Python action. `of` names the job for which a program has added this
-        # schedule at run time, and `retired` says why the program no longer has the function.
-        _has_text("of"): where.with_parent,
-        _has_text("retired"): where.retired,
-        f"jobs.id IN ({excluding})": where.with_exclusions,
-        f"jobs.id IN ({running})": where.running,
+        _is_among(running, dialect): where.running,
         f"NOT ({conditions.MAY_START})": where.held,
         f"({conditions.MAY_START})": where.without_held,
     }

@@ -16,7 +16,17 @@ from everbell.ports.bulk import AttemptKey
 from everbell.ports.health import PendingReport, Trouble
 from everbell.ports.store import RunFilter
 from support.contracts.history import chunk
-from support.contracts.making import NOW, SEC, add_job, claimed, decision, end, new_run, unclaimed
+from support.contracts.making import (
+    NOW,
+    SEC,
+    add_job,
+    claimed,
+    decision,
+    end,
+    hold,
+    new_run,
+    unclaimed,
+)
 
 KEYS = ("", "7", "é'\"")
 VALUES = (b"", b"\x00\xff", b"text")
@@ -46,6 +56,15 @@ async def jobs_with_runs(store):
         "n1", [decision(many, unclaimed_slots=unclaimed_slots, next_us=NOW + 99 * SEC)], NOW
     )
     return [mixed, many, await add_job(store, "none")]
+
+
+async def failed_attempts(store, job, count):
+    """Return a new run of the job, whose attempts have failed so often. Its node has the retry."""
+    run = await claimed(store, job)
+    for _ in range(count):
+        [finished] = await store.finish([end(run, state="failed", next_due_us=NOW + SEC)], NOW)
+        run = finished.run
+    return run
 
 
 class BulkContract:
@@ -82,6 +101,48 @@ class BulkContract:
         await assert_same_answers(store, lambda asked, case: asked.slot_runs(case), slots)
         with pytest.raises(NotFoundError):
             await batching(store).get_run(RunKey(NOW, 99))
+
+    async def test_attempts_of_runs_are_in_order(self, store):
+        job = await add_job(store)
+        retried = await failed_attempts(store, job, 2)
+        fresh = await claimed(store, job)
+        keys = [retried.key, fresh.key, retried.key, RunKey(NOW, 99)]
+
+        by_run = await store.attempts_of_runs(keys)
+
+        assert list(by_run) == [retried.key]
+        assert [attempt.attempt for attempt in by_run[retried.key]] == [1, 2]
+
+    async def test_merged_attempts(self, store):
+        job = await add_job(store)
+        keys = [(await failed_attempts(store, job, count)).key for count in (2, 0, 1)]
+
+        await assert_same_answers(store, lambda asked, key: asked.attempts(key), keys * 2)
+
+    async def test_merged_last_releases(self, store):
+        released = await add_job(store, "released")
+        other = await add_job(store, "other")
+        stored = await store.add_hold(hold("job", released.id))
+        await store.release(stored.id, "skip", NOW + SEC)
+        cases = product((released.id, other.id, released.id), (NOW, NOW + SEC))
+
+        await assert_same_answers(store, lambda asked, case: asked.last_release_us(*case), cases)
+
+    async def test_runs_with_a_permit_are_the_active_ones_and_queued_retries(self, store):
+        job = await add_job(store)
+        idle = await add_job(store, "idle")
+        retry = await failed_attempts(store, job, 1)
+        await store.hand_back([retry], NOW)
+        active = await claimed(store, job)
+        await store.finish([end(await claimed(store, job))], NOW)
+        await store.enqueue(new_run(job), NOW)
+        where = RunFilter().only_with_permit()
+
+        runs = await store.runs_of_jobs({job.id: None, idle.id: None}, where, 10)
+
+        assert [run.key for run in runs[job.id]] == [active.key, retry.key]
+        assert [run.state for run in runs[job.id]] == ["claimed", "queued"]
+        assert runs[idle.id] == []
 
     async def test_recalled_values(self, store):
         for scope, number in product("ab", range(3)):

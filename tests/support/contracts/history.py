@@ -36,6 +36,13 @@ def chunk(key: RunKey, offset: int, data: bytes, attempt: int = 1) -> OutputChun
     )
 
 
+async def suspects(store: Store, now_us: int, before_us: int) -> list[int]:
+    """Return all suspects, and check that a search among given jobs finds the same ones."""
+    found = await store.suspects(now_us, before_us, 10)
+    assert await store.suspects(now_us, before_us, 10, job_ids=tuple(range(1, 10))) == found
+    return found
+
+
 class HistoryContract:
     """``append_output``, ``read_output``, ``list_runs``, ``last_runs``, ``purge``."""
 
@@ -56,8 +63,8 @@ class HistoryContract:
         job, later = await add_job(store), NOW + 30 * SEC
         made = decision(job, next_us=later + SEC, unclaimed_slots=(unclaimed(NOW, *row),))
         await store.decide("n1", [made], later)
-        assert await store.suspects(later, later, 10) == [job.id] * is_suspect
-        assert await store.suspects(NOW - 1, NOW - 1, 10) == []
+        assert await suspects(store, later, later) == [job.id] * is_suspect
+        assert await suspects(store, NOW - 1, NOW - 1) == []
 
     async def test_three_interruptions_make_a_fresh_attempt_a_suspect(self, store: Store) -> None:
         job = await add_job(store)
@@ -67,11 +74,11 @@ class HistoryContract:
         for _ in range(2):
             [answer] = await store.finish([end(run, state="cancelled", next_due_us=later)], later)
             run = answer.run
-            assert await store.suspects(later, NOW, 10) == []
+            assert await suspects(store, later, NOW) == []
         await store.finish([end(run, state="cancelled", next_due_us=later)], later)
 
-        assert await store.suspects(later, NOW, 10) == [job.id]
-        assert await store.suspects(later, NOW - 1, 10) == []
+        assert await suspects(store, later, NOW) == [job.id]
+        assert await suspects(store, later, NOW - 1) == []
 
     async def test_a_later_success_clears_a_suspect(self, store: Store) -> None:
         job = await add_job(store)
@@ -79,40 +86,67 @@ class HistoryContract:
             "n1", [decision(job, unclaimed_slots=(unclaimed(NOW - SEC, "missed"),))], NOW
         )
         run = await claimed(store, await store.get_job(job.id))
-        assert await store.suspects(NOW, NOW - 1, 10) == [job.id]
+        assert await suspects(store, run.key.slot_us, NOW - 1) == [job.id]
         await store.finish([end(run)], NOW)
-        assert await store.suspects(NOW, NOW - 1, 10) == []
+        assert await suspects(store, run.key.slot_us, NOW - 1) == []
 
     async def test_suspects_are_listed_in_pages_except_held_jobs(self, store: Store) -> None:
         a, b, held = [await add_job(store, name) for name in ("a", "b", "held")]
         await store.add_hold(hold("job", held.id))
-        assert await store.suspects(NOW, NOW, 10) == [a.id, b.id]
+        assert await suspects(store, NOW, NOW) == [a.id, b.id]
         assert await store.suspects(NOW, NOW, 1, project_ids=(1,)) == [a.id]
         assert await store.suspects(NOW, NOW, 10, after=a.id) == [b.id]
         assert await store.suspects(NOW, NOW, 10, project_ids=()) == []
         failing = JobFilter(failing=True, also_failing=(b.id,), order="attention")
         assert await store.list_jobs(failing, Page()) == ([b], 1)
 
+    async def test_suspects_among_given_jobs_leave_out_the_others(self, store: Store) -> None:
+        a, _, c = [await add_job(store, name) for name in ("a", "b", "c")]
+        given = (c.id, a.id, c.id, 99)
+
+        assert await store.suspects(NOW, NOW, 10, job_ids=given) == [a.id, c.id]
+        assert await store.suspects(NOW, NOW, 1, job_ids=given) == [a.id]
+        assert await store.suspects(NOW, NOW, 10, job_ids=given, after=a.id) == [c.id]
+        assert await store.suspects(NOW, NOW, 10, job_ids=given, project_ids=(2,)) == []
+        assert await store.suspects(NOW, NOW, 10, job_ids=()) == []
+
+    async def test_a_failure_that_is_not_counted_leaves_a_suspect(self, store: Store) -> None:
+        job = await add_job(store)
+        missed = decision(job, unclaimed_slots=(unclaimed(NOW - SEC, "missed"),))
+        await store.decide("n1", [missed], NOW)
+
+        await store.finish([end(await claimed(store, job), state="failed")], NOW)
+
+        assert await suspects(store, NOW + 60 * SEC, NOW) == [job.id]
+
+    async def test_a_run_that_is_active_for_long_makes_a_suspect(self, store: Store) -> None:
+        job = await add_job(store)
+
+        await claimed(store, job)
+
+        assert await suspects(store, NOW + SEC, NOW) == [job.id]
+        assert await suspects(store, NOW + SEC, NOW - 1) == []
+
     async def test_a_job_for_each_machine_is_a_suspect_without_a_copy(self, store: Store) -> None:
         plain = await add_job(store)
         each = replace(new_job("each"), next_slot_us=None, project_id=plain.project_id)
         each = replace(each, definition=replace(each.definition, run_on="each role=db"))
         [stored] = await store.add_jobs([each], NOW)
-        assert await store.suspects(0, 0, 10) == [stored.id]
+        assert await suspects(store, 0, 0) == [stored.id]
         copy = replace(new_job("each@a"), project_id=plain.project_id, copy_of=stored.id)
         await store.add_jobs([copy], NOW)
-        assert await store.suspects(0, 0, 10) == []
+        assert await suspects(store, 0, 0) == []
 
     async def test_a_remembered_suspect_stays_until_it_is_forgotten(self, store: Store) -> None:
         job = await add_job(store)
         for job_id in (job.id, job.id + 1):
             await store.remember(ATTENTION, str(job_id), b"a", NOW)
-        assert await store.suspects(0, 0, 10) == [job.id]
+        assert await suspects(store, 0, 0) == [job.id]
         assert not await store.revise(ATTENTION, str(job.id), NOW, old=b"other", new=None)
         assert await store.revise(ATTENTION, str(job.id), NOW + 1, old=b"a", new=b"b")
         assert await store.recall([ATTENTION], NOW + 1) == [(ATTENTION, str(job.id), b"b")]
         assert await store.revise(ATTENTION, str(job.id), NOW, old=b"b", new=None)
-        assert await store.suspects(0, 0, 10) == []
+        assert await suspects(store, 0, 0) == []
 
     async def test_a_remembered_job_that_counts_failures_is_no_suspect(self, store: Store) -> None:
         job = await add_job(store)
@@ -122,9 +156,9 @@ class HistoryContract:
         await store.purge(NOW, 10)
         assert await store.recall([ATTENTION], key=str(job.id)) == [(ATTENTION, str(job.id), b"a")]
         job = await store.change_job(replace(job, failures=1), job.version, NOW)
-        assert await store.suspects(0, 0, 10) == []
+        assert await suspects(store, 0, 0) == []
         await store.change_job(replace(job, parked="1 failed run"), job.version, NOW)
-        assert await store.suspects(0, 0, 10) == [job.id]
+        assert await suspects(store, 0, 0) == [job.id]
 
     async def test_the_last_release_of_a_job_is_found(self, store: Store) -> None:
         a, b = [await add_job(store, name) for name in ("a", "b")]
