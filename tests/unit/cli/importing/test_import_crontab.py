@@ -215,6 +215,14 @@ def test_a_job_that_runs_the_command_without_a_shell_is_named(cli):
     assert "same command as the job `old`" in imported(cli, "@daily date -u\n")[1]
 
 
+def test_a_job_whose_program_has_an_option_c_is_named(cli):
+    assert cli("job", "create", "old", "--cron", "@daily", "--", "wc", "-c", "app.log") == 0
+
+    _, printed = imported(cli, "@daily wc -c app.log\n")
+
+    assert "same command as the job `old`" in printed
+
+
 def install_cron(root, cron):
     (root / "usr/sbin").mkdir(parents=True)
     (root / "usr/sbin/cron").write_text(PROGRAMS[cron])

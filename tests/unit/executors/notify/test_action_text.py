@@ -27,6 +27,12 @@ def test_a_command_is_shown_without_passwords(line, shown):
     assert action_text(CommandAction(argv=("/bin/sh", "-c", line))) == ("Command", shown or line)
 
 
+def test_the_option_c_of_another_program_is_no_shell_line():
+    action = CommandAction(argv=("publish", "-c", "app.conf"))
+
+    assert action_text(action) == ("Command", "publish -c app.conf")
+
+
 def test_a_url_is_shown_without_its_password_its_tokens_and_the_values_of_its_query():
     action = HttpAction(
         url="https://me:pw@a.example/send-monthly-invoices/Ab3dEf6hIj9lMn0p?t=1&u=2"
