@@ -178,7 +178,7 @@ export interface Jobs {
 export interface Runs {
   list (query?: InProject & {
     job?: JobRef, state?: Words, trigger?: Words, from?: Instant, to?: Instant, node?: string,
-    running_at?: Date | string, waiting?: boolean,
+    running_at?: Date | string, waiting?: boolean, copies?: boolean,
     late?: boolean, parent?: string, grep?: string, without_alerts?: boolean, include?: Words,
     future?: boolean, limit?: number, cursor?: string
   }): Pages<schemas.RunOut>

@@ -224,6 +224,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             node="n1",
             running_at="2030-01-01T00:00:00Z",
             waiting=True,
+            copies=True,
             late=True,
             parent="1-2",
             without_alerts=True,

@@ -47,13 +47,15 @@ class AsyncRuns:
         future: bool | None = None,
         running_at: datetime | str | None = None,
         waiting: bool | None = None,
+        copies: bool | None = None,
     ) -> AsyncPages[Run]:
         """List runs, newest slot first; ``start`` and ``end`` are the first and the last slot.
 
         ``limit`` is the size of a page, ``cursor`` the ``next`` of an earlier page. ``future``:
         only the runs that are requested for a later time, soonest first; False = none of them.
         ``running_at``: only the runs that ran during the minute from that time. ``waiting``:
-        only those that wait for a limit, a node or their retry.
+        only those that wait for a limit, a node or their retry. ``copies``: with a ``job`` that
+        runs on each machine, also the runs of its copies.
         """
         query = {
             "job": job,
@@ -66,6 +68,7 @@ class AsyncRuns:
             "running_at": running_at,
             "late": late,
             "waiting": waiting,
+            "copies": copies,
             "parent": parent,
             "grep": grep,
             "future": future,
