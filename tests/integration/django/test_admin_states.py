@@ -1,6 +1,7 @@
 """The admin and `scheduled_jobs` promise only runs that can start and work."""
 
 import asyncio
+import json
 import re
 from html import unescape
 from types import ModuleType
@@ -280,3 +281,16 @@ def test_a_release_offers_whole_commands(client):
     call_command(*commands[-1].split())
 
     assert not list(client.holds.list())
+
+
+def test_the_json_of_next_runs_notes_a_hold(client, capsys):
+    action = {"kind": "command", "argv": ["true"]}
+    job = client.jobs.create({"name": "tick", "action": action, "schedule": "@every 1s"})
+    hold = client.jobs.hold(job)
+    capsys.readouterr()
+
+    call_command("scheduled_jobs", "next", "-n", "100", "--json")
+
+    notes = {run["job"]: run["note"] for run in json.loads(capsys.readouterr().out)}
+    client.holds.release(hold, "skip")
+    assert notes["tick"] == "on hold"
