@@ -235,7 +235,8 @@ OTHER_CAUSES = {
 @with_receivers()
 async def test_each_other_cause_is_named_while_a_run_waits(world, settings, wait):
     job = await OTHER_CAUSES[wait].make_wait(world)
-    await world.clock.sleep(10)
+    # At each tenth second, a node claims a run for a moment to check for its function.
+    await world.clock.sleep(10.5)
 
     answer = await explained(world, job)
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 
 from everbell.domain.job import US, Job
+from everbell.domain.jobs.starts import start_at
 from everbell.domain.records import Hold
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
@@ -27,7 +28,7 @@ async def of_next_jobs(
 ) -> dict[int, int] | None:
     """Return the rhythms of the ``limit`` jobs that start next, by job id and in that order.
 
-    Jobs on hold are left out. None = not computed yet. Raises ForbiddenError.
+    Jobs whose next slot is held are left out. None = not computed yet. Raises ForbiddenError.
     """
     actor.require("read")
     where = JobFilter(
@@ -36,15 +37,15 @@ async def of_next_jobs(
 
     async def compute(_pause: Pause) -> dict[int, int]:
         jobs, _ = await services.store.list_jobs(where, Page(limit=limit, max_bytes=PAGE_BYTES))
-        return await services.background().run(_rhythms, jobs, holds)
+        return await services.background().run(_rhythms, jobs, holds, services.clock.now_us())
 
     return await services.recent.get(services.clock, ("rhythms", actor.project_id, limit), compute)
 
 
-def _rhythms(jobs: Sequence[Job], holds: Sequence[Hold]) -> dict[int, int]:
+def _rhythms(jobs: Sequence[Job], holds: Sequence[Hold], now_us: int) -> dict[int, int]:
     rhythm_by_job = {}
     for job in jobs:
-        if job.next_slot_us is None or any(hold.covers(job) for hold in holds):
+        if job.next_slot_us is None or start_at(job, job.next_slot_us, holds, now_us).obstacle:
             continue
         schedule = schedule_of(job)
         following_us = None if schedule is None else schedule.next_us(job.next_slot_us)

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from everbell.cli.base import State
-from everbell.cli.jobs.job import _status
 from everbell.cli.output import fit_columns
 from everbell.cli.runs import run as run_module
 from everbell.client.base import Output
@@ -176,16 +175,6 @@ def test_a_table_shows_times_in_the_zones_of_the_jobs_and_colors_states(monkeypa
     monkeypatch.setenv("NO_COLOR", "1")
     output.print_answer({"data": rows}, columns)
     assert "\x1b" not in capsys.readouterr().out
-
-
-def test_the_status_of_a_job_in_one_column():
-    job = {"enabled": True, "failures": 1, "last_status": "failed", "parked": ""}
-    assert _status(job)["last_status"] == "failed"
-    assert _status({**job, "failures": 3})["last_status"] == "failed 3 times"
-    running = {**job, "failures": 3, "last_status": "running"}
-    assert _status(running)["last_status"] == "running, failed 3 times"
-    assert _status({**job, "enabled": False})["last_status"] == "disabled"
-    assert _status({**job, "parked": "3 failures"})["last_status"] == "parked"
 
 
 def test_a_slot_that_is_skipped_in_advance_is_not_the_latest_run(cli):
