@@ -1,0 +1,111 @@
+"""Every interface gives the true answers about a job.
+
+`support/answers/situations.py` has the jobs and their answers. They are built once, in one
+installation on a simulated clock. The `*_readers.py` beside it turn each interface's output into
+answers. To cover a new state, add a situation; to cover a new interface, add a reader.
+"""
+
+from typing import get_args
+
+import pytest
+
+from everbell.domain.health.health import Code
+from everbell.domain.jobs.starts import Obstacle, StartKind
+from support.answers import (  # noqa: F401  (importing them adds their readers)
+    command_readers,
+    django_readers,
+    program_readers,
+)
+from support.answers.dashboard_readers import counts_of, open_tab, rows_of
+from support.answers.installation import Installation
+from support.answers.reading import READERS
+from support.answers.situations import SITUATIONS
+from support.answers.story import Story
+from support.answers.week import NOW
+
+TRUTHS = [situation.truth for situation in SITUATIONS.values()]
+TABS = ["all", "failing", "running", "held", "parked", "disabled"]
+
+UNSAID_DISABLE = "retry-passes-disable: state is 'disabled', not 'retrying'"
+UNCOUNTED_QUARANTINE = "unknown-time-zone: problem is 'unreadable', not ''"
+UNLISTED_QUARANTINE = "unknown-time-zone: is_listed_as_failing is True, not False"
+KNOWN_FAULTS = {
+    "dashboard's job page": [UNSAID_DISABLE],
+    "dashboard's list": [UNLISTED_QUARANTINE, UNSAID_DISABLE],
+    "job list --json": [UNLISTED_QUARANTINE],
+    "metrics": [UNCOUNTED_QUARANTINE],
+    "status --json": [UNCOUNTED_QUARANTINE],
+    "why": ["chained: earlier_success is 'Tue 03:00', not None", UNSAID_DISABLE],
+}
+"""The wrong answers that remain. A fix fails the test until its line is deleted here."""
+
+
+@pytest.fixture(scope="module")
+def installation(tmp_path_factory):
+    with Installation(tmp_path_factory.mktemp("answers")) as opened:
+        for name, situation in SITUATIONS.items():
+            situation.build(Story(opened, name))
+        opened.set_clock(NOW)
+        yield opened
+
+
+def wrong_answers(answers_by_job):
+    """Return a line for each answer that differs from the truth."""
+    lines = []
+    for name, situation in SITUATIONS.items():
+        for question, answer in answers_by_job[name].items():
+            true_answer = getattr(situation.truth, question)
+            if answer != true_answer:
+                lines.append(f"{name}: {question} is {true_answer!r}, not {answer!r}")
+    return lines
+
+
+@pytest.mark.parametrize("interface", READERS)
+def test_an_interface_gives_true_answers(installation, interface):
+    answers_by_job = dict(READERS[interface](installation))
+
+    wrong = wrong_answers(answers_by_job)
+
+    assert wrong == KNOWN_FAULTS.get(interface, []), "\n".join(wrong)
+
+
+@pytest.mark.parametrize("tab", TABS)
+def test_a_tab_of_the_dashboard_lists_as_many_jobs_as_it_counts(installation, tab):
+    counted = counts_of(open_tab(installation, "all"))[tab]
+
+    listed = rows_of(open_tab(installation, tab))
+
+    assert len(listed) == counted
+
+
+def test_the_tabs_count_the_same_whichever_is_open(installation):
+    beside_all = counts_of(open_tab(installation, "all"))
+
+    beside_failing = counts_of(open_tab(installation, "failing"))
+
+    assert beside_failing == beside_all
+
+
+def words_of(literal):
+    """Return the values of a ``Literal``, or of a union of them."""
+    if isinstance(literal, str):
+        return {literal}
+    return set().union(*map(words_of, get_args(literal)))
+
+
+def test_each_health_code_has_a_situation():
+    covered = {truth.problem for truth in TRUTHS}
+
+    assert covered == words_of(Code) | {""}
+
+
+def test_each_kind_of_next_start_has_a_situation():
+    covered = {truth.next_kind for truth in TRUTHS}
+
+    assert covered == words_of(StartKind)
+
+
+def test_each_obstacle_has_a_situation():
+    covered = {truth.obstacle for truth in TRUTHS}
+
+    assert covered == words_of(Obstacle)
