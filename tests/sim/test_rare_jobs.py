@@ -10,7 +10,7 @@ from everbell.core.health.durations import of_successes
 from everbell.core.health.failures import compare
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.needed import read_slots
-from everbell.core.results import last_runs
+from everbell.core.results import last_runs_of
 from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.job import NEW_ALERT_ON, NotifyAction, compile_schedule
 from everbell.domain.run import RetryDecision, Run, RunKey
@@ -125,7 +125,7 @@ class Installation:
         store = self.store
         now_us = self.clock.at_us
         seen = {"metric": await last_successes(self._services, 10), "alerts": self.events}
-        last = await last_runs(store, self.ids, now_us)
+        last = await last_runs_of(store, await store.get_jobs(self.ids), now_us)
         for job in await store.get_jobs(self.ids):
             key = RunKey(now_us, job.id)
             probe = Run(key=key, project_id=1, version=1, state="failed", started_us=now_us)

@@ -28,8 +28,8 @@ class Next(NamedTuple):
     is_wrong: bool = False
     overdue_us: int | None = None
     """When a stalled job should have started."""
-    hold_note: str = ""
-    """Mentions an active hold that doesn't stop this start."""
+    note: str = ""
+    """Says that the job is on hold or disabled, if that doesn't stop this start."""
 
 
 class Last(NamedTuple):
@@ -59,13 +59,15 @@ def next_words(times: Times, job: Job, status: JobStatus) -> Next:
         is_planned = start.hold.created_us > times.now_us
         return Next(text=f"{'Hold planned' if is_planned else 'On hold'} by {start.hold.who}")
 
-    hold_note = ""
-    if status.hold is not None:
+    note = ""
+    if status.state == "disabled":  # its retry still starts
+        note = "Disabled"
+    elif status.hold is not None:
         until_us = status.hold.until_us
-        hold_note = f"on hold until {times.clock(until_us)}" if until_us else "on hold"
+        note = f"on hold until {times.clock(until_us)}" if until_us else "on hold"
     if start.at_us is None:
-        return Next(text=_no_start_text(job), hold_note=hold_note)
-    return Next(start.at_us, "" if start.kind == "slot" else start.kind, hold_note=hold_note)
+        return Next(text=_no_start_text(job), note=note)
+    return Next(start.at_us, "" if start.kind == "slot" else start.kind, note=note)
 
 
 def quarantined_text(job: Job) -> str:

@@ -26,19 +26,6 @@ from support.answers.week import NOW
 TRUTHS = [situation.truth for situation in SITUATIONS.values()]
 TABS = ["all", "failing", "running", "held", "parked", "disabled"]
 
-UNSAID_DISABLE = "retry-passes-disable: state is 'disabled', not 'retrying'"
-UNCOUNTED_QUARANTINE = "unknown-time-zone: problem is 'unreadable', not ''"
-UNLISTED_QUARANTINE = "unknown-time-zone: is_listed_as_failing is True, not False"
-KNOWN_FAULTS = {
-    "dashboard's job page": [UNSAID_DISABLE],
-    "dashboard's list": [UNLISTED_QUARANTINE, UNSAID_DISABLE],
-    "job list --json": [UNLISTED_QUARANTINE],
-    "metrics": [UNCOUNTED_QUARANTINE],
-    "status --json": [UNCOUNTED_QUARANTINE],
-    "why": ["chained: earlier_success is 'Tue 03:00', not None", UNSAID_DISABLE],
-}
-"""The wrong answers that remain. A fix fails the test until its line is deleted here."""
-
 
 @pytest.fixture(scope="module")
 def installation(tmp_path_factory):
@@ -66,7 +53,7 @@ def test_an_interface_gives_true_answers(installation, interface):
 
     wrong = wrong_answers(answers_by_job)
 
-    assert wrong == KNOWN_FAULTS.get(interface, []), "\n".join(wrong)
+    assert wrong == [], "\n".join(wrong)
 
 
 @pytest.mark.parametrize("tab", TABS)

@@ -299,7 +299,7 @@ def test_a_chained_run_is_listed_by_its_start():
     from django.contrib.auth.models import User
 
     from everbell.django.client import connect
-    from everbell.django.job_list import latest_runs
+    from everbell.django.job_list import latest_runs, read_jobs
 
     User.objects.create(username="reported")  # without users, `report` is skipped
     with connect() as client:
@@ -310,10 +310,13 @@ def test_a_chained_run_is_listed_by_its_start():
         client.runs.wait(first, timeout=60)
 
         def shows_chained_run():
+            # `refund` starts `report` twice, so another run may start between the two reads.
             last = latest_runs(client, client.jobs.get("report"))[0]
-            return last.trigger == "chain" and last.ended and last.started_at > manual.started_at
+            (listed,) = (one for one in read_jobs(client) if one.name == "report")
+            is_chained = last.trigger == "chain" and last.ended
+            return is_chained and listed.record.last_run == last.started_at > manual.started_at
 
-        until(shows_chained_run, 60, "the chained run is the first in the list")
+        until(shows_chained_run, 60, "the chained run is the latest in both lists")
 
 
 def test_a_task_counts_only_if_its_transaction_is_committed(tasks):

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from everbell.domain.reasons import NEEDS
 from everbell.ports.store import Verdict
+from everbell.usecases.alerts.health_alerts import keep_stopped_in_view
 from everbell.usecases.machines import container_labels
 from support.answers.week import microseconds, moment
 
@@ -202,6 +203,8 @@ def unknown_time_zone(job):
     job.create()
     job.runs("Mon 02:00", "succeeded")
     job.decide("Tue 02:00", quarantine="its time zone is unknown")
+    # Each node does this every five minutes, and only then do searches find the job.
+    job.wait_for(keep_stopped_in_view(job.store, microseconds("Tue 02:05")))
 
 
 @situation(state="lost", problem="lost", failures=1)

@@ -154,7 +154,13 @@ def start_us(run: Run) -> int:
 
 
 def may_not_be_last(job: Job, newest: Run) -> bool:
-    """Return whether a job's count of failures contradicts the run of its newest slot."""
+    """Return whether a run of an earlier slot may have started after that of the newest.
+
+    That is likely after a manual run, which may come between the slot of a chain and its last link.
+    Otherwise, we only suspect it if the job's count of failures contradicts the newest run.
+    """
+    if newest.trigger == "manual" and newest.state != "running":
+        return True
     return newest.state == "succeeded" if job.failures else newest.state in FAILED
 
 
