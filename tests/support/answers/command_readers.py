@@ -96,7 +96,12 @@ def job_get(installation):
 def next_of_job(installation):
     for name in SITUATIONS:
         rows = piped(installation, "job", "next", running_job(name))
-        yield name, {"planned_start": first_promise((row["utc"], row["note"]) for row in rows)}
+        slots = [(row["utc"], row["note"]) for row in rows if row["note"] != "retry"]
+        answers = {"planned_start": first_promise(slots)}
+        if SITUATIONS[name].truth.next_kind == "retry":
+            retries = [(row["utc"], "") for row in rows if row["note"] == "retry"]
+            answers["next_start"] = first_promise(retries)
+        yield name, answers
 
 
 @reader("job next")

@@ -158,6 +158,21 @@ def chained(job):
     job.end(job.start_queued(follower.key, "Tue 04:00"), "failed")
 
 
+@situation(**NO_NEXT, state="running", last_start="Tue 04:00", schedule=None)
+def two_chains(job):
+    """The slower chain has the earlier slot, but starts the job last."""
+    job.create(schedule=None)
+    slow = job.other("slow-chain")
+    slow.create(schedule="0 2 * * 2", then=[{"job": job.name}])
+    fast = job.other("fast-chain")
+    fast.create(schedule="0 3 * * 2", then=[{"job": job.name}])
+    slow_run = slow.start("Tue 02:00")
+    [first] = fast.end(fast.start("Tue 03:00"), "succeeded", at="Tue 03:10").then
+    job.end(job.start_queued(first.key, "Tue 03:10"), "succeeded")
+    [second] = slow.end(slow_run, "succeeded", at="Tue 04:00").then
+    job.start_queued(second.key, "Tue 04:00")
+
+
 @situation(
     state="awaiting_ping", last_start="Tue 11:30", next_at="Wed 11:30", schedule="30 11 * * 2,3"
 )

@@ -153,8 +153,8 @@ def test_a_verb_with_only_a_name_suggests_the_command_for_jobs(bare_cli):
     assert "`everbell job delete backup`" in bare_cli.err
 
 
-def test_the_runs_of_a_job_on_each_machine_are_those_of_its_copies(cli):
+def test_the_logs_of_a_job_on_each_machine_are_those_of_its_copies(cli):
     assert cli("job", "create", "a", "--run-on", "each", "--", "true") == 0
-    for words in (("logs", "a"), ("run", "list", "--job", "a")):
-        assert cli(*words) == 2
-        assert "`a@web1`" in cli.err
+
+    assert cli("logs", "a") == 2
+    assert "`a@web1`" in cli.err

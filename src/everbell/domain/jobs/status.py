@@ -145,7 +145,10 @@ def with_copies(own: JobStatus, copies: Iterable[JobStatus]) -> JobStatus:
     planned = by_time(status.next for status in (own, *enabled))
     free = [start for start in planned if not start.obstacle]
     coming = next(iter(free or planned), own.next)
-    return max(enabled, key=badness)._replace(next=coming, hold=own.hold)
+    # If each copy has its own hold, the job is on hold just as with one hold of its own.
+    is_each_held = all(copy.hold for copy in enabled)
+    hold = own.hold or (enabled[0].hold if is_each_held else None)
+    return max(enabled, key=badness)._replace(next=coming, hold=hold)
 
 
 def start_us(run: Run) -> int:
@@ -156,19 +159,19 @@ def start_us(run: Run) -> int:
 def may_not_be_last(job: Job, newest: Run) -> bool:
     """Return whether a run of an earlier slot may have started after that of the newest.
 
-    That is likely after a manual run, which may come between the slot of a chain and its last link.
-    Otherwise, we only suspect it if the job's count of failures contradicts the newest run.
+    That is likely for a job that chains or people start: a chained run has the slot of its chain's
+    first run. For a scheduled run, we only suspect it if the job's failures contradict its result.
     """
-    if newest.trigger == "manual" and newest.state != "running":
+    if newest.trigger in {"manual", "chain"}:
         return True
     return newest.state == "succeeded" if job.failures else newest.state in FAILED
 
 
-def started_last(newest: Run, results: Iterable[Run]) -> Run:
-    """Return the last run, given the run of the newest slot and the latest results.
+def started_last(newest: Run, latest: Iterable[Run]) -> Run:
+    """Return the last run, given the run of the newest slot and the other latest runs.
 
     A chained run has the slot of its chain's first run, so slots don't give the order. A backfill
     or a manual retry of an older slot doesn't count: it must not hide last night's failure.
     """
-    others = (run for run in results if not repeats_slot(run.key))
+    others = (run for run in latest if not repeats_slot(run.key))
     return max((newest, *others), key=start_us)
