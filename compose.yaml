@@ -8,6 +8,7 @@ x-node: &node
     EVERBELL_DATABASE_URL: postgresql://everbell:${POSTGRES_PASSWORD:-everbell}@postgres/everbell
     EVERBELL_REDIS_ADDR: redis:6379
     EVERBELL_EXECUTION_SHUTDOWN_GRACE: 30
+    EVERBELL_ALERTS_REMIND_AT: "09:00"
   stop_grace_period: 40s
   restart: unless-stopped
   depends_on:

@@ -29,7 +29,9 @@ spec:
           # The Service needs a moment to stop sending requests to a pod.
           lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
           envFrom: [{secretRef: {name: everbell}}]
-          env: [{name: EVERBELL_EXECUTION_SHUTDOWN_GRACE, value: "30"}]
+          env:
+            - {name: EVERBELL_EXECUTION_SHUTDOWN_GRACE, value: "30"}
+            - {name: EVERBELL_ALERTS_REMIND_AT, value: "09:00"}
           ports: [{name: http, containerPort: 9091}]
           startupProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 1, failureThreshold: 60}
           readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5}

@@ -31,6 +31,9 @@ def names_in(tree, prefix=""):
             yield from names_in(value, f"{prefix}{key}.")
 
 
+REMINDERS = 'alerts.remind_at = "09:00"\n'
+
+
 def load(path, text):
     path.write_text(text)
     return load_settings(path, {})
@@ -39,7 +42,7 @@ def load(path, text):
 def test_init_writes_a_file_that_fits_on_a_screen_and_config_init_writes_all(tmp_path):
     everbell(tmp_path, os.environ, "init", "short").check_returncode()
     text = (tmp_path / "short/everbell.toml").read_text()
-    assert text == short_config_text()
+    assert text == REMINDERS + short_config_text()
     assert len(text.splitlines()) <= 24
     assert max(map(len, text.splitlines())) <= 80
     everbell(tmp_path, os.environ, "config", "init", "complete").check_returncode()

@@ -223,10 +223,20 @@ def _invalid(field: Field, value: Any, *, text: bool) -> ConfigError:
     # string is needed, or a short number in quotes. `text`: the value is from a variable or a flag.
     is_text = field.base is str or str(value) in get_args(field.base)
     needs_quotes = is_text and not isinstance(value, (dict, list, str))
-    hint = f'write it in quotes: "{value}"' if needs_quotes else field.doc
+    # YAML reads 10:00 as the number 600, and "600" is no time of day either.
+    do_quotes_help = needs_quotes and _accepts(field, str(value))
+    hint = f'write it in quotes: "{value}"' if do_quotes_help else field.doc
     if not text and isinstance(value, str) and value.isdigit() and field.base in {int, float}:
         hint = f"write it without quotes: {value}" if len(value) < 10 else field.doc
     return ConfigError(message, hint=hint)
+
+
+def _accepts(field: Field, text: str) -> bool:
+    try:
+        msgspec.convert(text, field.type)
+    except msgspec.ValidationError:
+        return False
+    return True
 
 
 def _allowed(field: Field) -> tuple[str, ...]:

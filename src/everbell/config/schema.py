@@ -468,6 +468,14 @@ class Notifications(Record, frozen=True):
     smtp: Smtp = Smtp()
 
 
+class Alerts(Record, frozen=True):
+    """What applies to all alerts."""
+
+    remind_at: Annotated[str, Meta(pattern=r"^(([01]?[0-9]|2[0-3]):[0-5][0-9])?\Z")] = ""
+    """Time of day, such as `"09:00"`, at which each alert sends a reminder of the reported problems
+    that still last. It is in the alert's time zone; empty = no reminders."""
+
+
 class Telemetry(Record, frozen=True):
     """Metrics and traces."""
 
@@ -566,6 +574,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     sign_in: SignIn = SignIn()
     bus: Bus = Bus()
     notifications: Notifications = Notifications()
+    alerts: Alerts = Alerts()
     telemetry: Telemetry = Telemetry()
     log: Log = Log()
 

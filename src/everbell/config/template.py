@@ -3,6 +3,9 @@
 The *short* file of ``everbell init`` has the settings that people often change. Its headings are
 comments too, because TOML allows each heading only once, and guides tell people to append sections.
 The *complete* file of ``everbell config init`` has all settings, each under its heading.
+
+A new installation's file also gets one active line, which switches the daily reminders on. An
+upgrade must not send new messages, so the setting's default is off.
 """
 
 from __future__ import annotations
@@ -47,6 +50,12 @@ _COMMON = {
     "notifications.heartbeat_url": "called each minute while all is well",
 }
 """The settings of the short file, each with a remark that fits beside it."""
+
+
+_REMINDERS_TOML = 'alerts.remind_at = "09:00"\n'
+"""A dotted key, because under a heading, the keys that scripts append would join that section."""
+_REMINDERS_YAML = 'alerts.remind_at: "09:00"\n'
+_DATABASE_HEADING = re.compile(r"^(# )?\[database\]\n", re.MULTILINE)
 
 
 def short_config_text() -> str:
@@ -113,6 +122,15 @@ def write_config(
     return path, True
 
 
+def switch_reminders_on(path: Path) -> None:
+    """Put the line for reminders at the top of a file that was just written. Raises ConfigError."""
+    line = _REMINDERS_TOML if path.suffix.lower() == ".toml" else _REMINDERS_YAML
+    try:
+        write_private(path, line.encode() + path.read_bytes(), replace=True)
+    except OSError as error:
+        raise ConfigError(f"can't write {path}: {error.strerror or error}") from error
+
+
 def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
     """Add the addresses of a cluster to a TOML file, which is created if it is missing.
 
@@ -133,18 +151,30 @@ def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
 
 
 def write_database(path: Path, parts: Mapping[str, str]) -> bool:
-    """Add keys of ``[database]`` to a file that is exactly as it was generated.
+    """Add keys of ``[database]`` to a generated file in which nobody has set anything.
 
     Return False if it is another file, or can't be written.
     """
     lines = "".join(f"{key} = {toml.value(value)}\n" for key, value in parts.items())
     with contextlib.suppress(OSError, UnicodeDecodeError):
         text = path.read_text(encoding="utf-8")
-        if text in {short_config_text(), config_text()}:
-            new_text = re.sub(r"(?m)^(# )?\[database\]\n", lambda _: f"[database]\n{lines}", text)
+        if _is_unedited(text):
+            new_text = _DATABASE_HEADING.sub(lambda _: f"[database]\n{lines}", text, count=1)
             write_private(path, new_text.encode(), replace=True)
             return True
     return False
+
+
+def _is_unedited(text: str) -> bool:
+    """Return whether a TOML file is ours and sets nothing, whichever release has written it."""
+    generated = text.removeprefix(_REMINDERS_TOML)
+    if not generated.startswith((_HEAD, _SHORT_HEAD)) or not _DATABASE_HEADING.search(generated):
+        return False
+    try:
+        sections = tomllib.loads(generated)
+    except tomllib.TOMLDecodeError:
+        return False
+    return all(section == {} for section in sections.values())
 
 
 def _free_backup(path: Path) -> Path:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import click
 from msgspec.structs import replace
@@ -30,7 +30,7 @@ from everbell.config.secrets import (
     save_cli_key,
     secrets_path,
 )
-from everbell.config.template import write_config, write_database
+from everbell.config.template import switch_reminders_on, write_config, write_database
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.telemetry.clock import SystemEntropy
 
@@ -217,11 +217,14 @@ def _write_missing_config(home: Path, wanted: Path) -> tuple[Path, bool]:
     return write_config(home, form, force=False, name=wanted.name)
 
 
-def _set_up_config(cli_state: State, home: Path) -> Path | None:
-    """Return the configuration file, and write it if it is missing. Raises ConfigError.
+class _ConfigFile(NamedTuple):
+    path: Path | None
+    """None = it can't be written, and the node doesn't need it, as in a read-only container."""
+    is_new: bool
 
-    None: it can't be written, and the node doesn't need it, as in a read-only container.
-    """
+
+def _set_up_config(cli_state: State, home: Path) -> _ConfigFile:
+    """Return the configuration file, and write it if it is missing. Raises ConfigError."""
     path = Path(cli_state.config).expanduser() if cli_state.config else home
     is_written = False
     try:
@@ -234,11 +237,11 @@ def _set_up_config(cli_state: State, home: Path) -> Path | None:
         has_database = loaded.origins["database.url"] != "default"
         if has_database and load_secrets(home, os.environ) is not None:
             say("using the settings in the environment")
-            return None
+            return _ConfigFile(None, is_new=False)
         hint = f"{error.hint}, or set EVERBELL_DATABASE_URL and EVERBELL_SECRET_KEY"
         raise ConfigError(error.message, hint=hint) from error
     say(f"{'wrote' if is_written else 'kept'} {path}")
-    return path
+    return _ConfigFile(path, is_written)
 
 
 def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
@@ -250,7 +253,8 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     from everbell.bootstrap.storage import database_exists
 
     # The configuration.
-    path = _set_up_config(cli_state, home)
+    config_file = _set_up_config(cli_state, home)
+    path = config_file.path
     absolute_path = path.absolute() if path else None
     loaded = load_settings(absolute_path, os.environ, cli_state.overrides, cwd=home)
     url = loaded.settings.database.url
@@ -271,6 +275,11 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
         secrets = generate_secrets()
         secrets_file = create_secrets(loaded.secrets_home, secrets)
         say(f"wrote {secrets_file} (mode 0600)")
+        # Only new secrets show that the installation is new. A container that gets them from its
+        # environment writes a new file at each start, however old its database is.
+        if path is not None and config_file.is_new:
+            switch_reminders_on(path)
+            loaded = load_settings(absolute_path, os.environ, cli_state.overrides, cwd=home)
         if url.startswith(("postgresql:", "postgres:")):
             note(
                 "the database can't be used without the secret_key in that file; if this disk is"

@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 
 DEMO_PORT = Server().port
 MAX_NODES = 9
-_CONFIG = """[server]
+_CONFIG = """alerts.remind_at = "09:00"
+
+[server]
 port = {port}
 name = "sample data"
 
