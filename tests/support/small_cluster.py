@@ -43,9 +43,10 @@ class Small:
         loop: VirtualLoop,
         nodes: int = 1,
         roles: tuple[tuple[Role, ...], ...] = (),
+        store: Any = None,
         **limits: int,
     ) -> None:
-        self.store = MemoryStore()
+        self.store = store or MemoryStore()
         settings = Settings(
             node=NodeSettings(name="sim", heartbeat=2.0, lease=6.0),
             engine=Engine(
@@ -149,16 +150,18 @@ def run_on_small_cluster(
     scenario: Callable[[Small], Awaitable[Any]],
     nodes: int = 1,
     roles: tuple[tuple[Role, ...], ...] = (),
+    store: Any = None,
     **limits: int,
 ) -> Any:
     """Run a scenario on a small cluster in virtual time, and return its result.
 
+    ``store``: None = one in memory.
     ``limits`` of each node: ``workers``, ``callbacks`` and ``project_runs`` at the same time.
     """
     loop = VirtualLoop(1)
 
     async def run() -> Any:
-        small = Small(loop, nodes, roles, **limits)
+        small = Small(loop, nodes, roles, store, **limits)
         await passes(0.5)
         try:
             return await scenario(small)

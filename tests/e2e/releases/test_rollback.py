@@ -12,6 +12,7 @@ import math
 import re
 import sqlite3
 import subprocess
+import sys
 import threading
 import time
 from collections import Counter
@@ -391,6 +392,29 @@ def test_the_previous_release_runs_a_schedule_within_its_bounds(database, instal
 
     assert shop.trial_slots_s() == [first_s, first_s + 1, first_s + 2]
     shop.node.cli("verify")
+
+
+def test_the_previous_release_starts_once_the_setting_for_reminders_is_removed(tmp_path):
+    previous = ReleasedNode(PREVIOUS, tmp_path / "shop")
+    config = previous.directory / "everbell.toml"
+    without_reminders = config.read_text()
+    config.write_text(f'alerts.remind_at = "09:00"\n{without_reminders}')
+    previous.sibling().cli("alert", "create", "ops", "--to", "https://hooks.example/ops")
+
+    # The upgrade page says to remove the setting, because of this refusal.
+    refused = subprocess.run(
+        [sys.executable, "-P", "-m", "everbell", "start"],
+        cwd=previous.directory, env=environment(PREVIOUS),
+        capture_output=True, text=True, timeout=BUSY * 30, check=False,
+    )  # fmt: skip
+    assert refused.returncode == 2
+    assert "alerts" in refused.stderr
+
+    config.write_text(without_reminders)
+    with closing(previous):
+        previous.start()
+        [alerts] = previous.commands("alert list --json")
+    assert json.loads(alerts)["data"][0]["quarantined"] == ""
 
 
 def test_new_columns_with_only_their_default_are_found(tmp_path):
