@@ -100,6 +100,9 @@ class ExternalExecutor:
         until_us = key.slot_us + int(grace_s * US)
         started_us: int | None = None  # when the job reported its start; None = it hasn't
         handled_count = 0
+        # A ping's text often lacks a newline. Without one, an error in the next ping would be
+        # joined to it, and not be found as the cause of a failure.
+        separator = b""
         try:
             while not cancel.is_set():
                 inbox.changed.clear()
@@ -107,7 +110,8 @@ class ExternalExecutor:
                 handled_count = len(inbox.pings)
                 for ping in new_pings:
                     if ping.text:
-                        sink.write("out", ping.text)
+                        sink.write("out", separator + ping.text)
+                        separator = b"" if ping.text.endswith(b"\n") else b"\n"
                     if ping.kind == "none" and await self._is_excused(
                         key, until_us, released_us, is_silent=started_us is None
                     ):

@@ -149,3 +149,22 @@ async def test_a_search_of_the_output_returns_the_matching_line(world):
     [found] = (await world.local.get("/runs?grep=DISK")).data
     assert found["matching_line"] == "disk full"
     assert "matching_line" not in (await world.local.get("/runs")).data[0]
+
+
+async def test_why_and_status_show_the_error_in_the_ping_of_an_external_job(world):
+    await world.job(action={"kind": "external"})
+
+    await ran(world, ("out", b"error: remote disk is full\nphotos/cat.jpg\n"), **FAILED)
+
+    said = await why(world.local)
+    assert said["verdict"] == "failed: exit code 1: error: remote disk is full"
+    [problem] = (await world.local.get("/status")).data["attention"]
+    assert problem["last_line"] == "error: remote disk is full"
+
+
+async def test_a_ping_that_names_no_error_gives_no_cause(world):
+    await world.job(action={"kind": "external"})
+
+    await ran(world, ("out", b"photos/cat.jpg\n"), **FAILED)
+
+    assert (await why(world.local))["verdict"] == "failed: exit code 1"
