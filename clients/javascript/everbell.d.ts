@@ -63,6 +63,8 @@ export interface OutputEvent {
   offset: number
   stream: string
   text: string
+  /** Why the log stops at this point; such a piece has no text. */
+  note?: string
 }
 export interface EndEvent { type: 'end', run: schemas.RunOut }
 

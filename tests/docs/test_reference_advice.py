@@ -49,3 +49,46 @@ def test_an_edited_export_moves_a_job_to_another_project(shell):
 
     jobs = json.loads(output_of(shell, "everbell job list --json"))["data"]
     assert {job["project"]: job["enabled"] for job in jobs} == {"default": False, "shop": True}
+
+
+def test_errors_stay_between_the_lines_of_output_around_them(shell):
+    page = (ROOT / "docs" / "reference" / "commands.md").read_text()
+    advice = re.search(r"^everbell job create .*exec 2>&1.*", page, re.MULTILINE)[0]
+    (shell.directory / "report.py").write_text(
+        "import sys\n"
+        "for number in range(60):\n"
+        "    print(number, file=sys.stderr if number % 2 else sys.stdout)\n"
+    )
+    output_of(shell, advice.replace("/srv/shop", str(shell.directory)))
+    output_of(shell, "everbell start 2> node.log &")
+
+    output_of(shell, "everbell job run report --wait")
+
+    assert output_of(shell, "everbell job logs report").split() == [str(n) for n in range(60)]
+
+
+def test_a_variable_gives_a_command_its_time_zone(shell):
+    page = (ROOT / "docs" / "reference" / "commands.md").read_text()
+    advice = re.search(r"`(--env TZ=.*?)`", page)[1]
+    output_of(shell, f"everbell job create clock {advice} -- date +%z")
+    output_of(shell, "everbell start 2> node.log &")
+
+    assert "+0900" in output_of(shell, "everbell job run clock --wait")
+
+
+def test_the_command_line_says_once_that_output_is_held_back(shell):
+    # The job prints 600,000 bytes, and runs until the command line has printed its note.
+    waits = f"until grep -q output_bytes {shell.directory}/logs.err; do sleep 0.1; done"
+    line = f"yes | head -c 600000; {waits} 2> /dev/null"
+    output_of(shell, f"everbell job create long --timeout 60s -- sh -c '{line}'")
+    output_of(shell, "everbell start 2> node.log &")
+
+    # `--wait` follows the run. After its note, `job logs` reads the log, which ends the run.
+    read_log = "grep -qs output_bytes wait.err && everbell job logs long > logs.out 2> logs.err"
+    reader = f"(for _ in $(seq 600); do {read_log} && break; sleep 0.1; done &)"
+    output_of(shell, f"{reader}; everbell job run long --wait > wait.out 2> wait.err")
+
+    assert (shell.directory / "wait.err").read_text().count("execution.output_bytes") == 1
+    assert (shell.directory / "wait.out").read_text() == "y\n" * 300_000
+    assert (shell.directory / "logs.err").read_text().count("execution.output_bytes") == 1
+    assert (shell.directory / "logs.out").read_text() == "y\n" * 262_144

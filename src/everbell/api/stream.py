@@ -15,6 +15,7 @@ from everbell.usecases import views
 from everbell.usecases.context import Services
 from everbell.usecases.rights.credentials import check_still_valid
 from everbell.usecases.runs import runs
+from everbell.usecases.runs.held_back import note_on_output
 
 POLL_S = 0.25
 RECHECK_S = 1.0
@@ -53,6 +54,7 @@ async def follow(
     attempt, offset = start
     silent_s = 0.0
     unchecked_s = 0.0
+    sent_note = ""  # the latest one of this attempt
     # Servers send the headers with the first bytes, so send some before there is output.
     yield b": following\n\n"
     try:
@@ -65,10 +67,15 @@ async def follow(
                 wrote = True
                 offset = end
                 yield text
+            note = "" if wrote else await note_on_output(services, run, attempt, offset)
+            if note and note != sent_note:
+                sent_note = note
+                yield _note_event(note, attempt, offset)
             if run.attempt > attempt and only is None and not wrote:
                 attempt += 1
                 offset = 0
                 decoders = _Decoders()
+                sent_note = ""
                 continue
             if not wrote and (run.state in FINAL or run.attempt > attempt):
                 yield event("end", views.run(run, job))
@@ -86,6 +93,13 @@ async def follow(
     except EverbellError as error:
         # The response has started, so report the error in the stream.
         yield event("error", {"code": error.code, "detail": error.message})
+
+
+def _note_event(note: str, attempt: int, offset: int) -> bytes:
+    # Released clients take an event with an unknown name for an error, but ignore unknown fields.
+    # So the note travels as a piece of output without text.
+    shown = {"attempt": attempt, "offset": offset, "stream": "out", "text": "", "note": note}
+    return event("output", shown, f"{attempt}-{offset}")
 
 
 class _Decoders:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Generator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlsplit
 
 from msgspec import UNSET as NO_BODY
@@ -60,6 +60,14 @@ def _typed_pages(method: Callable[..., Any]) -> Pages:
 
 def _typed_each_page(method: Callable[..., Any]) -> EachPage:
     return method
+
+
+class Log(NamedTuple):
+    """The stored output of an attempt."""
+
+    output: bytes
+    note: str
+    """Why the output stops although the attempt may have written more; "" = it doesn't."""
 
 
 class Api:
@@ -158,10 +166,11 @@ class Api:
             next_query = wire.following(page_query, page)
             yield answer
 
-    def output(self, run: str, attempt: int | None) -> bytes:
+    def log(self, run: str, attempt: int | None) -> Log:
         """Return what an attempt of a run (the last one) has written so far."""
         ask = wire.Ask("runs_output", run, {"attempt": attempt}, headers={"accept": "text/plain"})
-        return self._core.reply(ask).body
+        reply = self._core.reply(ask)
+        return Log(reply.body, reply.headers.get("x-everbell-output-note", ""))
 
     def follow(self, run: str) -> Generator[Output | End]:
         """Yield the output of all attempts of a run as it is written, then its end.

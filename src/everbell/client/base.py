@@ -33,6 +33,7 @@ class Output(Record, frozen=True):
     """A piece of a run's output. ``offset`` is its position in the attempt's output, in bytes.
 
     ``id`` is the position after it: ``follow(..., after=id)`` continues there.
+    ``note`` says why the log stops at this point; such a piece has no ``text``.
     """
 
     attempt: int
@@ -40,6 +41,7 @@ class Output(Record, frozen=True):
     stream: str
     text: str
     id: str = ""
+    note: str = ""
 
 
 class Action:

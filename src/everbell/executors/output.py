@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from everbell.config.schema import Settings
+from everbell.domain.attempts.held_back import live_bytes
 from everbell.domain.fields import DAY_S
 from everbell.domain.projects.project_use import ProjectUse
 
@@ -75,7 +76,7 @@ class BoundedSink:
     ) -> None:
         self._reason = why
         self._on_kept = on_kept
-        self._head_bytes_left = limit - limit // 2
+        self._head_bytes_left = live_bytes(limit)
         self._tail_limit = limit // 2
         self._head: list[tuple[str, bytearray]] = []
         self._tail: list[tuple[str, bytearray]] = []

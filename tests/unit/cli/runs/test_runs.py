@@ -2,11 +2,11 @@
 
 import json
 from datetime import UTC, datetime, timedelta
-from unittest.mock import Mock
 
 import msgspec
 import pytest
 
+from everbell.cli.api import Log
 from everbell.cli.base import State
 from everbell.cli.output import fit_columns
 from everbell.cli.runs import run as run_module
@@ -51,9 +51,9 @@ class FakeApi:
         assert operation == "runs_get"
         return {"data": next(one for one in self.runs if one["id"] == key)}
 
-    def output(self, key, attempt):
+    def log(self, key, attempt):
         self.outputs.append(key)
-        return self._output
+        return Log(self._output, note="")
 
     def follow(self, key):
         yield from self.events
@@ -201,7 +201,7 @@ def test_logs_are_found_behind_many_runs_that_have_not_started(with_api):
 def test_following_prints_the_chosen_attempt_as_it_was_written(with_api):
     red = "\x1b[31mfirst\x1b[0m\n"
     events = [
-        Mock(Output, attempt=attempt, stream="stdout", text=text)
+        Output(attempt=attempt, offset=0, stream="stdout", text=text)
         for attempt, text in enumerate([red, "second\n"], 1)
     ]
     cli = with_api(FakeApi(run(1, "running"), events=events))
@@ -227,3 +227,12 @@ def test_the_hint_for_cancelling_names_the_project(cli):
     assert cli("job", "run", "a") == 0
     assert cli("run", "cancel", "--job", "a") == 0
     assert "--project shop --state queued" in cli.err
+
+
+def test_a_note_that_a_reconnect_repeats_is_printed_once(with_api):
+    noted = Output(attempt=1, offset=0, stream="out", text="", note="output is held back")
+    cli = with_api(FakeApi(run(1, "running", started_at=at(0)), events=[noted, noted]))
+
+    cli("run", "logs", "-f", "1-1")
+
+    assert cli.err.count("output is held back") == 1

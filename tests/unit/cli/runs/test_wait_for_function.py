@@ -2,6 +2,7 @@
 
 import pytest
 
+from everbell.cli.api import Log
 from everbell.cli.jobs import job
 
 CLAIMED = {"state": "claimed"}
@@ -19,8 +20,8 @@ class ScriptedApi:
     def call(self, operation, run_id):
         return {"data": self.unread.pop(0)}
 
-    def output(self, run_id, attempt):
-        return self._output
+    def log(self, run_id, attempt):
+        return Log(self._output, note="")
 
 
 @pytest.mark.parametrize(
