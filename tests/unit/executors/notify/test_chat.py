@@ -16,6 +16,7 @@ import requests
 from everbell.domain.jobs.action_rules import CHAT
 from everbell.executors.notify.chat import ChatMessage, Incident, address_of, main, send
 from everbell.executors.notify.message import Message
+from everbell.executors.notify.shortening import Limit, shortened
 
 # The library loads the modules of all services, and some use old names of Python.
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
@@ -88,6 +89,14 @@ def requests_for(monkeypatch, url, title, text, **more):
 def test_a_message_is_cut_to_the_limit_of_the_service(monkeypatch: pytest.MonkeyPatch) -> None:
     (request,) = requests_for(monkeypatch, "discord://1/token", "title", "x" * 5000)
     assert 1000 < request["data"].count("x") <= 2000
+
+
+def test_a_long_message_from_a_node_of_the_previous_release_is_cut_for_telegram(monkeypatch):
+    url = "tgram://123456789:abcdefg_hijklmnop/12315544"
+
+    (request,) = requests_for(monkeypatch, url, "title", "x" * 5000)
+
+    assert 4000 < json.loads(request["data"])["text"].count("x") <= 4096 - len("title")
 
 
 @pytest.mark.parametrize("url", ["pover://u@t/!!!,json://127.0.0.1:1/x", "json://127.0.0.1:1/x"])
@@ -174,6 +183,6 @@ def test_a_long_text_is_shortened_without_writing_it_again_for_each_line(monkeyp
 
     monkeypatch.setattr(Message, "text", measured)
     output = "\n".join(f"line {number}" for number in range(2000))
-    text = Message("title", output=output).for_chat(65)
+    _, text = shortened(Message("title", output=output), Limit(65, lambda _: True))
     assert text == "The end of the output:\n\n    line 1998\n    line 1999\n"
     assert sum(lengths) < 2 * len(output)
