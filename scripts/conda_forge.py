@@ -1,4 +1,7 @@
-"""Installs programs from conda-forge, where Debian's are too old."""
+"""Installs programs from conda-forge, where Debian's are too old or missing.
+
+Usage: conda_forge.py PACKAGE DIRECTORY
+"""
 
 import shutil
 import subprocess
@@ -14,3 +17,7 @@ def install(package: str, directory: Path) -> Path:
     only_conda_forge = ["--override-channels", "--channel", "conda-forge"]
     subprocess.run([*create, *only_conda_forge, package], check=True)
     return directory / "bin"
+
+
+if __name__ == "__main__":
+    install(sys.argv[1], Path(sys.argv[2]).absolute())

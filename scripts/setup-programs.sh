@@ -37,6 +37,7 @@ if [ -n "${DEEP:-}" ]; then # only for `make test-deep`
     need rabbitmq-server rabbitmq-server
     .venv/bin/python scripts/setup_newest.py .venv/newest
     .venv/bin/python scripts/setup_newest.py .venv/python-3.13.5 3.13.5
+    [ -x .venv/ntfy/bin/ntfy ] || .venv/bin/python scripts/conda_forge.py ntfy .venv/ntfy
 fi
 
 [ -n "$missing" ] || exit 0

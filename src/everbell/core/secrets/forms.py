@@ -22,6 +22,8 @@ _URL = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#\s]*+)([^#\s]*+)\S*")
 """Its groups are the scheme, the user and host, and the path with the query."""
 _TOKEN = re.compile(r".{16,}|(?=.*[0-9]).{8,}")
 """A part of a URL that is unlikely to be an ordinary word: long, or fairly long with a digit."""
+_NAMED_TOKEN = re.compile(r"[?&](?:token|auth)=([^&]{8,})")
+"""A token that the query announces. It may look like a word, as a tenth of Gotify's tokens do."""
 
 
 def secret_parts(url: str) -> set[str]:
@@ -46,6 +48,7 @@ def secret_parts(url: str) -> set[str]:
     elif CHAT.fullmatch(url):  # the address of a chat service has tokens in place of a host
         with_tokens = authority + path_and_query
     tokens = [word for word in re.split(r"[/?&=:@]", with_tokens) if _TOKEN.fullmatch(word)]
+    tokens += _NAMED_TOKEN.findall(path_and_query)
     parts.update(tokens[-TOKENS_MAX:])
 
     parts |= {unquote(part) for part in parts}
