@@ -119,6 +119,31 @@ async def test_an_address_hears_of_each_long_outage_and_of_its_end_once(world):
 
 
 @with_receivers()
+async def test_an_unexpected_error_fails_only_one_delivery(world):
+    await add_alert(world, "ops", "alert")
+    await add_alert(world, "broken", "t0ps3cret")
+    notify = world.node.dependencies.executors["notify"]
+    send_now = notify.send_now
+    errors = [UnicodeError("t0ps3cret")]
+
+    async def fail_once(request, message):
+        if request.job_name == "broken" and errors:
+            raise errors.pop()
+        return await send_now(request, message)
+
+    notify.send_now = fail_once
+    with patch("everbell.bootstrap.own_problems.log") as log:
+        async with watched(world):
+            await outage(world, 160)
+            await world.clock.sleep(45)
+
+    assert heard(world, "alert") == [DOWN, BACK]
+    assert heard(world, "t0ps3cret") == [DOWN, BACK]
+    assert "UnicodeError" in str(log.mock_calls)
+    assert "t0ps3cret" not in str(log.mock_calls)
+
+
+@with_receivers()
 async def test_an_outage_that_ends_in_an_older_dump_is_reported_again_with_its_steps(world):
     await add_alert(world, "ops", "alert")
 

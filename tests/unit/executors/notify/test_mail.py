@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import smtplib
+import socket
 from base64 import b64decode
 from collections.abc import Sequence
 from email import message_from_bytes, policy
@@ -158,3 +159,21 @@ def test_a_password_is_sent_as_utf_8(monkeypatch, method, codes, sent):
     server.docmd.side_effect = [(535, b"no")]
     with pytest.raises(smtplib.SMTPAuthenticationError):
         send(smtp, Mock(), "a@b.example", ["c@d.example"])
+
+
+@pytest.mark.parametrize("encryption", ["starttls", "tls"])
+async def test_a_typo_in_the_host_fails_the_mail_and_names_the_setting(monkeypatch, encryption):
+    # Python raises this error when it encodes the name, before any lookup.
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *_: host.encode("idna"))
+    settings = Notifications(smtp=Smtp(host="mail..example", encryption=encryption))
+    executor = NotifyExecutor(settings, SystemClock(), Mock(), MemoryStore())
+    run = Run(key=RunKey(1, 7), project_id=1, version=1, state="running")
+    work = Mock(run=run, action=NotifyAction(to=("a@x.example",)), project_name="p", timeout_s=300)
+    work.configure_mock(work_id="", unfilled_addresses={})
+
+    about_job = await executor.run(work, asyncio.Event(), Mock())
+    about_node = await executor.send_now(work, one_event(event("a"), "p", UTC))
+    await executor.close()
+
+    assert "not a valid host name; correct notifications.smtp.host" in about_job.error
+    assert "not a valid host name" in about_node.error
