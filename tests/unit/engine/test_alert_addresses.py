@@ -205,6 +205,36 @@ async def test_an_unusable_address_in_the_settings_is_logged_and_silences_no_oth
     assert unusable in caplog.text
 
 
+async def sync_in_zone(small, zone, address):
+    """Sync the alert of the settings as a node with this server.timezone, and return it."""
+    services = with_configured_addresses(small, address)
+    settings = replace(services.settings, server=replace(services.settings.server, timezone=zone))
+    await alerts.sync_configured_alert(dataclasses.replace(services, settings=settings))
+    project = await small.store.get_project("default")
+    [alert] = await small.store.named_jobs([(project.id, alerts.CONFIGURED_ALERT_NAME)])
+    return alert.definition
+
+
+@on_small_cluster()
+async def test_the_alert_of_the_settings_is_created_in_the_zone_of_the_server(small):
+    Receivers(small)
+
+    alert = await sync_in_zone(small, "Asia/Tokyo", MAIL)
+
+    assert alert.timezone == "Asia/Tokyo"
+
+
+@on_small_cluster()
+async def test_the_stored_alert_of_the_settings_keeps_its_zone(small):
+    Receivers(small)
+    await sync_in_zone(small, "UTC", MAIL)
+
+    alert = await sync_in_zone(small, "Asia/Tokyo", OTHER_MAIL)
+
+    assert alert.action.to == (OTHER_MAIL,)
+    assert alert.timezone == "UTC"
+
+
 def test_the_alert_of_the_settings_is_created_when_the_database_is_back(monkeypatch):
     async def unavailable(*_):
         raise StoreUnavailable("down")
