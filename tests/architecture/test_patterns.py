@@ -63,7 +63,7 @@ EXAMPLES = {
     "executors/notify/chat.py converted": lambda module: module._PASTED,
     "stores/postgres/transaction.py __init__": lambda _: [r"\b(r\.)?(wait|waited_us)\b"],
     "stores/restoring.py restarts": lambda _: [
-        import_module("everbell.stores.postgres.restoring")._COMMAND,
+        import_module("everbell.stores.postgres.queries.restoring")._COMMAND,
         import_module("everbell.stores.sqlite.backup")._COMMAND,
     ],
 }

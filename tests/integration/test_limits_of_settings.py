@@ -21,7 +21,7 @@ from everbell.domain.errors import ConfigError, StoreUnavailable
 from everbell.domain.job import CommandAction, HttpAction, Job
 from everbell.domain.run import FINAL
 from everbell.ports.store import RunFilter
-from everbell.stores.postgres import cluster
+from everbell.stores.postgres.queries import cluster
 from everbell.usecases.context import Services
 from everbell.usecases.runs import runs
 from support.asgi import AsgiClient

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from everbell.bootstrap import own_python
-from everbell.bootstrap.own_python import CHECK_S, OwnPython
+from everbell.bootstrap.watches import own_python
+from everbell.bootstrap.watches.own_python import CHECK_S, OwnPython
 
 WORKING = f'#!/bin/sh\nexec "{sys.executable}" "$@"\n'
 WITHOUT_PACKAGES = f'#!/bin/sh\nexec "{sys.executable}" -I -S "$@"\n'
@@ -73,7 +73,7 @@ def test_a_module_of_the_application_raises_no_alarm(link, monkeypatch, tmp_path
 
 
 def test_a_python_without_a_program_is_not_checked(monkeypatch):
-    monkeypatch.setattr("everbell.bootstrap.own_python.python_program", lambda: None)
+    monkeypatch.setattr("everbell.bootstrap.watches.own_python.python_program", lambda: None)
     python = OwnPython("n1", lambda: 0.0)
     python.check()
     assert python.problems() == []

@@ -16,7 +16,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
-from everbell.web.rows import run_row
+from everbell.web.shared.rows import run_row
 from support.contracts.making import claimed, node
 from support.receivers import HEALTHY, SICK, THREAD, call, with_receivers
 

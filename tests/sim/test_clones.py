@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from everbell.bootstrap.own_problems import OwnAlerts
+from everbell.bootstrap.watches.own_problems import OwnAlerts
 from everbell.domain.errors import ConflictError, StoreConflict
 from everbell.domain.job import NotifyAction
 from everbell.domain.run import Outcome

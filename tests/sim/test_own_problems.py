@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from everbell.bootstrap import node_start
 from everbell.bootstrap.assembly import not_ready_reason
-from everbell.bootstrap.own_problems import OwnAlerts, own_problems
+from everbell.bootstrap.watches.own_problems import OwnAlerts, own_problems
 from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.primaries import WritableServer
 from everbell.domain.errors import DiskFull, OlderDump, StoreCorrupt, StoreUnavailable
@@ -132,7 +132,7 @@ async def test_an_unexpected_error_fails_only_one_delivery(world):
         return await send_now(request, message)
 
     notify.send_now = fail_once
-    with patch("everbell.bootstrap.own_problems.log") as log:
+    with patch("everbell.bootstrap.watches.own_problems.log") as log:
         async with watched(world):
             await outage(world, 160)
             await world.clock.sleep(45)

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 
 from everbell import __version__
 from everbell.bootstrap.containers import label_reader
+from everbell.bootstrap.watches.labels import watch_labels
 from everbell.config.agent_file import (
     FILE_NAME,
     NAME_FILE,
@@ -34,7 +35,6 @@ from everbell.config.agent_file import (
     write_agent_file,
 )
 from everbell.config.schema import Settings
-from everbell.core.machines import watch_labels
 from everbell.domain.agents.agents import PROTOCOL, Token
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import ConfigError, ConflictError

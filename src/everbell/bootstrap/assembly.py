@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from everbell import __version__
 from everbell.bootstrap.containers import check_container_settings
 from everbell.bootstrap.identity import identity_provider
-from everbell.bootstrap.own_problems import own_problems
-from everbell.bootstrap.own_python import OwnPython
 from everbell.bootstrap.reading import undone_counter
+from everbell.bootstrap.watches.own_problems import own_problems
+from everbell.bootstrap.watches.own_python import OwnPython
 from everbell.config.addresses import is_shared
 from everbell.config.schema import Settings
 from everbell.config.secrets import (

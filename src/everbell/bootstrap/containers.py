@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from everbell.bootstrap.watches.labels import ReadList
 from everbell.config.schema import Settings
-from everbell.core.machines import ReadList
 from everbell.domain.errors import ConfigError
 from everbell.executors.container.api import EngineApi
 from everbell.executors.container.finding import Finder

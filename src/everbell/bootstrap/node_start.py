@@ -8,13 +8,13 @@ import logging
 from collections.abc import Iterator
 from functools import partial
 
-from everbell.bootstrap.alert_libraries import check_alert_libraries
 from everbell.bootstrap.assembly import Program, not_ready_reason
 from everbell.bootstrap.containers import label_reader
-from everbell.bootstrap.monitor import call_monitor
-from everbell.bootstrap.own_problems import OwnAlerts
+from everbell.bootstrap.watches.alert_libraries import check_alert_libraries
+from everbell.bootstrap.watches.labels import watch_labels
+from everbell.bootstrap.watches.monitor import call_monitor
+from everbell.bootstrap.watches.own_problems import OwnAlerts
 from everbell.config.schema import Settings
-from everbell.core.machines import watch_labels
 from everbell.domain.errors import ConfigError, StoreError
 from everbell.domain.rights.access import ROLES, parse_rule
 from everbell.engine.node import NodeEngine

@@ -28,8 +28,8 @@ DJANGO_GUEST_JOBS = MetaKey("django_guest_jobs")
 """A JSON list of job names. If a second Django project shares the database by accident, it lists
 its jobs here, so that the first doesn't disable them (``django.sharing``)."""
 HOLD_REPORTS = MetaKey("hold_reports")
-"""Who was warned that a global hold has lasted for a day (``bootstrap.forgotten_hold``). A JSON
-object that maps the digest of each recipient's address to the start (us) of that hold."""
+"""Who was warned that a global hold has lasted for a day (``bootstrap.watches.forgotten_hold``).
+A JSON object that maps the digest of each recipient's address to the start (us) of that hold."""
 OLDEST_FORMAT = MetaKey("oldest_format")
 """The oldest release that may use the tables, given as its *format*: the number with which nodes
 announce what they can read. Each migration stores it in its own transaction."""

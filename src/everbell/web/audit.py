@@ -8,10 +8,10 @@ from everbell.domain.audit import AuditFilter
 from everbell.domain.errors import UserError
 from everbell.usecases import audit
 from everbell.usecases.jobs import jobs
-from everbell.web.changes import described
-from everbell.web.error_text import sentences
-from everbell.web.lists import SHOWN, show_list
-from everbell.web.visit import Route, Visit
+from everbell.web.shared.changes import described
+from everbell.web.shared.error_text import sentences
+from everbell.web.shared.lists import SHOWN, show_list
+from everbell.web.shared.visit import Route, Visit
 
 KINDS = (
     "job",

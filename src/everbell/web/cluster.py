@@ -12,10 +12,10 @@ from everbell.usecases.cluster import nodes, shares
 from everbell.usecases.health import lost_machines
 from everbell.usecases.projects import projects
 from everbell.web.jobs.job_actions import reason
-from everbell.web.lists import project_field, project_of, wanted
-from everbell.web.render import bare, page
-from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Needs, Route, Visit
+from everbell.web.shared.lists import project_field, project_of, wanted
+from everbell.web.shared.render import bare, page
+from everbell.web.shared.sheets import Field, Sheet, ask
+from everbell.web.shared.visit import Needs, Route, Visit
 
 MAX_LIVE_NODES = 80
 """The list of nodes isn't paginated, so this limits the page's size."""

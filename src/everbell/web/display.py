@@ -5,9 +5,9 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.shapes.times import zone_of
-from everbell.web import cookies
-from everbell.web.render import THEMES
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.shared import cookies
+from everbell.web.shared.render import THEMES
+from everbell.web.shared.visit import Route, Visit, invalid
 
 
 @Route("POST", "display")

@@ -19,9 +19,9 @@ from everbell.shapes.changes import field_out
 from everbell.usecases.history import earlier_actions, versions
 from everbell.usecases.jobs.change_account import preview
 from everbell.usecases.rights import control
-from everbell.web.render import page
-from everbell.web.sheets import Sheet, ask, submit
-from everbell.web.visit import CHANGE_JOB, Route, Visit
+from everbell.web.shared.render import page
+from everbell.web.shared.sheets import Sheet, ask, submit
+from everbell.web.shared.visit import CHANGE_JOB, Route, Visit
 
 SHOWN = 25
 MOST = 1000

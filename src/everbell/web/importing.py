@@ -22,10 +22,10 @@ from everbell.usecases.importing import crontabs
 from everbell.usecases.importing.crontab_jobs import SameCrontab
 from everbell.usecases.importing.crontabs import Imported, Paste
 from everbell.usecases.schedule import preview
-from everbell.web.lists import project_field, project_of
-from everbell.web.render import page
-from everbell.web.visit import Needs, Route, Visit, invalid
-from everbell.web.words import count
+from everbell.web.shared.lists import project_field, project_of
+from everbell.web.shared.render import page
+from everbell.web.shared.visit import Needs, Route, Visit, invalid
+from everbell.web.shared.words import count
 
 _FIELDS = frozenset({"text", "timezone", "project", "run_on", "user", "cwd"})
 _TAKE_OVER = {"yes": True, "no": False}  # the answer to SameCrontab; missing = not asked yet

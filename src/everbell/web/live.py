@@ -24,10 +24,10 @@ from everbell.usecases.context import Services
 from everbell.usecases.jobs.changes import EVERY_S, Changes
 from everbell.usecases.runs import runs
 from everbell.usecases.runs.output_lines import Splitter, chunks
-from everbell.web import log
-from everbell.web.render import part
 from everbell.web.rights import sign_in
-from everbell.web.visit import Handler, Route, Visit
+from everbell.web.shared import log
+from everbell.web.shared.render import part
+from everbell.web.shared.visit import Handler, Route, Visit
 
 POLL_S = 0.5  # between reads of a followed run and its output
 RECHECK_S = 5.0

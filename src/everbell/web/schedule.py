@@ -8,9 +8,9 @@ from everbell.domain.errors import UserError
 from everbell.domain.fields import FOLDED_ABOVE
 from everbell.usecases.projects import projects
 from everbell.usecases.schedule import next_runs
-from everbell.web.render import page
-from everbell.web.visit import Route, Visit
-from everbell.web.words import zone_name
+from everbell.web.shared.render import page
+from everbell.web.shared.visit import Route, Visit
+from everbell.web.shared.words import zone_name
 
 SHOWN = 200
 

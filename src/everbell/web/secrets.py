@@ -9,9 +9,9 @@ from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError
 from everbell.usecases import secrets
-from everbell.web.lists import project_field, project_of, show_list, wanted
-from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
-from everbell.web.visit import Needs, Route, Visit, invalid
+from everbell.web.shared.lists import project_field, project_of, show_list, wanted
+from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.visit import Needs, Route, Visit, invalid
 
 _VALUE = Field("value", "Value", "area", hint="It is stored encrypted, and never shown again.")
 _HOSTS = "Optional. Only web requests to these hosts get the value, such as `api.example.com`."

@@ -20,10 +20,10 @@ from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS, refuse_too_many
 from everbell.web.jobs.job_actions import offer_undo
 from everbell.web.jobs.jobs import job_filter
-from everbell.web.render import page
-from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Needs, Route, Visit, invalid
-from everbell.web.words import count
+from everbell.web.shared.render import page
+from everbell.web.shared.sheets import Field, Sheet, ask
+from everbell.web.shared.visit import Needs, Route, Visit, invalid
+from everbell.web.shared.words import count
 
 _MISSED: dict[ReleaseChoice, str] = {
     "once": "Run the latest of each job",

@@ -6,8 +6,8 @@ from starlette.responses import Response
 
 from everbell.config import toml
 from everbell.usecases.server import settings
-from everbell.web.render import page
-from everbell.web.visit import Route, Visit
+from everbell.web.shared.render import page
+from everbell.web.shared.visit import Route, Visit
 
 
 @Route("GET", "settings")

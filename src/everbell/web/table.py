@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from everbell.web.visit import Route
+from everbell.web.shared.visit import Route
 
 _MODULES = (
     "everbell.web.ledger.account",

@@ -14,7 +14,7 @@ from aiohttp import connector, web
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
-from everbell.bootstrap.monitor import call_monitor
+from everbell.bootstrap.watches.monitor import call_monitor
 from everbell.cli.urls import ping
 from everbell.config.fields import shown_value
 from everbell.config.loader import load_settings

@@ -9,7 +9,7 @@ from typing import Any
 import asyncpg
 import pytest
 
-from everbell.stores.postgres import cluster, days
+from everbell.stores.postgres.queries import cluster, days
 from support.contracts.making import NOW
 from support.postgres_server import PostgresServer
 

@@ -14,9 +14,10 @@ from everbell.domain.projects.sharing import ALERT_PERMITS, Capacity
 from everbell.domain.runs.lanes import Lane, lane_of
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import BOUND_MAX, Store
-from everbell.stores.postgres import PostgresStore, queue_claims
+from everbell.stores.postgres import PostgresStore
+from everbell.stores.postgres.queries import queue_claims
 from everbell.stores.selection import SelectedRuns
-from everbell.stores.sqlite import queue
+from everbell.stores.sqlite.queries import queue
 from support.contracts.making import NOW, SEC, add_jobs, hold, new_job, new_run, node, project
 from support.effort import EFFORT
 

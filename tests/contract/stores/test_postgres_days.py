@@ -14,7 +14,7 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import NewRun, OutputChunk, RunFilter
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.days import AHEAD, DAY_US
+from everbell.stores.postgres.queries.days import AHEAD, DAY_US
 from support.contracts.history import chunk
 from support.contracts.making import NOW, add_job, claim, decision, end, new_run, unclaimed
 from support.postgres_server import PostgresServer
@@ -278,7 +278,7 @@ async def test_a_listed_partition_may_be_missing(store: PostgresStore, con: Any,
 async def test_a_refused_lock_is_tried_again_only_after_the_last_batch(
     store: PostgresStore, con: Any, monkeypatch
 ) -> None:
-    monkeypatch.setattr("everbell.stores.postgres.days.LOCK_TRIES", 1)
+    monkeypatch.setattr("everbell.stores.postgres.queries.days.LOCK_TRIES", 1)
     job = await add_job(store)
     day = NOW // DAY_US - 40
     await con.execute("SELECT make_day_2($1)", day)

@@ -17,8 +17,9 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Verdict
-from everbell.stores.postgres import PostgresStore, cluster, connection
+from everbell.stores.postgres import PostgresStore, connection
 from everbell.stores.postgres.pool import Pool
+from everbell.stores.postgres.queries import cluster
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from support.contracts.history import chunk

@@ -16,8 +16,9 @@ from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.job import Definition, HttpAction
 from everbell.domain.run import RunKey
 from everbell.ports.store import Page, RunFilter
-from everbell.stores.postgres import PostgresStore, days, schema
-from everbell.stores.postgres.days import DAY_US
+from everbell.stores.postgres import PostgresStore, schema
+from everbell.stores.postgres.queries import days
+from everbell.stores.postgres.queries.days import DAY_US
 from support.cli import everbell
 from support.contracts.making import (
     NOW,

@@ -14,7 +14,7 @@ from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, OwnShards, Page, RunFilter, Verdict
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.days import DAY_US
+from everbell.stores.postgres.queries.days import DAY_US
 from support.contracts.history import chunk
 from support.contracts.making import (
     NOW,

@@ -11,8 +11,9 @@ import pytest
 
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
-from everbell.stores.postgres import PostgresStore, ledger
-from everbell.stores.postgres.days import DAY_US
+from everbell.stores.postgres import PostgresStore
+from everbell.stores.postgres.queries import ledger
+from everbell.stores.postgres.queries.days import DAY_US
 from support.contracts.history import chunk
 from support.contracts.making import (
     NOW,

@@ -9,7 +9,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.days import DAY_US
+from everbell.stores.postgres.queries.days import DAY_US
 from everbell.stores.postgres.schema import _try_migration
 from support.contracts.making import NOW, add_job, claim, claimed, decision, end, new_run
 from support.postgres_server import PostgresServer

@@ -18,7 +18,8 @@ from everbell.domain.errors import (
 )
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter, Store
-from everbell.stores.postgres import PostgresStore, Tls, arrays
+from everbell.stores.postgres import PostgresStore, Tls
+from everbell.stores.postgres.queries import arrays
 from support.contracts.making import (
     NOW,
     add_job,

@@ -2,7 +2,7 @@
 
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
-from everbell.stores.sqlite.job_cleanups import BATCH_ROWS
+from everbell.stores.sqlite.queries.job_cleanups import BATCH_ROWS
 from support.contracts.making import NOW, SEC, add_job
 from support.long_history import history_script
 

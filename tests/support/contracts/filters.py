@@ -155,7 +155,7 @@ class FiltersContract:
 
     @pytest.mark.parametrize("most_sorted", [0, 100])
     async def test_pages_by_attention_are_parts_of_one_list(self, store, monkeypatch, most_sorted):
-        monkeypatch.setattr("everbell.stores.postgres.job_lists.SORTED", most_sorted)
+        monkeypatch.setattr("everbell.stores.postgres.queries.job_lists.SORTED", most_sorted)
         states = {"e": {"failures": 1}, "D": {"failures": 2}, "f": {"parked": "failed"}}
         for name in "cDaeBf":
             job = await add_job(store, name)

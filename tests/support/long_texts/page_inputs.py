@@ -9,8 +9,8 @@ from unittest import mock
 from urllib.parse import quote, urlencode, urljoin, urlsplit
 
 from everbell.web.jobs import job_fields, job_form
+from everbell.web.shared.visit import Visit
 from everbell.web.table import ROUTES
-from everbell.web.visit import Visit
 from support.long_texts.api_inputs import MAX_IN_ADDRESS
 from support.long_texts.judge import Input
 from support.long_texts.site import MAX_BODY, Request, Site

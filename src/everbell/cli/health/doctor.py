@@ -522,8 +522,8 @@ def _readable_keys(loaded: Loaded) -> tuple[bytes, ...]:
 
 
 async def _alert_libraries(loaded: Loaded) -> list[Finding]:
-    from everbell.bootstrap.alert_libraries import check_alert_libraries
     from everbell.bootstrap.storage import open_read_only
+    from everbell.bootstrap.watches.alert_libraries import check_alert_libraries
 
     async with open_read_only(loaded) as store:
         return await check_alert_libraries(store, _readable_keys(loaded))

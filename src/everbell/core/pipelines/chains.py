@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from everbell.core.attempts.output import end_of_text
 from everbell.core.lookup import find_job, jobs_by_name
+from everbell.core.output import end_of_text
 from everbell.core.rights import Chains
 from everbell.core.runs import work_key
 from everbell.domain.errors import NotFoundError

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from everbell.core.attempts.output import has_invisible, readable
+from everbell.core.output import has_invisible, readable
 from everbell.core.secrets.escapes import GROWTH_MAX
 from everbell.core.secrets.forms import secret_parts
 from everbell.core.secrets.search import CutValues, Values

@@ -1,8 +1,8 @@
 """The store on PostgreSQL, which many nodes share.
 
 Start with ``store``, which maps each method to its module. ``schema.sql`` has the tables, and the
-functions that claim and finish runs; ``claims`` and ``finish`` call them. ``session`` runs the
-statements, and ``lookups`` explains the unusual forms of their SQL.
+functions that claim and finish runs; ``queries.claims`` and ``queries.finish`` call them.
+``session`` runs the statements, and ``queries.lookups`` explains the unusual forms of their SQL.
 """
 
 from everbell.stores.postgres.connection import Tls

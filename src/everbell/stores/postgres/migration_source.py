@@ -31,10 +31,10 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.run import ACTIVE
 from everbell.ports.migration import Sequences, Snapshot, Source
 from everbell.stores.expiry import RUN_TABLES
-from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.errors import MOVED
 from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_move
 from everbell.stores.postgres.ownership import hand_over
+from everbell.stores.postgres.queries.cluster import LEASE
 from everbell.stores.postgres.schema import migrations, own_names, prepare
 
 ROWS = 500

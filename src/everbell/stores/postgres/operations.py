@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from everbell.stores.common import CommonStore
-from everbell.stores.postgres.audit import with_entry
 from everbell.stores.postgres.pool import Pool
+from everbell.stores.postgres.queries.audit import with_entry
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import Operation

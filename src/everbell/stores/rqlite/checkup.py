@@ -8,7 +8,7 @@ from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import Replay
 from everbell.stores.rqlite.schema import read_oldest_format
 from everbell.stores.sqlite.connection import migrations
-from everbell.stores.sqlite.shared import run_shared
+from everbell.stores.sqlite.queries.shared import run_shared
 
 
 async def check_up(client: Client) -> Checkup:

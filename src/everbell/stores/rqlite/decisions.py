@@ -9,7 +9,7 @@ rqlite can't keep a transaction open while Python checks each decision. So the f
 ``batches``. It names each by its *position*, its index in the list. The later statements leave
 those out, and ``decide`` reads the notes at the end.
 
-``stores.sqlite.claims`` applies the same rules in Python.
+``stores.sqlite.queries.claims`` applies the same rules in Python.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.updates import JOBS, update
-from everbell.stores.sqlite.claims import BLOCKED, DONE, OVERLAPS, STALE
-from everbell.stores.sqlite.failures import listing_statement
+from everbell.stores.sqlite.queries.claims import BLOCKED, DONE, OVERLAPS, STALE
+from everbell.stores.sqlite.queries.failures import listing_statement
 
 
 class _Decision(Item, frozen=True, kw_only=True):

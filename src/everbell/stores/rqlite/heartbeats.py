@@ -9,7 +9,7 @@ from everbell.ports.store import HeartbeatReply
 from everbell.stores import rows
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.statements import statement
-from everbell.stores.sqlite.cluster import node_values
+from everbell.stores.sqlite.queries.cluster import node_values
 
 _REPLY = """
     SELECT

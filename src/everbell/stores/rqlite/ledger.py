@@ -10,7 +10,7 @@ by its *position*, its index in the list. The later statements leave out these
 ``REFUSED_POSITIONS``. In all statements, ``a`` is one reported attempt.
 
 Only the usual ends are stored here. For the others, such as that of a cancelled run, the caller
-falls back to ``stores.sqlite.ledger``.
+falls back to ``stores.sqlite.queries.ledger``.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.updates import JOBS, RUNS, update
-from everbell.stores.sqlite import unclaimed
-from everbell.stores.sqlite.failures import listing_statement
+from everbell.stores.sqlite.queries import unclaimed
+from everbell.stores.sqlite.queries.failures import listing_statement
 
 
 class _Attempt(Item, frozen=True, kw_only=True):

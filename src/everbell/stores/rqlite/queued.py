@@ -1,7 +1,7 @@
 """Claims many queued runs with one request, which the module ``batches`` sends.
 
-The runs were selected by earlier reads (``stores.sqlite.queue``), and other nodes may have claimed
-runs since. So the batch claims them first, and then guards check that this was allowed. A
+The runs were selected by earlier reads (``stores.sqlite.queries.queue``), and other nodes may have
+claimed runs since. So the batch claims them first, and then guards check that this was allowed. A
 statement that begins with ``GUARD`` rolls the whole batch back if its condition is true.
 
 Rules that must be the same as on SQLite are imported as fragments of SQL: ``conditions`` and
@@ -22,7 +22,7 @@ from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import GUARD
 from everbell.stores.rqlite.updates import RUNS, update
 from everbell.stores.selection import Key
-from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
+from everbell.stores.sqlite.queries.due_jobs import MATCHES_LABELS, optional_json
 
 
 class _Chosen(Item, frozen=True, kw_only=True):

@@ -26,8 +26,8 @@ import apsw
 from everbell.domain.errors import StoreConflict, StoreUnavailable, UserError
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.statements import Result, Statement, statement
-from everbell.stores.sqlite.audit import TOTAL_CHANGES
 from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.queries.audit import TOTAL_CHANGES
 
 T = TypeVar("T")
 

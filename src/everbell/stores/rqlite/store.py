@@ -38,7 +38,8 @@ from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare, remove_statistics
 from everbell.stores.rqlite.unreachable import read_unreachable, store_unreachable
 from everbell.stores.selection import Key
-from everbell.stores.sqlite import (
+from everbell.stores.sqlite.errors import translate, translated
+from everbell.stores.sqlite.queries import (
     active_runs,
     cluster,
     history,
@@ -47,8 +48,7 @@ from everbell.stores.sqlite import (
     output,
     queue,
 )
-from everbell.stores.sqlite.errors import translate, translated
-from everbell.stores.sqlite.shared import run_shared
+from everbell.stores.sqlite.queries.shared import run_shared
 from everbell.stores.sqlite.sql_store import SqlStore
 
 

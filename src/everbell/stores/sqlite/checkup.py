@@ -20,7 +20,7 @@ from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migration
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.file_locks import Connection
 from everbell.stores.sqlite.presence import Presence
-from everbell.stores.sqlite.shared import run_shared
+from everbell.stores.sqlite.queries.shared import run_shared
 
 CHECKED_BYTES = 2 * 1024**3
 """Larger files aren't checked completely, because that would take minutes."""

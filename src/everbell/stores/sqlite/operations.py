@@ -13,8 +13,8 @@ import apsw
 
 from everbell.stores.common import CommonStore
 from everbell.stores.sql import Operation
-from everbell.stores.sqlite.audit import with_entry
-from everbell.stores.sqlite.shared import run_shared
+from everbell.stores.sqlite.queries.audit import with_entry
+from everbell.stores.sqlite.queries.shared import run_shared
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -18,15 +18,6 @@ from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
 from everbell.ports.cluster import NO_END_US, HeartbeatReply
-from everbell.stores.sqlite import (
-    active_runs,
-    claims,
-    cluster,
-    history,
-    ledger,
-    output,
-    queue,
-)
 from everbell.stores.sqlite.connection import (
     open_memory,
     open_read_only_file,
@@ -36,6 +27,15 @@ from everbell.stores.sqlite.connection import (
 from everbell.stores.sqlite.file_locks import Connection
 from everbell.stores.sqlite.operations import reads, writes
 from everbell.stores.sqlite.presence import Presence
+from everbell.stores.sqlite.queries import (
+    active_runs,
+    claims,
+    cluster,
+    history,
+    ledger,
+    output,
+    queue,
+)
 from everbell.stores.sqlite.sql_store import SqlStore
 from everbell.stores.sqlite.worker import Inline, Transaction, Worker
 

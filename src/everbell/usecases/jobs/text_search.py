@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.core.attempts.output import readable
+from everbell.core.output import readable
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import (
     Definition,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shlex import quote
 
-from everbell.core.attempts.output import end_of_text
+from everbell.core.output import end_of_text
 from everbell.domain.attempts.closing_notes import FILES_NOTE, KEEPS_NO_FILES, stopped_processes_in
 from everbell.domain.job import Job
 from everbell.domain.jobs.directory_notes import may_lack_directory

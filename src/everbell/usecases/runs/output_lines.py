@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
-from everbell.core.attempts.output import end_of_text, readable
 from everbell.core.health import failures
+from everbell.core.output import end_of_text, readable
 from everbell.domain.attempts.terminal import last_drawn
 from everbell.domain.run import Run
 from everbell.ports.store import OutputChunk

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from everbell.domain.errors import ValidationError
 from everbell.domain.rights.masking import masked_addresses
 from everbell.shapes.merge_patch import Body
-from everbell.web.patch_fields import Field, lines_of, whole_number_of
-from everbell.web.times_of_day import hour_and_minute
+from everbell.web.shared.patch_fields import Field, lines_of, whole_number_of
+from everbell.web.shared.times_of_day import hour_and_minute
 
 EVENTS = {
     "failure": "A job fails",

@@ -15,12 +15,12 @@ from everbell.usecases import holds
 from everbell.usecases.jobs import job_warnings, jobs, patches, referrers, undelete
 from everbell.usecases.ledger import backfill
 from everbell.usecases.runs import future_runs, runs, skipping
-from everbell.web import cookies
 from everbell.web.jobs.job_fields import arguments_of, pairs_of
-from everbell.web.patch_fields import json_of, refuse_long_text
-from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
-from everbell.web.visit import CHANGE_JOB, MAX_TIME_US, Needs, Route, Visit, invalid
-from everbell.web.words import count
+from everbell.web.shared import cookies
+from everbell.web.shared.patch_fields import json_of, refuse_long_text
+from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.visit import CHANGE_JOB, MAX_TIME_US, Needs, Route, Visit, invalid
+from everbell.web.shared.words import count
 
 REASON_LENGTH = 1000
 NAMED = 20

@@ -18,9 +18,9 @@ from everbell.domain.shell.lines import read_line, shell_syntax
 from everbell.domain.shell.words import split_words
 from everbell.domain.times import duration_text, parse_duration
 from everbell.shapes.merge_patch import Body
-from everbell.web import patch_fields
-from everbell.web.forms import MAX_FIELD_CHARS
-from everbell.web.patch_fields import Field, json_of, json_text, lines_of, whole_number_of
+from everbell.web.shared import patch_fields
+from everbell.web.shared.forms import MAX_FIELD_CHARS
+from everbell.web.shared.patch_fields import Field, json_of, json_text, lines_of, whole_number_of
 
 SHELL = ["/bin/sh", "-c"]
 _THEN = re.compile(r"(.+?)(?: on (success|failure|always))?(?: after (\d\S*))?")

@@ -18,10 +18,10 @@ from everbell.usecases.ledger import timeline
 from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.ledger.timeline import Slots, Stretch
 from everbell.usecases.runs import expired
-from everbell.web import strips
-from everbell.web.rows import links, run_row, took_s
-from everbell.web.status_words import Last, Next, last_words, next_words
-from everbell.web.visit import Visit
+from everbell.web.shared import strips
+from everbell.web.shared.rows import links, run_row, took_s
+from everbell.web.shared.status_words import Last, Next, last_words, next_words
+from everbell.web.shared.visit import Visit
 
 
 class Row(NamedTuple):

@@ -13,7 +13,7 @@ from everbell.domain.schedule.base import bound_text
 from everbell.domain.schedule.parse import zone_of_start
 from everbell.shapes.times import zone_of
 from everbell.web.jobs.job_fields import command_text
-from everbell.web.words import count, span
+from everbell.web.shared.words import count, span
 
 KINDS = {
     "http": "Web request",

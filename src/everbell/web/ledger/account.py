@@ -7,8 +7,8 @@ from starlette.responses import Response
 from everbell.usecases.ledger import totals
 from everbell.usecases.ledger.verify import VerifyRequest
 from everbell.web.health.overview import PERIODS
-from everbell.web.render import page
-from everbell.web.visit import Route, Visit
+from everbell.web.shared.render import page
+from everbell.web.shared.visit import Route, Visit
 
 
 @Route("GET", "account")

@@ -14,8 +14,8 @@ from everbell.ports.store import RunFilter
 from everbell.shapes.report_table import FIGURES, report_table
 from everbell.usecases.ledger import report
 from everbell.usecases.ledger.totals import PERIODS_S
-from everbell.web.render import page
-from everbell.web.visit import Route, Visit
+from everbell.web.shared.render import page
+from everbell.web.shared.visit import Route, Visit
 
 SHOWN = 200
 

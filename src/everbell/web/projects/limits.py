@@ -9,9 +9,9 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import has_permit
 from everbell.usecases.projects import limits
-from everbell.web.lists import project_field, project_of, show_list, wanted
-from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
-from everbell.web.visit import Needs, Route, Visit, invalid
+from everbell.web.shared.lists import project_field, project_of, show_list, wanted
+from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.visit import Needs, Route, Visit, invalid
 
 
 @Route("GET", "limits")

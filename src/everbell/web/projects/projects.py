@@ -10,10 +10,10 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.times import parse_time
 from everbell.usecases.projects import projects, signing
 from everbell.usecases.projects.project_keys import credentials_of
-from everbell.web.lists import GRACE, chosen_grace_s, show_list, wanted
-from everbell.web.render import page
-from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
-from everbell.web.visit import Needs, Route, Visit, invalid
+from everbell.web.shared.lists import GRACE, chosen_grace_s, show_list, wanted
+from everbell.web.shared.render import page
+from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.visit import Needs, Route, Visit, invalid
 
 
 @Route("GET", "projects")

@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.domain.records import SCOPES, Scope
 from everbell.domain.rights.creators import creator_text
 from everbell.usecases.rights import credentials, sessions
-from everbell.web.lists import (
+from everbell.web.shared.lists import (
     GRACE,
     SHOWN,
     chosen_grace_s,
@@ -16,9 +16,9 @@ from everbell.web.lists import (
     show_list,
     wanted,
 )
-from everbell.web.render import bare
-from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
-from everbell.web.visit import Needs, Route, Visit
+from everbell.web.shared.render import bare
+from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.visit import Needs, Route, Visit
 
 _SCOPES = {
     "read": "read: see jobs, runs and output",

@@ -13,9 +13,9 @@ from everbell.domain.job import US
 from everbell.domain.secrets.secrets import derive_cluster_secret
 from everbell.ports.identity import Flow, IdentityProvider, ProviderUnavailable
 from everbell.usecases.rights import sessions
-from everbell.web import cookies
 from everbell.web.rights import sign_in
-from everbell.web.visit import Route, Visit, is_page
+from everbell.web.shared import cookies
+from everbell.web.shared.visit import Route, Visit, is_page
 
 log = logging.getLogger(__name__)
 FLOW_S = 600

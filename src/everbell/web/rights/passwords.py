@@ -8,8 +8,8 @@ from everbell.domain.errors import AuthenticationError, NotFoundError, UserError
 from everbell.domain.rights import passwords
 from everbell.usecases.rights import people
 from everbell.web.rights import sign_in
-from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.shared.sheets import Field, Sheet, ask
+from everbell.web.shared.visit import Route, Visit, invalid
 
 _HINT = f"At least {passwords.SHORTEST} characters, such as a few unrelated words."
 _NEW = (

@@ -5,10 +5,10 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.usecases.rights import people
-from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
-from everbell.web.render import bare
-from everbell.web.sheets import Field, Sheet, ask, ask_for_edits
-from everbell.web.visit import Needs, Route, Visit
+from everbell.web.shared.lists import SHOWN, project_field, project_of, show_list, wanted
+from everbell.web.shared.render import bare
+from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.visit import Needs, Route, Visit
 
 _MANAGE = Needs("manage people", "admin", all_projects=True)
 _ROLES = {

@@ -7,7 +7,7 @@ import logging
 
 from everbell.domain.errors import UserError
 from everbell.domain.rights.access import Person, plain_groups
-from everbell.web.visit import Visit
+from everbell.web.shared.visit import Visit
 
 log = logging.getLogger(__name__)
 SECRET_HEADER = "x-everbell-proxy"  # noqa: S105 - a name

@@ -24,11 +24,11 @@ from everbell.serving.guesses import Guesses
 from everbell.serving.refusals import Refusals
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import origins, people, sessions
-from everbell.web import cookies
-from everbell.web.render import bare
 from everbell.web.rights import proxy
-from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit, is_page
+from everbell.web.shared import cookies
+from everbell.web.shared.render import bare
+from everbell.web.shared.sheets import Field, Sheet, ask
+from everbell.web.shared.visit import Route, Visit, is_page
 
 log = logging.getLogger(__name__)
 STAY = Field("stay", "This browser", "checks", options={"yes": "Stay signed in for 30 days"})

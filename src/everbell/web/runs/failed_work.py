@@ -29,9 +29,6 @@ from everbell.usecases import views
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
-from everbell.web.lists import SHOWN, project_field, project_of
-from everbell.web.render import page
-from everbell.web.rows import RunRow, run_row
 from everbell.web.runs.job_choice import linked_job_name, named_jobs
 from everbell.web.runs.work_questions import (
     INCOMPLETE,
@@ -43,9 +40,12 @@ from everbell.web.runs.work_questions import (
     slot_lines,
     title,
 )
-from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Needs, Route, Visit
-from everbell.web.words import count, sentence, size
+from everbell.web.shared.lists import SHOWN, project_field, project_of
+from everbell.web.shared.render import page
+from everbell.web.shared.rows import RunRow, run_row
+from everbell.web.shared.sheets import Field, Sheet, ask
+from everbell.web.shared.visit import Needs, Route, Visit
+from everbell.web.shared.words import count, sentence, size
 
 PAGES = 10
 """How many pages of the list one request handles. The browser then continues with the next."""

@@ -9,7 +9,7 @@ from everbell.domain.job import Job
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
-from everbell.web.visit import Visit, invalid
+from everbell.web.shared.visit import Visit, invalid
 
 MATCHES = 100
 """How many jobs a part of a name may select."""

@@ -21,7 +21,7 @@ from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
 from everbell.web.jobs.job_actions import request_run
 from everbell.web.runs.failed_work import some_pages
-from everbell.web.visit import Needs, Route, Visit
+from everbell.web.shared.visit import Needs, Route, Visit
 
 
 @Route("POST", "jobs/{id}/retry", Needs("retry runs", "run"))

@@ -17,10 +17,10 @@ from everbell.usecases.ledger import ledger
 from everbell.usecases.ledger.run_state import causes_of_waits
 from everbell.usecases.runs import future_runs
 from everbell.usecases.runs.runs import list_all
-from everbell.web.render import page
-from everbell.web.rows import run_row
 from everbell.web.runs.job_choice import linked_job_name, named_jobs
-from everbell.web.visit import Route, Visit
+from everbell.web.shared.render import page
+from everbell.web.shared.rows import run_row
+from everbell.web.shared.visit import Route, Visit
 
 SHOWN = 50
 

@@ -16,9 +16,9 @@ from everbell.domain.times import iso
 from everbell.usecases.projects import projects
 from everbell.usecases.runs.owed.candidates import Position
 from everbell.usecases.runs.work_requests import Cursor, Handled
-from everbell.web.sheets import Field, Offer
-from everbell.web.visit import Visit
-from everbell.web.words import count
+from everbell.web.shared.sheets import Field, Offer
+from everbell.web.shared.visit import Visit
+from everbell.web.shared.words import count
 
 SLOT_PAGES = 200
 SEARCH_S = 3.0

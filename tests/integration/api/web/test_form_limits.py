@@ -6,8 +6,8 @@ import pytest
 
 from everbell.api.app import create_app
 from everbell.config.schema import Settings
-from everbell.web import forms
 from everbell.web.app import routes
+from everbell.web.shared import forms
 from everbell.web.table import ROUTES
 from support.visitor import Visitor
 

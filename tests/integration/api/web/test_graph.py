@@ -4,7 +4,7 @@ import pytest
 
 from everbell.domain.pipelines.needs import Need
 from everbell.usecases.pipelines.slot_graph import Graph, Step
-from everbell.web.graph import draw
+from everbell.web.shared.graph import draw
 from support.diamond import failed_diamond, job_body
 
 

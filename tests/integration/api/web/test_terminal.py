@@ -4,7 +4,7 @@ import pytest
 
 from everbell.ports.store import OutputChunk
 from everbell.usecases.runs.output_lines import Splitter
-from everbell.web.log import shown
+from everbell.web.shared.log import shown
 
 BAR = b"".join(b"\rsent %d of 900" % n for n in range(901))
 

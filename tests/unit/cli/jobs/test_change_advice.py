@@ -14,7 +14,7 @@ from everbell.ports.store import RunFilter
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import patches
-from everbell.web import cookies
+from everbell.web.shared import cookies
 from support import job_values
 from support.contracts.making import decision
 from support.interfaces import Interfaces

@@ -11,7 +11,7 @@ from everbell.cli.api import Api
 from everbell.cli.files import apply_parts
 from everbell.cli.files.job_file import parts
 from everbell.client.errors import AnswerLost, Conflict, Problem
-from everbell.stores.sqlite import job_cleanups
+from everbell.stores.sqlite.queries import job_cleanups
 from support.long_history import history_script
 
 OLD_NAMES = ("a", "b", "c")

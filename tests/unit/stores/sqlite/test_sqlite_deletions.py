@@ -8,9 +8,9 @@ from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import StoreUnavailable
 from everbell.ports.audit import PURGE_MAX
 from everbell.stores.expiry import RUN_TABLES
-from everbell.stores.sqlite import job_cleanups
 from everbell.stores.sqlite.connection import open_memory
-from everbell.stores.sqlite.job_cleanups import BATCH_BYTES, BATCH_ROWS
+from everbell.stores.sqlite.queries import job_cleanups
+from everbell.stores.sqlite.queries.job_cleanups import BATCH_BYTES, BATCH_ROWS
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
 from everbell.stores.sqlite.store import SqliteStore
 from everbell.stores.sqlite.worker import Inline, Transaction

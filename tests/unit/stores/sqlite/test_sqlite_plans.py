@@ -11,9 +11,9 @@ import pytest
 from everbell.ports.store import RunFilter
 from everbell.stores import expiry, holds
 from everbell.stores.dialect import SQLITE
-from everbell.stores.sqlite import active_runs, history
 from everbell.stores.sqlite.connection import open_read_only_file, open_reader, open_writer
-from everbell.stores.sqlite.shared import execute, run_shared
+from everbell.stores.sqlite.queries import active_runs, history
+from everbell.stores.sqlite.queries.shared import execute, run_shared
 from support.contracts.making import NOW, hold
 
 RUNS = 20_000

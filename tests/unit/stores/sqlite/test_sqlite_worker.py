@@ -14,7 +14,7 @@ from everbell.domain.errors import ConflictError, StoreUnavailable
 from everbell.ports.store import Page
 from everbell.stores.projects import add_project, list_projects
 from everbell.stores.sqlite.connection import open_writer
-from everbell.stores.sqlite.shared import run_shared
+from everbell.stores.sqlite.queries.shared import run_shared
 from everbell.stores.sqlite.worker import Transaction
 from support.contracts.making import project
 

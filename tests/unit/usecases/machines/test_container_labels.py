@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from everbell.bootstrap.watches.labels import watch_labels
 from everbell.compat.container_labels import KEYS, Labeled, Refused, asks_for, read_labels
 from everbell.core.lookup import all_jobs
-from everbell.core.machines import watch_labels
 from everbell.domain.errors import StoreUnavailable, UserError
 from everbell.domain.job import US, ContainerAction, Expect, compile_schedule
 from everbell.domain.machines.containers import Container, ContainerList

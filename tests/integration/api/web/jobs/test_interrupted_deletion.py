@@ -7,7 +7,7 @@ import apsw
 import pytest
 
 from everbell.domain.times import MINUTE_US
-from everbell.stores.sqlite.job_cleanups import BATCH_ROWS
+from everbell.stores.sqlite.queries.job_cleanups import BATCH_ROWS
 from everbell.stores.sqlite.store import SqliteStore
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

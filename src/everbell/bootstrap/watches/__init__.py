@@ -1,0 +1,1 @@
+"""What a node or an agent watches beside its jobs, and reports."""

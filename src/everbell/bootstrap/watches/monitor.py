@@ -1,0 +1,30 @@
+"""Calls the URL of an outside monitor."""
+
+from __future__ import annotations
+
+import logging
+
+import aiohttp
+from yarl import URL
+
+from everbell.config.schema import Callbacks
+from everbell.core.libraries import untraced
+from everbell.executors.http.proxy import proxy_for
+
+log = logging.getLogger("everbell.bootstrap.monitor")  # users filter by this name
+
+TIMEOUT = aiohttp.ClientTimeout(total=20)
+
+
+async def call_monitor(url: str, callbacks: Callbacks) -> None:
+    """Send a GET request. Failures are logged; the monitor notices missing calls."""
+    try:
+        proxy = proxy_for(callbacks, URL(url))
+        async with (
+            untraced(aiohttp.ClientSession(timeout=TIMEOUT)) as session,
+            session.get(url, proxy=proxy) as answer,
+        ):
+            if not answer.ok:
+                log.warning("notifications.heartbeat_url returned %d", answer.status)
+    except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+        log.warning("can't call notifications.heartbeat_url: %s", type(error).__name__)

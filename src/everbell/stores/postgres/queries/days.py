@@ -1,0 +1,153 @@
+"""Creates the partitions of each day, and drops them when they are too old.
+
+The tables ``ended_runs``, ``attempts`` and ``output`` have a partition for each day of slots, so
+that old history is dropped instead of deleted row by row. A *day* is a number: the days since the
+epoch, in UTC. The rows of a day without a partition go to the *shared* (default) partition.
+
+Some statements end a run but leave its row in ``runs``. The *sweep* moves these to ``ended_runs``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+import asyncpg
+
+from everbell.domain.errors import StoreError, StoreUnavailable
+from everbell.domain.times import DAY_US
+from everbell.stores import rows
+from everbell.stores.postgres.queries import arrays, lookups
+from everbell.stores.postgres.queries.publications import has_published_history
+from everbell.stores.postgres.session import NeedsFullPath, Session
+
+AHEAD = 7
+"""Days after today that get their partitions in advance."""
+NEAR = 400
+"""Days before today that can get a separate partition; more distant days share one."""
+LOCK_TRIES = 10
+"""How many times a partition is tried. Each try waits only 250 ms for its locks."""
+SWEEP_BATCH = 5000
+"""How many runs one statement of the sweep moves."""
+SWEEP_BATCHES_MAX = 10
+"""After this many batches, the sweep pauses until the next call."""
+
+_TODAY_AND_PARTITIONS = f"""
+    SELECT
+        floor(extract(epoch FROM now()) / 86400)::bigint AS today,
+        ARRAY(
+            SELECT from_us / {DAY_US} FROM partitions WHERE parent = 'ended_runs'
+            EXCEPT
+            -- After logical replication, a listed table may be missing.
+            SELECT from_us / {DAY_US} FROM partitions WHERE to_regclass(name) IS NULL
+        ) AS days
+"""
+_HAS_ENDED = f"state NOT IN {rows.UNFINISHED_STATES}"
+_KEYS_TO_SWEEP = f"""
+    SELECT {rows.KEY} FROM runs
+    WHERE ({rows.KEY}) > ($1, $2, $3)
+    AND {_HAS_ENDED}
+    ORDER BY {rows.KEY} LIMIT {SWEEP_BATCH}
+"""
+_MOVE_TO_ENDED_RUNS = f"""
+    WITH moved AS (
+        DELETE FROM runs r
+        USING unnest($1::bigint[], $2::bigint[], $3::text[]) AS a (slot, job, trigger)
+        WHERE {lookups.IS_GIVEN_RUN}
+        AND {_HAS_ENDED}
+        RETURNING {rows.RUN_OF_R}, r.input
+    )
+    INSERT INTO ended_runs ({rows.RUN}, input) SELECT * FROM moved
+    ON CONFLICT DO NOTHING
+"""
+
+
+class Days:
+    """The partitions that this node knows."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._today = 0
+        self._known: set[int] = set()
+        self._last_swept_key: tuple[int, int, str] = arrays.LOWEST
+        self.was_lock_refused = False
+        """Whether a partition couldn't be created or dropped because of another session's locks.
+        ``history.purge`` then stops trying, and resets this after its last batch."""
+
+    async def ahead(self, days: int = AHEAD) -> None:
+        """Create the partitions of today and the coming days, by the clock of the server.
+
+        Raises StoreUnavailable (not reachable, or a missing right).
+        """
+        row = await self._session.fetch_one(_TODAY_AND_PARTITIONS)
+        self._today = row["today"]
+        self._known = set(row["days"])
+        await self._make(range(self._today, self._today + days + 1))
+
+    async def ensure_partitions(self, slots: Iterable[int]) -> None:
+        """Create partitions for slots around today. If that fails, the shared one is used.
+
+        A later day gets its partitions when it is near, because each one slows down all queries.
+        """
+        missing = {slot // DAY_US for slot in slots} - self._known
+        near = sorted(day for day in missing if -NEAR <= day - self._today <= AHEAD)
+        with contextlib.suppress(StoreError):
+            await self._make(near)
+
+    async def _make(self, days: Iterable[int]) -> None:
+        for day in days:
+            if day in self._known:
+                continue
+            # `make_day_2` moves a day's rows into the new table before it attaches that table.
+            # Logical replication would publish them under its name, even with
+            # `publish_via_partition_root`, and a subscriber stops at a table that it lacks.
+            stays_shared = await self._session.read(partial(has_published_history, day=day))
+            if stays_shared or await self._change_partitions("SELECT make_day_2($1)", day):
+                self._known.add(day)
+
+    async def _change_partitions(self, query: str, value: int) -> Any:
+        """Call a function that needs table locks; return its row, or None if it never got them."""
+        for _ in range(LOCK_TRIES):
+            try:
+                return await self._session.fetch_one(query, value)
+            except NeedsFullPath:  # how `Session` reports a unique violation
+                continue
+            except StoreUnavailable as error:
+                if not isinstance(error.__cause__, asyncpg.LockNotAvailableError):
+                    raise
+        self.was_lock_refused = True
+        return None
+
+    async def drop(self, before_us: int) -> int:
+        """Drop old partitions, and return how many runs they had.
+
+        One row can stand for a range of skipped or missed slots. Its day stays until the last of
+        these slots has expired.
+        """
+        dropped_runs = 0
+        while True:
+            row = await self._change_partitions(
+                "SELECT dropped, gone FROM drop_day_2($1)", before_us
+            )
+            # Each call drops one partition, and returns its name and the number of its runs.
+            if row is None or row["dropped"] is None:
+                return dropped_runs
+            dropped_runs += row["gone"]
+
+    async def sweep(self) -> None:
+        """Move some of the ended runs that are still in ``runs``; the next call continues."""
+        for _ in range(SWEEP_BATCHES_MAX):
+            key_rows = await self._session.read(
+                lambda sql: sql.rows(_KEYS_TO_SWEEP, *self._last_swept_key)
+            )
+            await self.ensure_partitions(row["slot_us"] for row in key_rows)
+            keys = arrays.columns(map(tuple, key_rows), 3)
+            # A unique violation, which `Session` raises as NeedsFullPath: another node moves them.
+            with contextlib.suppress(NeedsFullPath):
+                await self._session.fetch_all(_MOVE_TO_ENDED_RUNS, *keys)
+            if len(key_rows) < SWEEP_BATCH:
+                self._last_swept_key = arrays.LOWEST
+                return
+            self._last_swept_key = tuple(key_rows[-1])

@@ -1,0 +1,131 @@
+"""Changes runs after their claim: start, cancel, recover.
+
+An *orphan* is an active run whose node is no longer alive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.runs.run_rules import cancel_reason, may_cancel
+from everbell.ports.store import Verdict, WriteOutcome
+from everbell.stores import conditions, rows
+from everbell.stores.failed_work import failures_json, failures_of
+from everbell.stores.history import get_run
+from everbell.stores.postgres.queries import arrays, lookups
+from everbell.stores.postgres.queries.cluster import LEASE
+from everbell.stores.postgres.session import Session
+from everbell.stores.postgres.transaction import PostgresSql
+from everbell.stores.sql import named
+
+CANCEL_WAIT = "100ms"
+"""How long one try to cancel a run waits for the lock on its row."""
+
+_IS_AS_READ = f"({rows.KEY}, state, token, due_us) = (:slot, :job, :trigger, :state, :token, :due)"
+_CANCEL_AT_ONCE = f"""
+    UPDATE runs SET
+        cancel_requested = true, state = 'cancelled', finished_us = :now, reason = :reason
+    WHERE {_IS_AS_READ}
+"""
+_REQUEST_CANCEL = f"UPDATE runs SET cancel_requested = true WHERE {_IS_AS_READ}"
+_ORPHANS = f"""
+    SELECT {rows.RUN} FROM runs
+    WHERE state IN {rows.ACTIVE_STATES}
+    AND node <> ALL (ARRAY(SELECT id FROM nodes WHERE {LEASE} >= $1 AND {conditions.IS_LIVING}))
+    ORDER BY {rows.KEY} LIMIT $2
+"""
+_STILL_CLAIMED = f"""
+    SELECT {rows.KEY}
+    FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[])
+        WITH ORDINALITY AS a (slot, job, trigger, token, place)
+    {lookups.GIVEN_RUN}
+    WHERE r.token = a.token AND r.state IN {rows.ACTIVE_STATES}
+    ORDER BY a.place
+"""
+_CANCEL_FLAGS = f"""
+    SELECT {rows.KEY} FROM runs
+    WHERE cancel_requested AND node = $1 AND state IN {rows.ACTIVE_STATES}
+    ORDER BY {rows.KEY}
+"""
+
+
+async def mark_running(
+    session: Session,
+    runs: Sequence[tuple[Run, int]],
+    now_us: int,  # noqa: ARG001
+    *,
+    begins: bool = False,
+) -> list[WriteOutcome]:
+    """Store that runs have started, each with its time; answer stored, stale or busy for each.
+
+    With ``begins``, the actions wait for this answer, so a run that may no longer start, as under a
+    new hold, is stale. So is a run whose *fence* (key, attempt and token) shows a takeover.
+    """
+    fences = arrays.fences([run for run, _ in runs])
+    starts = [started_us for _, started_us in runs]
+    call = arrays.call("store_starts", p_begins=begins, p_starts=starts, **fences)
+    [answers] = await session.fetch_one(*call)
+    return list(answers)
+
+
+async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int, reason: str = "") -> Run:
+    """Cancel a queued run, or ask the node of an active one to stop it; return the run.
+
+    Raises StoreUnavailable if the run stays locked for ``CANCEL_WAIT``.
+    """
+    # Nodes call this too, when a new run replaces an old one. Waiting would delay their other jobs.
+    await sql.value("SELECT set_config('lock_timeout', $1, true)", CANCEL_WAIT)
+    while True:
+        run = await get_run(sql, key)
+        if run.state in FINAL:
+            return run
+        if await _cancel_if_unchanged(sql, run, now_us, reason or cancel_reason(run)):
+            sql.affects_claims = True  # so that nodes check their runs at once
+            return await get_run(sql, key)
+
+
+async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int, reason: str) -> bool:
+    """Cancel a run, or ask its node to. Return False if the run has changed since it was read."""
+    as_read = {
+        "slot": run.key.slot_us,
+        "job": run.key.job_id,
+        "trigger": run.key.trigger_id,
+        "state": run.state,
+        "token": run.token,
+        "due": run.due_us,
+    }
+    if may_cancel(run):
+        update = named(_CANCEL_AT_ONCE, **as_read, now=now_us, reason=reason)
+    else:
+        update = named(_REQUEST_CANCEL, **as_read)
+    return await sql.change(*update) > 0
+
+
+async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
+    """Return active runs whose node is no longer alive, sorted by key."""
+    return [rows.run(row) for row in await sql.rows(_ORPHANS, now_us, limit)]
+
+
+async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
+    """Queue orphans again or end them as lost, as each verdict says; return how many changed."""
+    call = arrays.call(
+        "recover_runs",
+        p_now=now_us,
+        p_verdicts=rows.json_list(verdicts),
+        p_failed_work=failures_json(failures_of(verdicts)),
+    )
+    [count] = await session.fetch_one(*call)
+    return int(count)
+
+
+async def still_claimed(sql: PostgresSql, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
+    """Return the keys of the runs that are still active with the given token."""
+    wanted = ((key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims)
+    key_rows = await sql.rows(_STILL_CLAIMED, *arrays.columns(wanted, 4))
+    return [rows.key(row) for row in key_rows]
+
+
+async def cancel_flags(sql: PostgresSql, node: str) -> list[RunKey]:
+    """Return the node's active runs that it has been asked to cancel."""
+    return [rows.key(row) for row in await sql.rows(_CANCEL_FLAGS, node)]

@@ -1,0 +1,112 @@
+"""Adds, claims and returns queued runs: manual runs, chained runs, and returned claims.
+
+``queue_claims`` chooses which of them a node claims.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.domain.errors import NotFoundError
+from everbell.domain.run import Run, RunKey
+from everbell.ports.store import NewRun
+from everbell.stores import rows
+from everbell.stores.dialect import POSTGRES
+from everbell.stores.history import find_run
+from everbell.stores.links import link_retry
+from everbell.stores.postgres.queries import arrays, lookups, run_tables
+from everbell.stores.postgres.session import Session
+from everbell.stores.postgres.transaction import PostgresSql
+from everbell.stores.sql import named
+
+_ENQUEUE = f"""
+    -- The lock keeps the job from being deleted before the commit.
+    WITH job AS MATERIALIZED (SELECT id FROM jobs WHERE id = :job FOR KEY SHARE)
+    INSERT INTO runs (
+        slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        due_us, parent, input
+    )
+    SELECT :slot, id, :trigger, :project, :version, 'queued', :cause, :reason,
+        :due, :parent, nullif(:input, '')
+    FROM job
+    ON CONFLICT DO NOTHING
+    RETURNING {rows.RUN}
+"""
+# Locks the queued runs of the job $1 that can't start while it is disabled.
+_NEVER_STARTING = f"""
+    SELECT slot_us, job_id, trigger_id FROM {POSTGRES.runs_of_job("$1")} r
+    WHERE state = 'queued'
+    AND attempt = 1 AND cause <> 'manual'  -- retries and manual runs stay queued
+    FOR NO KEY UPDATE
+"""
+_SKIP_AS_DISABLED = f"""
+    UPDATE runs r SET state = 'skipped', reason = 'disabled', finished_us = $1
+    FROM unnest($2::bigint[], $3::bigint[], $4::text[]) AS a (slot, job, trigger)
+    WHERE {lookups.IS_GIVEN_RUN}
+"""
+
+
+async def enqueue(sql: PostgresSql, run: NewRun, now_us: int) -> Run:  # noqa: ARG001
+    """Queue a run, or return the stored one with its key. Raises NotFoundError without its job."""
+    key = run.key
+    insert = named(
+        _ENQUEUE,
+        slot=key.slot_us,
+        job=key.job_id,
+        trigger=key.trigger_id,
+        project=run.project_id,
+        version=run.version,
+        cause=run.trigger,
+        reason=run.reason,
+        due=run.due_us,
+        parent=run.parent,
+        input=run.input,
+    )
+
+    # The insert only conflicts with unfinished runs, because ended ones are in another table. If
+    # the key is in that table, `only_new` undoes the insert, and returns an empty set.
+    inserted = await sql.returning(*insert)
+    if inserted and await run_tables.only_new(sql, {key}):
+        # `work` is the key of an earlier run whose work this one repeats, as a manual retry does.
+        # With the link, this run's result counts for that work.
+        if run.work is not None:
+            await link_retry(sql, run)
+        return rows.run(inserted[0])
+
+    # Either the run exists already, or its job doesn't.
+    stored_run = await find_run(sql, key)
+    if stored_run is None:
+        message = f"no job {key.job_id}"
+        raise NotFoundError(message, hint="it was deleted; `everbell job list` shows the others")
+    return stored_run
+
+
+async def skip_of_disabled(sql: PostgresSql, job_id: int, now_us: int) -> None:
+    """End the queued first attempts of a disabled job, which will never start."""
+    if key_rows := await sql.rows(_NEVER_STARTING, job_id):
+        await sql.change(_SKIP_AS_DISABLED, now_us, *arrays.keys(map(rows.key, key_rows)))
+
+
+async def hand_back(session: Session, runs: Sequence[Run], now_us: int) -> list[RunKey]:
+    """Return claimed runs that haven't started to the queue, each with its ``reason``.
+
+    The result has the keys of the runs that were *not* returned because another session has locked
+    them or their job. The caller tries those again.
+    """
+    reasons = [run.reason for run in runs]
+    # The fences are each run's key, attempt and token. A run that was taken over doesn't match.
+    call = arrays.call("hand_back_runs", p_now=now_us, p_reasons=reasons, **arrays.fences(runs))
+    [locked_positions] = await session.fetch_one(*call)
+    return [runs[position - 1].key for position in locked_positions]  # SQL counts from 1
+
+
+async def claim(session: Session, node: str, now_us: int, keys: Sequence[RunKey]) -> list[Run]:
+    """Claim those of the queued runs that may start, in order.
+
+    It never waits for a lock. A run is left out if another session has locked the run, its job, or
+    the shared limits that it needs.
+    """
+    call = arrays.call(
+        "claim_queued_runs", rows.RUN, p_node=node, p_now=now_us, **arrays.key_arguments(keys)
+    )
+    return [rows.run(row) for row in await session.fetch_all(*call)]

@@ -1,0 +1,1 @@
+"""The SQL behind the store's methods, by subject. rqlite runs it too."""

@@ -1,0 +1,35 @@
+"""Stores the entry of the audit log in the transaction of its change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import apsw
+
+from everbell.domain.audit import AuditEntry, targets_of
+from everbell.stores.audit import APPEND, entry_values
+from everbell.stores.sqlite.queries.shared import execute
+
+T = TypeVar("T")
+TOTAL_CHANGES = "SELECT total_changes()"
+"""How many rows the connection has changed. On rqlite, ``Recording`` answers this statement."""
+
+
+def with_entry(
+    entry: AuditEntry | None, operation: Callable[[apsw.Cursor], T]
+) -> Callable[[apsw.Cursor], T]:
+    """Return an operation that also stores the audit entry, if any, if it changes something."""
+    if entry is None:
+        return operation
+
+    def both(sql: apsw.Cursor) -> T:
+        untouched = sql.execute(TOTAL_CHANGES).get
+        answer = operation(sql)
+        # As a statement: this ends the previous one, whose changes are only counted then.
+        if sql.execute(TOTAL_CHANGES).get != untouched:
+            for target_entry in targets_of(entry, answer):
+                execute(sql, APPEND, *entry_values(target_entry))
+        return answer
+
+    return both

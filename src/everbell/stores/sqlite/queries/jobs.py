@@ -1,0 +1,346 @@
+"""Adds, lists, changes and deletes jobs; ``stores.jobs`` has the other operations.
+
+A job is stored in three tables:
+
+- ``jobs`` has the columns that claims need. ``line`` and ``lane_hash`` are the number of its
+  *lane*, the group of runs that call the same thing and so wait together.
+- ``definitions`` has the whole definition as JSON.
+- ``job_versions`` has an *outline* of each version: the definition without its action, check and
+  data, which may contain passwords. A new job's row has the marker ``CURRENT`` instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import apsw
+from msgspec.structs import replace
+
+from everbell.domain.database.stored import CURRENT, encode, encode_outline, fitting, is_placeholder
+from everbell.domain.errors import (
+    NotFoundError,
+    job_changed,
+    job_name_taken,
+    no_such,
+    slots_decided,
+    too_many_jobs,
+    unreadable_definition,
+)
+from everbell.domain.job import Job
+from everbell.domain.ledger.decision import UndecidedSlots
+from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.records import EarlierAction
+from everbell.domain.runs.lanes import lane_of, needs_worker
+from everbell.ports.store import JobFilter, NewJob, Page
+from everbell.stores import conditions, rows
+from everbell.stores.dialect import SQLITE
+from everbell.stores.job_lists import MENTIONS_BOOT, count_query, is_after, job_terms, order_by
+from everbell.stores.jobs import get_job, keep_versions, recount_holds
+from everbell.stores.limits import name_limits
+from everbell.stores.links import add_links
+from everbell.stores.secrets import keep_action
+from everbell.stores.sql import Parameters
+from everbell.stores.sqlite.queries import job_cleanups, lanes, unclaimed
+from everbell.stores.sqlite.queries.shared import execute, many_rows, run_shared
+from everbell.stores.sqlite.queries.unclaimed import JobOfSlot
+from everbell.stores.waiting import keep_active_runs
+
+# In the order of the list: sorting complete rows would copy every definition.
+_BY_IDS = f"""
+    SELECT {rows.JOB} FROM (SELECT value AS wanted FROM json_each(?))
+    CROSS JOIN jobs ON id = wanted
+    LEFT JOIN definitions ON job_id = id
+"""
+# Larger definitions come row by row, because one value with all of them could have gigabytes.
+_SMALL_BY_IDS = f"{_BY_IDS} WHERE octet_length(definition) <= 4000"
+_JOB_WIDTH = len(rows.JOB.split(","))
+_MANY_JOBS = 20
+"""For fewer jobs, ``many_rows`` saves less than a second query may cost."""
+_STORE_DEFINITION = """
+    INSERT INTO definitions (job_id, definition) VALUES (?, ?)
+    ON CONFLICT (job_id) DO UPDATE SET definition = excluded.definition
+"""
+_ADD_VERSION = "INSERT INTO job_versions (job_id, version, since_us, enabled, definition)"
+_INSERT = """
+    INSERT INTO jobs (
+        id, uuid, project_id, name, folded_name, version, enabled, max_active, needs_worker,
+        run_on, copy_of, next_slot_us, created_us, updated_us, line, lane_hash
+    )
+    VALUES (?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
+_UPDATE = """
+    UPDATE jobs SET
+        version = version + 1, name = ?, folded_name = ?,
+        enabled = ?, parked = ?, quarantined = ?, failures = ?,
+        max_active = ?, needs_worker = ?, run_on = ?, next_slot_us = ?, updated_us = ?
+    WHERE id = ?
+"""
+
+
+def add_jobs(
+    sql: apsw.Cursor, jobs: Sequence[NewJob], now_us: int, most: int | None = None
+) -> list[Job]:
+    """Store all jobs or none. Raises LimitError if a project would have more than ``most``."""
+    owners = {job.project_id for job in jobs}
+    known = sql.execute(
+        "SELECT id FROM projects WHERE id IN (SELECT value FROM json_each(?))",
+        (rows.json_list(owners),),
+    )
+    unknown = owners - {project_id for (project_id,) in known}
+    if unknown:
+        raise NotFoundError(f"no project {min(unknown)}", hint="create the project first")
+
+    # The ids are chosen here, because on rqlite each id that SQLite chose would take a round trip.
+    last_id = sql.execute("SELECT max(seq) FROM sqlite_sequence WHERE name = 'jobs'").get or 0
+    added = [_add_job(sql, job, now_us, job_id) for job_id, job in enumerate(jobs, last_id + 1)]
+
+    # `held` counts the holds on a job, except a global one. A new job's project may be held.
+    sql.execute(
+        f"UPDATE jobs SET held = {conditions.HELD} WHERE id > ? AND {conditions.HELD} > 0",
+        (last_id,),
+    )
+
+    # Record which shared limits the jobs use.
+    limited = [job for job in added if job.definition.limits]
+    if limited:
+        run_shared(sql, name_limits, limited)
+
+    if most is not None:
+        for owner in owners:
+            count = sql.execute("SELECT count(*) FROM jobs WHERE project_id = ?", (owner,)).get
+            if count > most:
+                raise too_many_jobs(count, most)
+    return added
+
+
+def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int) -> Job:
+    name = job.definition.name
+    lane = lane_of(job.project_id, job.definition)
+    try:
+        sql.execute(
+            _INSERT,
+            (
+                job_id,
+                job.uuid,
+                job.project_id,
+                name,
+                name.casefold(),
+                job.enabled,
+                job.definition.active_limit,
+                lane.needs_worker,
+                job.definition.run_on,
+                job.copy_of,
+                job.next_slot_us,
+                now_us,
+                now_us,
+                lane.line,
+                lane.lane_hash,
+            ),
+        )
+    except apsw.ConstraintError as error:
+        raise job_name_taken(name) from error
+    sql.execute(_STORE_DEFINITION, (job_id, encode(job.definition)))
+
+    # To save space, the first version only has the marker `CURRENT`: "same as the definition".
+    first_version = (job_id, now_us, job.enabled, CURRENT)
+    sql.execute(f"{_ADD_VERSION} VALUES (?, 1, ?, ?, ?)", first_version)
+    return job.stored(job_id, now_us)
+
+
+def get_jobs(sql: apsw.Cursor, ids: Sequence[int]) -> list[Job]:
+    """Return those of the jobs that exist, sorted by id."""
+    unread_ids = set(ids)
+    jobs: list[Job] = []
+    if len(unread_ids) >= _MANY_JOBS:
+        ids_json = rows.json_list(sorted(unread_ids))
+        jobs += map(rows.job, many_rows(sql, _SMALL_BY_IDS, ids_json, width=_JOB_WIDTH))
+        unread_ids -= {job.id for job in jobs}
+    if unread_ids:
+        jobs += map(rows.job, sql.execute(_BY_IDS, (rows.json_list(sorted(unread_ids)),)))
+    return sorted(jobs, key=lambda job: job.id)
+
+
+def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job], int]:
+    """Return a page of the jobs that match a filter, and the total number of matches."""
+    parameters = Parameters(SQLITE)
+    terms = _terms(where, parameters)
+    if page.after:
+        terms.append(is_after(page.after, where.order, parameters))
+    matching = f"jobs WHERE {' AND '.join(terms)}"
+    filter_values = list(parameters.values)
+    counting = count_query(matching, page.most_counted)
+    if not page.limit:
+        return [], execute(sql, counting, *filter_values).get
+
+    # First only the ids and sizes, so that no more definitions are read than fit into the page.
+    size = "(SELECT octet_length(definition) FROM definitions WHERE job_id = id)"
+    query = (
+        f"SELECT id, {size} FROM {matching} ORDER BY {order_by(where.order, SQLITE)}"
+        f" LIMIT {parameters.add(page.limit)} OFFSET {parameters.add(page.offset)}"
+    )
+    listed: list[Any] = execute(sql, query, *parameters.values).fetchall()
+    if not listed and not page.offset:
+        return [], 0
+    page_rows = fitting(listed, lambda row: int(row[1] or 0), page.max_bytes)
+    total = execute(sql, counting, *filter_values).get
+    ids = rows.json_list(job_id for job_id, _ in page_rows)
+    return [rows.job(row) for row in sql.execute(_BY_IDS, (ids,))], total
+
+
+def _terms(where: JobFilter, parameters: Parameters) -> list[str]:
+    """Return the conditions of a filter."""
+    # Only definitions that contain the tag somewhere are parsed, because parsing all takes long.
+    tagged = """
+        SELECT job_id FROM definitions, (SELECT {} AS tag)
+        WHERE CASE WHEN instr(definition, json_quote(tag)) AND json_valid(definition)
+            THEN EXISTS (SELECT 1 FROM json_each(definition, '$.tags') WHERE value = tag) ELSE 0 END
+    """
+    # The tag `@reboot` has a partial index, which SQLite uses only if we repeat its condition.
+    with_tag = f"{tagged} AND {MENTIONS_BOOT}" if where.tag == AT_BOOT else tagged
+    # Few jobs are alerts or have followers. `+` keeps SQLite from scanning the project for them.
+    project_column = "+project_id" if where.with_followers or where.notifies else "project_id"
+    terms = [parameters.limited_to(project_column, where.project_ids)]
+    for term, value in (
+        ("instr(folded_name, {}) > 0", where.search.casefold() or None),
+        ("name = {}", where.name),
+        (f"id IN ({with_tag})", where.tag),
+        (f"id NOT IN ({tagged})", where.without_tag),
+        (_has_field("action.kind"), where.kind),
+        (_has_field("owner"), where.owner),
+        (_has_field("action.of"), where.of),
+    ):
+        if value is not None:
+            terms.append(term.format(parameters.add(value)))
+    return terms + job_terms(where, parameters)
+
+
+def _has_field(path: str) -> str:
+    """Return the condition that a field of a job's definition has the value ``{}``."""
+    field = f"CASE WHEN json_valid(definition) THEN coalesce(definition ->> '$.{path}', '') END"
+    return f"(SELECT {field} FROM definitions WHERE job_id = jobs.id) = {{}}"
+
+
+def change_job(
+    sql: apsw.Cursor,
+    job: Job,
+    expected_version: int,
+    now_us: int,
+    undecided: UndecidedSlots | None = None,
+    *,
+    replaced: EarlierAction | None = None,
+) -> Job:
+    """Store an edited job as its next version, and return it.
+
+    ``undecided`` has the slots that the change moves the cursor past. If the action, check or data
+    has changed, ``replaced`` is the encrypted previous definition, for the job's history.
+
+    Raises NotFoundError, and StoreConflict if the job no longer has ``expected_version``.
+    """
+    row = sql.execute(
+        "SELECT version, name, definition, next_slot_us FROM jobs"
+        " LEFT JOIN definitions ON job_id = id WHERE id = ?",
+        (job.id,),
+    ).fetchone()
+    if row is None:
+        raise no_such("job", job.id)
+    version, name, stored_text, cursor_us = row
+    if version != expected_version:
+        raise job_changed(job.id, version, expected_version)
+
+    if undecided is not None:
+        _store_undecided(sql, replace(job, version=version), undecided, cursor_us, now_us)
+
+    # If a definition can't be read, callers get a placeholder. Never save that over the original.
+    text = encode(job.definition)
+    if text != stored_text and is_placeholder(job.definition, name):
+        raise unreadable_definition()
+
+    lanes.set_lanes(sql, {job.id: lane_of(job.project_id, job.definition)})
+    # A version with the marker `CURRENT` needs its own outline before the definition is replaced.
+    run_shared(sql, keep_versions, job.id, encode_outline(stored_text, name))
+    _store_change(sql, job, text, now_us)
+    if replaced is not None:
+        run_shared(sql, keep_action, replaced)
+
+    # If the job is disabled, end its queued runs that would never start.
+    unclaimed.skip_of_disabled(sql, job.id, now_us)
+    if text != stored_text:
+        # The job may use other shared limits. It may also have become an alert, or stopped being
+        # one, and the hold of a project doesn't stop an alert.
+        run_shared(sql, name_limits, [job])
+        run_shared(sql, recount_holds, job.id)
+    return run_shared(sql, get_job, job.id)
+
+
+def _store_undecided(
+    sql: apsw.Cursor, job: Job, undecided: UndecidedSlots, cursor_us: int | None, now_us: int
+) -> None:
+    """Record the slots that a change moves the cursor past, so that the history has no gap.
+
+    For example, ``job run-instead`` skips a slot and queues the run ``instead``. That run
+    is linked to the slot, because it does the slot's work.
+
+    ``job`` has its version from before the change. Raises StoreConflict if a node has decided some
+    of the slots meanwhile.
+    """
+    if undecided.cursor_us != cursor_us or unclaimed.overlap(
+        sql, job.id, undecided.unclaimed_slots
+    ):
+        raise slots_decided(job.id)
+    owner = JobOfSlot(job.id, job.project_id, job.version)
+    unclaimed.store(sql, [(owner, slot) for slot in undecided.unclaimed_slots], now_us)
+    if undecided.instead is not None:
+        unclaimed.queue(sql, owner, undecided.instead)
+        run_shared(sql, add_links, undecided.links(job.id))
+
+
+def _store_change(sql: apsw.Cursor, job: Job, text: str, now_us: int) -> None:
+    definition = job.definition
+    try:
+        sql.execute(
+            _UPDATE,
+            (
+                definition.name,
+                definition.name.casefold(),
+                job.enabled,
+                job.parked,
+                job.quarantined,
+                job.failures,
+                definition.active_limit,
+                needs_worker(definition),
+                definition.run_on,
+                job.next_slot_us,
+                now_us,
+                job.id,
+            ),
+        )
+    except apsw.ConstraintError as error:
+        raise job_name_taken(definition.name) from error
+    sql.execute(_STORE_DEFINITION, (job.id, text))
+    sql.execute(
+        f"{_ADD_VERSION} SELECT id, version, ?, enabled, ? FROM jobs WHERE id = ?",
+        (now_us, encode_outline(text, definition.name), job.id),
+    )
+
+
+def delete_job(sql: apsw.Cursor, job_id: int, expected_version: int | None = None) -> bool:
+    """Delete a job; return whether a part of its history remains for ``job_cleanups``."""
+    version = sql.execute("SELECT version FROM jobs WHERE id = ?", (job_id,)).get
+    if version is None:
+        raise no_such("job", job_id)
+    if expected_version is not None and version != expected_version:
+        raise job_changed(job_id, version, expected_version)
+    # Its active runs may continue for a while, and must still count against shared limits.
+    run_shared(sql, keep_active_runs, job_id)
+    sql.execute("DELETE FROM holds WHERE scope = 'job' AND target_id = ?", (job_id,))
+    sql.execute("DELETE FROM planned_holds WHERE scope = 'job' AND target_id = ?", (job_id,))
+    sql.execute("DELETE FROM jobs WHERE id = ?", (job_id,))
+    return job_cleanups.begin(sql, job_id)
+
+
+def has_several_projects(sql: apsw.Cursor) -> bool:
+    """See DefinitionStore.has_several_projects."""
+    # Two subqueries, because SQLite only uses the index for a single min or max.
+    query = "SELECT (SELECT min(project_id) FROM jobs) < (SELECT max(project_id) FROM jobs)"
+    return bool(sql.execute(query).get)

@@ -1,0 +1,123 @@
+"""Runs the operations that all databases share (``stores.sql``) on a cursor.
+
+They are ``async`` functions because PostgreSQL needs that. A cursor answers at once, so here they
+never wait, and run to their end in one step, in the thread that has the connection.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+import apsw
+import msgspec
+
+from everbell.stores.dialect import SQLITE
+from everbell.stores.sql import Sql
+from everbell.stores.sqlite.queries import failures
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_PARAMETER = re.compile(r"\$(?=[0-9])")
+
+
+def run_shared(
+    cursor: apsw.Cursor,
+    operation: Callable[Concatenate[Sql, P], Coroutine[Any, Any, T]],
+    /,
+    *args: P.args,
+    **named: P.kwargs,
+) -> T:
+    """Run a shared operation in the transaction of a cursor, and return its result."""
+    try:
+        operation(SqliteSql(cursor), *args, **named).send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise AssertionError("a shared operation may only wait for its transaction")
+
+
+def execute(cursor: apsw.Cursor, statement: str, *values: Any) -> apsw.Cursor:
+    """Run a statement whose parameters are written as ``$1``."""
+    return cursor.execute(_with_question_marks(statement), values)
+
+
+def many_rows(cursor: apsw.Cursor, query: str, *values: Any, width: int) -> list[Any]:
+    """Return the rows of a query that has ``width`` columns, faster than ``fetchall``.
+
+    SQLite packs all rows into one JSON value, because the thread would wait for the GIL after each.
+    """
+    columns = ", ".join(f"c{number}" for number in range(width))
+    as_json = f"""
+        WITH many ({columns}) AS ({query}) SELECT json_group_array(json_array({columns})) FROM many
+    """
+    return msgspec.json.decode(execute(cursor, as_json, *values).get, type=list[Any])
+
+
+@functools.lru_cache(maxsize=200)  # as many as a connection keeps prepared
+def _with_question_marks(statement: str) -> str:
+    return _PARAMETER.sub("?", statement)
+
+
+class SqliteSql:
+    """Implements ``stores.sql.Sql`` for SQLite and rqlite."""
+
+    __slots__ = ("_cursor",)
+    dialect = SQLITE
+    duplicate_key: type[Exception] = apsw.ConstraintError
+
+    def __init__(self, cursor: apsw.Cursor) -> None:
+        self._cursor = cursor
+
+    async def rows(self, query: str, *values: Any) -> list[Any]:
+        """See Sql."""
+        return execute(self._cursor, query, *values).fetchall()
+
+    async def many_rows(self, query: str, *values: Any, width: int) -> list[Any]:
+        """See Sql."""
+        return many_rows(self._cursor, query, *values, width=width)
+
+    async def row(self, query: str, *values: Any) -> Any:
+        """See Sql."""
+        return execute(self._cursor, query, *values).fetchone()
+
+    async def value(self, query: str, *values: Any) -> Any:
+        """See Sql."""
+        row = execute(self._cursor, query, *values).fetchone()
+        return None if row is None else row[0]
+
+    async def execute(self, statement: str, *values: Any) -> None:
+        """See Sql."""
+        execute(self._cursor, statement, *values)
+
+    async def change(self, statement: str, *values: Any) -> int:
+        """See Sql."""
+        execute(self._cursor, statement, *values)
+        return self._cursor.connection.changes()
+
+    async def returning(self, statement: str, *values: Any) -> list[Any]:
+        """See Sql."""
+        return execute(self._cursor, statement, *values).fetchall()
+
+    async def execute_together(self, statements: Sequence[str], *values: Any) -> None:
+        """See Sql."""
+        for statement in statements:
+            execute(self._cursor, statement, *values)
+
+    async def lock(self, query: str, *values: Any) -> None:
+        """Do nothing: there is only one writer at a time, so rows need no locks."""
+
+    async def new_id(self, table: str) -> int | None:  # noqa: ARG002
+        """Return None, so that SQLite assigns the id when the row is inserted."""
+        return None
+
+    async def has_table(self, table: str) -> bool:  # noqa: ARG002
+        """See Sql. An older database is read through an upgraded copy."""
+        return True
+
+    async def add_failures(self, failures_json: str) -> int:
+        """See Sql."""
+        return failures.add_failures(self._cursor, failures_json)

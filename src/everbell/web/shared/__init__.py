@@ -1,0 +1,1 @@
+"""What several pages use. No module here has a route."""
