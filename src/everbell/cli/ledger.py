@@ -18,8 +18,8 @@ from everbell.cli.base import (
     state,
     yes_option,
 )
-from everbell.cli.cluster import stall_text
 from everbell.cli.connection import connect, get_job
+from everbell.cli.health.status import stall_text
 from everbell.cli.jobs.job_status import NEXT_KINDS, promised_start
 from everbell.cli.messages import (
     EXIT_FAILED,

@@ -74,7 +74,10 @@ COMMANDS = {
     "service": ("everbell.cli.server.service:service", "Install Everbell as a systemd service."),
     "stop": ("everbell.cli.server.stop:stop", "Stop the node of this directory."),
     "open": ("everbell.cli.rights.sign_in:open_", "Print a link that signs in to the dashboard."),
-    "status": ("everbell.cli.cluster:status", "Show nodes, active runs, failing jobs and holds."),
+    "status": (
+        "everbell.cli.health.status:status",
+        "Show nodes, active runs, failing jobs and holds.",
+    ),
     "job": ("everbell.cli.jobs.job:job", "Create, edit, run and list jobs."),
     "run": ("everbell.cli.runs.run:run", "List runs, read their output, cancel and retry them."),
     "failed": ("everbell.cli.runs.failed:failed", "List, retry and dismiss work that has failed."),
@@ -129,7 +132,7 @@ COMMANDS = {
     "completion": ("everbell.cli.main:completion", "Print a shell completion script."),
     "version": ("everbell.cli.main:version", "Print the version."),
     # Not listed: what users of other programs type.
-    "ps": ("everbell.cli.cluster:status", ""),
+    "ps": ("everbell.cli.health.status:status", ""),
     "logs": ("everbell.cli.runs.run:job_logs", ""),
 }
 LAYOUT = Layout(

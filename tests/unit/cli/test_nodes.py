@@ -86,7 +86,7 @@ def test_status_counts_the_nodes_that_should_be_up(cli):
 
 
 def test_status_lists_failing_and_parked_jobs_of_an_older_server(bare_cli, monkeypatch):
-    from everbell.cli import cluster as node_module
+    from everbell.cli.health import status as status_module
     from everbell.client.errors import api_error
 
     class Server:
@@ -100,7 +100,7 @@ def test_status_lists_failing_and_parked_jobs_of_an_older_server(bare_cli, monke
             failing = [{"name": "a b", "failures": 3}, parked]
             return {"data": failing if "failing" in query else [parked]}
 
-    monkeypatch.setattr(node_module, "connect", lambda _, **_options: Server())
+    monkeypatch.setattr(status_module, "connect", lambda _, **_options: Server())
     assert bare_cli("status") == 0
     assert "then: everbell job resolve x" in bare_cli.out
     assert bare_cli.out.count("  x  ") == 1

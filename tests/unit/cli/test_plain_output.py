@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from everbell.cli import cluster
+from everbell.cli.health.status import failing_lines
 from everbell.domain.projects.hints import project_flag
 from support.failing import end_queued
 from support.interfaces import Interfaces
@@ -27,7 +27,7 @@ def test_status_groups_the_jobs_that_fail_for_one_cause():
         {"id": number, "name": f"sync-{number}", "action": {"url": f"https://shop{number}.test/a"}}
         for number in problems
     ]
-    assert cluster.failing_lines(jobs, problems, lambda job: job["name"]) == [
+    assert failing_lines(jobs, problems, lambda job: job["name"]) == [
         "30 jobs: the receiver returned 503",
         "  sync-2, sync-3, sync-4, sync-5, sync-6 and 25 more",
         "  for sync-2, see everbell logs x",
