@@ -1,8 +1,8 @@
-"""One node: builds its services, starts them in order, and stops without losing a run.
+"""One node: starts its services in order, and stops without losing a run.
 
 A *service* is a loop that runs in a task of its own (``base/service.py``). ``bootstrap`` creates
-one ``NodeEngine`` for each node. Services that can't refer to each other directly call the engine,
-which passes the event on; that is what its many ``on_...`` methods do.
+one ``NodeEngine`` for each node, and ``wiring.py`` builds its services. The run loop and its parts
+report events to the engine, which passes them on; that is what its many ``on_...`` methods do.
 
 A *claim* is a run that the database has assigned to this node. The node's *lease* is the time for
 which other nodes treat it as alive. The *watcher* polls for changes by other processes, and the
@@ -25,44 +25,21 @@ import logging
 from collections.abc import Sequence
 
 from everbell.config.schema import Settings
-from everbell.core.defaults import job_defaults
 from everbell.domain.cluster.cluster_warnings import notices
 from everbell.domain.errors import StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.records import Node
 from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Wait
-from everbell.engine.agents.dispatch import Dispatcher
-from everbell.engine.agents.results import AgentResults
-from everbell.engine.agents.sessions import AgentSessions
-from everbell.engine.agents.silent import SilentAgents
-from everbell.engine.base.dependencies import NodeDependencies, look_ahead_us
+from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.base.node_clock import NodeClock
 from everbell.engine.base.service import Service
-from everbell.engine.cluster.clock_correction import ClockCorrection
-from everbell.engine.cluster.heartbeat import Heartbeat, Identity
-from everbell.engine.cluster.peer_notifier import PeerNotifier
-from everbell.engine.cluster.placement import Placement
-from everbell.engine.job_cache.catalog_cleanup import CatalogCleanup
-from everbell.engine.run_loop import RunLoop
-from everbell.engine.run_parts import RunParts
-from everbell.engine.running.change_watcher import ChangeWatcher
-from everbell.engine.running.intake import Intake
-from everbell.engine.running.lanes import LocalRun
-from everbell.engine.running.reconciler import Reconciler
-from everbell.engine.running.reporter import Reporter
-from everbell.engine.upkeep.answer_encryption import AnswerEncryption
-from everbell.engine.upkeep.holds import HoldEnds
-from everbell.engine.upkeep.recovery import Recovery
-from everbell.engine.upkeep.rest import Rest
-from everbell.engine.upkeep.retention import Retention
+from everbell.engine.cluster.heartbeat import Identity
+from everbell.engine.wiring import Wiring
 from everbell.ports.executor import LeavesWork
 from everbell.ports.observer import Change
-from everbell.ports.registry import ProcessInfo
 
 log = logging.getLogger(__name__)
 
-BEHIND_US = 250_000
-"""How late (us) a slot must be before nodes that don't own its shard decide it."""
 FIRST_HEARTBEAT_TRIES = 5
 """The first heartbeat also opens a connection, so it may time out on a busy machine."""
 FIRST_HEARTBEAT_PAUSE_S = 0.25
@@ -95,226 +72,34 @@ class NodeEngine:
         self._cluster_warnings: dict[str, str] = {}
         self.labels = identity.labels
         self.clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
-        self._build_run_loop()
-        self._build_run_services()
-        self._build_membership(identity)
-        self._build_cluster_services()
-        self.rest = self._new_rest()
-        for wakeups in dependencies.transports.wakeups:
-            wakeups.listen(self._on_notified)
-
-    def _build_run_loop(self) -> None:
-        """Build the run loop, which decides slots and claims and starts runs, and its parts.
-
-        Other services share those parts; ``run_parts.py`` introduces them.
-        """
-        # ``transports`` are optional connections besides the database, such as Redis. The notifier
-        # uses them to wake other nodes before their next poll.
-        transports = self.dependencies.transports
-        heartbeat_s = self.settings.node.heartbeat
-        self.notifier = PeerNotifier(self.clock, transports, self._registry_entry, heartbeat_s)
-        self.parts = RunParts(
+        wiring = Wiring(
             self.clock,
-            settings=self.settings,
-            dependencies=self.dependencies,
-            notifier=self.notifier,
-            events=self,
-            labels=self.labels,
-            on_due=self._on_due,
-            on_capacity=self._on_capacity,
-            wake_loop=self._wake_loop,
-        )
-        self.catalog = self.parts.catalog
-        self.finisher = self.parts.finisher
-        self.run_loop = RunLoop(
-            self.clock,
-            settings=self.settings,
-            dependencies=self.dependencies,
-            parts=self.parts,
-            notifier=self.notifier,
-            events=self,
-            labels=self.labels,
-        )
-
-    def _build_run_services(self) -> None:
-        """Build the other services that handle this node's runs."""
-        clock = self.clock
-        parts = self.parts
-        store = self.dependencies.store
-        transports = self.dependencies.transports
-        self._catalog_cleanup = CatalogCleanup(clock, parts.catalog)
-
-        # The watcher applies cancellations, holds and edits to this node's runs. ``inflight`` has
-        # the claimed runs, ``lingering`` the work that outlasts its run, such as a thread past its
-        # timeout, and ``planned_holds`` the holds that start at a set time.
-        self.watcher = ChangeWatcher(
-            clock,
-            store,
-            catalog=parts.catalog,
-            claims=parts.claims,
-            inflight=parts.inflight,
-            lingering=parts.lingering,
-            planned_holds=parts.planned_holds,
-            wake_loop=self.run_loop.wake,
-            start_ready=self.run_loop.start_ready,
-            has_wakeups=bool(transports.wakeups),
-        )
-
-        # The reporter stores the progress of long runs. The reconciler finds runs that the database
-        # has assigned to this node, but that the node doesn't know about.
-        self.reporter = Reporter(
-            clock,
-            store,
-            attempts=parts.attempts,
-            blocked_lanes=parts.blocked_lanes,
-            claims=parts.claims,
-            inflight=parts.inflight,
-            node_id=lambda: self.node_id,
-        )
-        self.reconciler = Reconciler(clock, claims=parts.claims, decision_lock=parts.decision_lock)
-
-        # If there is a message queue (``ready``), nodes use it to *offer* queued runs to workers.
-        # The intake takes as many offers as this node has room for, and claims their runs.
-        self.intake: Intake | None = None
-        if transports.ready is not None and self.settings.node.is_worker:
-            self.intake = Intake(
-                clock,
-                transports.ready,
-                offers_wanted=self.run_loop.offers_wanted,
-                claim_offered=self.run_loop.claim_offered,
-            )
-
-    def _build_membership(self, identity: Identity) -> None:
-        """Build the services that keep this node in its cluster."""
-        # The placement tells the run loop which shards this node owns.
-        self.placement = Placement(
-            self.clock,
-            store=self.dependencies.store,
-            loads=self.parts.loads,
-            node_id=lambda: self.node_id,
-            is_scheduler=self.settings.node.is_scheduler,
-            on_shards=self.run_loop.set_shards,
-            behind_us=look_ahead_us(self.settings) + BEHIND_US,
-            handover_s=self.settings.node.heartbeat,
-            on_nodes_seen=self._on_nodes_seen,
-        )
-        self.heartbeat = Heartbeat(
-            self.clock,
-            dependencies=self.dependencies,
-            identity=identity,
-            settings=self.settings.node,
-            claims=self.parts.claims,
-            inflight=self.parts.inflight,
-            wake_loop=self.run_loop.wake,
-            start_ready=self.run_loop.start_ready,
-            abandon_runs=self.run_loop.abandon,
-            placement=self.placement,
-        )
-
-    def _build_cluster_services(self) -> None:
-        """Build the services for agents and for the whole cluster, which every node has."""
-        clock = self.clock
-        parts = self.parts
-        settings = self.settings
-        dependencies = self.dependencies
-        store = dependencies.store
-
-        # Agents get their runs from the dispatcher, through this node's API. The end of such a run
-        # has the same effects as that of a local one: ``needs`` releases the runs that waited for
-        # it, and ``successors`` finds the jobs in its ``then``, and the messages of alerts.
-        self.agents = AgentSessions(store, self.heartbeat, settings, parts.decided.on_agents_seen)
-        results = AgentResults(
-            clock,
-            settings,
-            dependencies,
-            catalog=parts.catalog,
-            needs=parts.needs,
-            successors=parts.successors,
-            on_released=self.on_released,
-        )
-        self.dispatcher = Dispatcher(
-            clock,
             settings=settings,
             dependencies=dependencies,
-            sessions=self.agents,
-            catalog=parts.catalog,
-            results=results,
-            planned_holds=parts.planned_holds,
+            identity=identity,
+            events=self,
+            on_nodes_seen=self._on_nodes_seen,
         )
-
-        # Undoes what was decided too early while a clock was ahead.
-        self.clock_correction = ClockCorrection(
-            clock,
-            store,
-            claims=parts.claims,
-            decision_lock=parts.decision_lock,
-            finisher=parts.finisher,
-            poll_now=self.run_loop.poll_now,
-            heartbeat_s=settings.node.heartbeat,
-            lease_s=settings.node.lease,
-        )
-        # Takes over the runs of dead nodes and agents.
-        self.recovery = Recovery(
-            clock,
-            store=store,
-            heartbeat=self.heartbeat,
-            agents=SilentAgents(store, self.heartbeat, settings, results),
-            defaults=job_defaults(settings),
-            on_death=self._on_death,
-            on_recovered=self.on_released,
-            period_s=max(settings.node.lease / 3, 0.2),
-            observer=dependencies.observer,
-        )
-        self.holds = HoldEnds(
-            clock,
-            store,
-            self.on_released,
-            lambda: self.watcher.counter,
-            planned_holds=parts.planned_holds,
-        )
-        self.retention = Retention(
-            clock,
-            store,
-            history_days=settings.engine.history_days,
-            audit_days=settings.api.audit_days,
-            is_database_down=lambda: self.heartbeat.outage is not None,
-        )
-        # Encrypts the API responses that releases before 1.3 stored as plain text.
-        self._answer_encryption = AnswerEncryption(clock, dependencies)
-
-    def _new_rest(self) -> Rest:
-        """Return the service that pauses this node's polls while it has nothing to do."""
-        polling: list[Service] = [
-            self.watcher,
-            self.placement,
-            self.recovery,
-            self.reconciler,
-            self.clock_correction,
-            self.holds,
-            self.parts.needs,
-        ]
-        # If the user has changed one of these intervals, that service keeps to it even when idle.
-        node = self.settings.node
-        defaults = Settings()
-        if self.settings.engine.poll == defaults.engine.poll:
-            polling.append(self.run_loop)
-        if (node.heartbeat, node.lease) == (defaults.node.heartbeat, defaults.node.lease):
-            polling.append(self.heartbeat)
-
-        def is_working() -> bool:
-            return self.may_claim() and all(service.healthy for service in polling)
-
-        return Rest(
-            self.clock,
-            self.dependencies.store,
-            self.dependencies.transports.writes,
-            claims=self.parts.claims,
-            node_id=lambda: self.node_id,
-            next_due_us=self.run_loop.next_due_us,
-            planned_holds=self.parts.planned_holds,
-            is_working=is_working,
-            polling=polling,
-        )
+        self.notifier = wiring.notifier
+        self.parts = wiring.parts
+        self.catalog = wiring.parts.catalog
+        self.finisher = wiring.parts.finisher
+        self.run_loop = wiring.run_loop
+        self._catalog_cleanup = wiring.catalog_cleanup
+        self.watcher = wiring.watcher
+        self.reporter = wiring.reporter
+        self.reconciler = wiring.reconciler
+        self.intake = wiring.intake
+        self.placement = wiring.placement
+        self.heartbeat = wiring.heartbeat
+        self.agents = wiring.agents
+        self.dispatcher = wiring.dispatcher
+        self.clock_correction = wiring.clock_correction
+        self.recovery = wiring.recovery
+        self.holds = wiring.holds
+        self.retention = wiring.retention
+        self._answer_encryption = wiring.answer_encryption
+        self.rest = wiring.rest
 
     @property
     def node_id(self) -> str:
@@ -665,28 +450,6 @@ class NodeEngine:
         """Runs have started or have to wait: wake the reporter, which stores their progress."""
         self.reporter.on_active()
 
-    # Callbacks of the other services ------------------------------------------------------------
-
-    def _on_due(self, due: list[LocalRun]) -> None:
-        self.run_loop.on_due(due)
-
-    def _on_capacity(self) -> None:
-        self.run_loop.on_capacity()
-
-    def _wake_loop(self) -> None:
-        self.run_loop.wake()
-
-    def _on_death(self) -> None:
-        """Decide the slots that the dead node would have decided."""
-        self.placement.wake()
-        self.run_loop.wake()
-
-    def _on_notified(self) -> None:
-        """Check what another node has changed."""
-        self.watcher.wake()
-        self.run_loop.poll_now()
-        self.parts.needs.poll_soon()
-
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Pass the nodes to the services, and log once if the live nodes disagree on something."""
         self.heartbeat.on_nodes_seen(nodes)
@@ -736,25 +499,3 @@ class NodeEngine:
         if self.dependencies.transports.problem:
             warnings["redis"] = self.dependencies.transports.problem
         return warnings
-
-    def _registry_entry(self) -> ProcessInfo | None:
-        """Return what the registry shows of this node."""
-        node = self.heartbeat.last_sent
-        if node is None or self.heartbeat.is_finishing:  # the entry is now that of the new node
-            return None
-        port = node.address.rpartition(":")[2]
-        return ProcessInfo(
-            name=node.name,
-            id=node.id,
-            host=node.host,
-            pid=node.pid,
-            port=int(port) if port.isdigit() else 0,
-            roles=",".join(node.roles),
-            version=node.version,
-            state=node.state,
-            rss=node.rss_bytes,
-            cpu=node.cpu_percent,
-            running=node.running,
-            queued=node.queued,
-            heartbeat_us=node.heartbeat_us,
-        )
