@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
+from everbell.domain.alerts.events import level_of
 from everbell.executors.notify.chat import Incident
-from everbell.executors.notify.message import level_of
 
 
 def last_events(events: Sequence[AlertEvent]) -> list[AlertEvent]:

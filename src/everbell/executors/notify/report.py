@@ -13,6 +13,7 @@ from typing import NamedTuple
 from everbell.core.health.failures import Comparison
 from everbell.core.pipelines.repair import Repair
 from everbell.domain.alerts.alerts import AlertEvent
+from everbell.domain.alerts.events import EventKind
 from everbell.domain.job import Definition
 from everbell.domain.run import Run
 from everbell.domain.runs.repair_advice import Selection, SlotRetry
@@ -92,13 +93,13 @@ class Report(NamedTuple):
     """Only counted for a recovery."""
 
     @property
-    def kind(self) -> str:
+    def kind(self) -> EventKind:
         """The event as people see it."""
         if self.was_taken_over and self.event.on == "late":
             return "repeated"
         return kind_of_event(self.event)
 
 
-def kind_of_event(event: AlertEvent) -> str:
+def kind_of_event(event: AlertEvent) -> EventKind:
     """Return an event as people see it, as far as that is known without its report."""
     return "stalled" if event.is_stall else event.on

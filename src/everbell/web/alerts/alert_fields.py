@@ -6,23 +6,17 @@ import re
 import sys
 from collections.abc import Sequence
 
+from everbell.domain.alerts.events import EVENT_KINDS
 from everbell.domain.errors import ValidationError
 from everbell.domain.rights.masking import masked_addresses
 from everbell.shapes.merge_patch import Body
 from everbell.web.shared.patch_fields import Field, lines_of, whole_number_of
 from everbell.web.shared.times_of_day import hour_and_minute
 
-EVENTS = {
-    "failure": "A job fails",
-    "recovered": "It works again",
-    "parked": "It is stopped after failures",
-    "missed": "It misses a run",
-    "late": "A run starts over 5 minutes late",
-    "long": "A run takes much longer than usual",
-    "short": "A run ends much sooner than usual",
-    "skipped": "A run is skipped because others are active",
-    "output": "A successful run writes output",
+EVENTS: dict[str, str] = {
+    kind: event.label for kind, event in EVENT_KINDS.items() if event.label is not None
 }
+"""The checkboxes of the events that an alert can select."""
 _SEPARATOR = re.compile(r"[\s,]")
 
 
