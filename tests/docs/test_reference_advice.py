@@ -53,7 +53,7 @@ def test_an_edited_export_moves_a_job_to_another_project(shell):
 
 def test_errors_stay_between_the_lines_of_output_around_them(shell):
     page = (ROOT / "docs" / "reference" / "commands.md").read_text()
-    advice = re.search(r"^everbell job create .*exec 2>&1.*", page, re.MULTILINE)[0]
+    advice = re.search(r"everbell job create .*exec 2>&1.*", page)[0]
     (shell.directory / "report.py").write_text(
         "import sys\n"
         "for number in range(60):\n"

@@ -73,20 +73,26 @@ def short_config_text() -> str:
 def config_text(form: Literal["toml", "yaml"] = "toml") -> str:
     """Return the complete file."""
     parts = [_HEAD]
-    for section, fields in groupby(all_fields().values(), key=lambda field: field.section):
+    # This setting is written with its dotted name and without a heading. The heading would collide
+    # with the line that the guides put at the top, and release 1.11 would refuse it.
+    reminders = all_fields()["alerts.remind_at"]
+    parts.append("\n" + _entry(reminders, form, reminders.name))
+    others = [field for field in all_fields().values() if field is not reminders]
+    for section, fields in groupby(others, key=lambda field: field.section):
         header = f"[{section}]" if form == "toml" else f"{section}:"
         parts.append(f"\n# {section_docs()[section]}\n{header}\n")
-        parts.extend(_entry(field, form) for field in fields)
+        parts.extend(_entry(field, form, field.key) for field in fields)
     return "".join(parts)
 
 
-def _entry(field: Field, form: str) -> str:
+def _entry(field: Field, form: str, key: str) -> str:
     about = f"{field.doc} ({expectation(field)})" if field.doc else expectation(field)
     default = toml.value(field.default)
     if form == "yaml":
         default = default.replace(" = ", ": ")
-        return f"  # {about}\n  # {field.key}: {default}\n"
-    return f"# {about}\n# {field.key} = {default}\n"
+        indent = "  " if key == field.key else ""
+        return f"{indent}# {about}\n{indent}# {key}: {default}\n"
+    return f"# {about}\n# {key} = {default}\n"
 
 
 def write_config(

@@ -208,7 +208,8 @@ def test_the_template_sets_nothing_and_is_complete(tmp_path, form):
     assert new
     assert set(load(tmp_path).origins.values()) == {"default"}
     text = config_text(form)
-    assert all(f"# {field.key}" in text for field in all_fields().values())
+    for field in all_fields().values():
+        assert f"# {field.key}" in text or f"# {field.name}" in text
     assert write_config(tmp_path, form, force=False) == (path, False)
 
 

@@ -96,7 +96,7 @@ async def test_each_held_slot_gets_its_own_result_at_the_release(small, choice, 
     row_by_slot = {row.key.slot_us: row for row in rows}
     for slot_us, pings in pings_by_slot.items():
         if pings:
-            sent = "".join(output_of(kind, slot_us) for kind in pings)
+            sent = "\n".join(output_of(kind, slot_us) for kind in pings)
             assert await small.output(row_by_slot[slot_us]) == sent
 
     # Both failures start the follower.

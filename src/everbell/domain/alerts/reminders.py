@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import date, datetime, time, timedelta
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from everbell.domain.alerts.alerts import REST
+from everbell.domain.alerts.alerts import PROBLEMS, REST
 from everbell.domain.job import US, Job
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
@@ -20,6 +21,12 @@ class Reminder(NamedTuple):
     """In the alert's zone. A day has one reminder, even if nodes differ in their setting."""
     key: RunKey
     """The key of the run that sends it."""
+
+
+def can_remind(events: Iterable[str], addresses: Iterable[str]) -> bool:
+    """Return whether an alert reports problems at all, and to an address that gets reminders."""
+    has_receiver = any(not address.startswith("pagerduty:") for address in addresses)
+    return has_receiver and not PROBLEMS.isdisjoint(events)
 
 
 def latest_reminder(alert: Job, remind_at: str, now_us: int) -> Reminder:

@@ -1,5 +1,6 @@
 """Only a new installation gets daily reminders without asking for them."""
 
+import re
 import tomllib
 
 import pytest
@@ -63,7 +64,7 @@ def test_a_container_with_secrets_in_its_environment_leaves_them_off(
     "text",
     [
         pytest.param('alerts.remind_at = "09:00"\n' + short_config_text(), id="with the line"),
-        pytest.param(config_text().replace("[alerts]\n", ""), id="of a release without it"),
+        pytest.param(re.sub(r".*\n# alerts.*\n", "", config_text()), id="of a release without it"),
     ],
 )
 def test_a_generated_file_still_takes_the_address_of_a_database(tmp_path, text):
@@ -73,6 +74,14 @@ def test_a_generated_file_still_takes_the_address_of_a_database(tmp_path, text):
     write_database(path, {"addr": "db:5432"})
 
     assert tomllib.loads(path.read_text())["database"] == {"addr": "db:5432"}
+
+
+def test_the_complete_file_takes_the_line_at_its_top(tmp_path):
+    path = tmp_path / "everbell.toml"
+
+    path.write_text('alerts.remind_at = "08:30"\n' + config_text())
+
+    assert remind_at(path) == "08:30"
 
 
 @pytest.mark.parametrize("value", ["9am", '"24:00"', '"09:00:00"', "10:00", "true"])
