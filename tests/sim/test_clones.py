@@ -58,7 +58,11 @@ async def collect_alerts(site):
 
     await add_job(site.store, "ops", cursor=None, action=NotifyAction(to=("a@example.com",)))
     alerts = OwnAlerts(site.node.engine, site.services, Mock(send_now=send_now))
-    site.watch = asyncio.create_task(alerts.watch())
+
+    async def watch():
+        await asyncio.gather(*(run() for run in alerts.tasks().values()))
+
+    site.watch = asyncio.create_task(watch())
     return messages
 
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from everbell.bootstrap import node_start
 from everbell.bootstrap.assembly import not_ready_reason
 from everbell.bootstrap.watches.own_problems import OwnAlerts, own_problems
+from everbell.bootstrap.watches.side_tasks import SideTasks
 from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.primaries import WritableServer
 from everbell.domain.errors import DiskFull, OlderDump, StoreCorrupt, StoreUnavailable
@@ -37,11 +38,12 @@ async def watched(world, directory=None, reserve=None):
     problems = partial(own_problems, world.node, "db1", DatabaseDisk(directory, "db1"))
     services = dataclasses.replace(world.services, own_problems=problems)
     alerts = OwnAlerts(world.node, services, world.node.dependencies.executors["notify"], reserve)
-    task = asyncio.create_task(alerts.watch())
+    tasks = [asyncio.create_task(run()) for run in alerts.tasks().values()]
     await world.clock.sleep(1)
     yield
-    assert not task.done()
-    task.cancel()
+    for task in tasks:
+        assert not task.done()
+        task.cancel()
 
 
 def messages_to(world, path):
@@ -255,7 +257,7 @@ async def test_a_running_node_reports_a_second_primary_and_its_end(world):
     primaries = SimpleNamespace(writable=[], probe=probe)
     services = dataclasses.replace(world.services, primaries=primaries)
     await add_alert(world, "ops", "alert")
-    watches = node_start.start_watches(world.node, services)
+    watches = node_start.start_watches(world.node, services, SideTasks(world.clock))
     await world.clock.sleep(121)
     assert heard(world, "alert") == []
 
@@ -401,7 +403,7 @@ async def test_a_node_without_its_python_says_so_and_stops_calling_the_monitor(w
         own_problems=partial(own_problems, world.node, "db1", DatabaseDisk(None), python),
     )
     await add_alert(world, "ops", "alert")
-    watches = node_start.start_watches(world.node, services)
+    watches = node_start.start_watches(world.node, services, SideTasks(world.clock))
 
     problems.append(ServerProblem("cannot_start_python", "db1"))
     await world.clock.sleep(130)
@@ -569,3 +571,35 @@ async def test_a_hold_with_an_end_or_of_one_project_is_not_reported(world):
     await restart_and_watch(world, 190)
 
     assert heard(world, "alert") == []
+
+
+@with_receivers()
+async def test_a_crash_of_the_check_repeats_no_message_and_loses_none(world):
+    problems = [ServerProblem("low_disk", "db1")]
+    crashes = []
+
+    def read_problems():
+        if crashes:
+            raise crashes.pop()
+        return problems
+
+    await add_alert(world, "ops", "alert")
+    services = dataclasses.replace(world.services, own_problems=read_problems)
+    alerts = OwnAlerts(world.node, services, world.node.dependencies.executors["notify"])
+    side_tasks = SideTasks(world.clock)
+    tasks = [side_tasks.start(name, run) for name, run in alerts.tasks().items()]
+    await world.clock.sleep(60)
+
+    crashes.append(ZeroDivisionError())
+    await world.clock.sleep(60)
+    problems.clear()
+    crashes.append(ZeroDivisionError())  # this time, the problem ends before the restart
+    await world.clock.sleep(90)
+    for task in tasks:
+        task.cancel()
+
+    titles = [message["title"] for message in messages_to(world, "alert")]
+    assert side_tasks.crashed() == ("server alerts",)
+    assert len(titles) == 2
+    assert "running out of disk space" in titles[0]
+    assert "has enough disk space again" in titles[1]

@@ -129,7 +129,7 @@ async def _observe(path, amounts):
     await _add_runs(store, amounts, start_us)
     await _add_dead_nodes(store, node.engine, amounts.dead_nodes, start_us)
     await node.engine.start()
-    watches = start_watches(node.engine, node.services, program)
+    watches = start_watches(node.engine, node.services, node.side_tasks, program)
     await clock.sleep(SETTLE_S)
     idle = store.start_activity()
     await clock.sleep(60)

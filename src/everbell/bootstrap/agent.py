@@ -20,6 +20,7 @@ import secrets
 import socket
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from msgspec.structs import replace
 from everbell import __version__
 from everbell.bootstrap.containers import label_reader
 from everbell.bootstrap.watches.labels import watch_labels
+from everbell.bootstrap.watches.side_tasks import SideTasks
 from everbell.config.agent_file import (
     FILE_NAME,
     NAME_FILE,
@@ -214,10 +216,15 @@ async def _run(machine: _Machine, file: AgentFile, settings: Settings) -> None:
         "container": ContainerExecutor(settings, clock),
     }
     link = HttpLink(file.url, file.key, file.secret, _USER_AGENT)
+    side_tasks = SideTasks(clock)
+
+    def describe() -> Sync:
+        return replace(machine.describe(), crashed_tasks=side_tasks.crashed())
+
     engine = AgentEngine(
         link,
         Workplace(clock, SystemEntropy(), executors, BoundedSink, settings.execution.kill_grace),
-        Installation(machine.describe, machine.next_start, machine.on_synced),
+        Installation(describe, machine.next_start, machine.on_synced),
     )
 
     # Ready before the first sync: the service must start while the server is unavailable, too.
@@ -235,12 +242,14 @@ async def _run(machine: _Machine, file: AgentFile, settings: Settings) -> None:
         if settings.containers.labels:
             await watch_labels(clock, label_reader(settings), link.send_labels)
 
-    reporting = [asyncio.create_task(report_stop()), asyncio.create_task(report_labels())]
+    stop_report = asyncio.create_task(report_stop())
     try:
-        with supervisor.watching(clock, lambda: True):
+        with (
+            side_tasks.running("container labels", report_labels),
+            side_tasks.running("watchdog", partial(supervisor.watch, clock, lambda: True)),
+        ):
             await engine.run(stop, grace_s)
     finally:
-        for task in reporting:
-            task.cancel()
+        stop_report.cancel()
         await link.aclose()
         await commands.close()

@@ -16,6 +16,7 @@ from everbell.bootstrap.identity import identity_provider
 from everbell.bootstrap.reading import undone_counter
 from everbell.bootstrap.watches.own_problems import own_problems
 from everbell.bootstrap.watches.own_python import OwnPython
+from everbell.bootstrap.watches.side_tasks import SideTasks
 from everbell.config.addresses import is_shared
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
@@ -90,6 +91,7 @@ class AssembledNode(NamedTuple):
     services: Services
     instruments: Instruments
     offload: Callable[[str], Offload]
+    side_tasks: SideTasks
 
 
 def assemble(  # noqa: PLR0913  (all that a node is built from)
@@ -130,6 +132,7 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
     external = executors["external"]
     assert isinstance(external, ExternalExecutor)
     sinks = ProjectSinks(settings, clock.monotonic)
+    side_tasks = SideTasks(clock)
     dependencies = NodeDependencies(
         store=store,
         clock=clock,
@@ -143,6 +146,7 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
         observer=instruments.metrics,
         tracer=instruments.traces,
         transports=transports,
+        crashed_tasks=side_tasks.crashed,
     )
     engine = NodeEngine(settings, dependencies, identity)
     # A simulated machine starts no processes.
@@ -165,7 +169,7 @@ def assemble(  # noqa: PLR0913  (all that a node is built from)
             own_problems, engine, identity.name, DatabaseDisk(disk, identity.name), python
         ),
     )
-    return AssembledNode(engine, services, instruments, offload)
+    return AssembledNode(engine, services, instruments, offload, side_tasks)
 
 
 def _real_machine(

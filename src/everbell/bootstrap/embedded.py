@@ -33,6 +33,7 @@ class Embedded:
     def __init__(self, node: AssembledNode) -> None:
         self.engine = node.engine
         self.services = node.services
+        self.side_tasks = node.side_tasks
         self.pause = HostPause(node.engine)
         self._node = node
 
@@ -88,7 +89,7 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         # The program's code may block the loop, so a thread keeps the lease. The watches are the
         # background tasks besides running jobs, such as alerts about overdue work.
         until_stopped.enter_context(lease_kept(engine, loaded))
-        watches = start_watches(engine, services, program)
+        watches = start_watches(engine, services, node.side_tasks, program)
         running = Embedded(node)
         try:
             yield running

@@ -14,6 +14,7 @@ from everbell.bootstrap.watches.alert_libraries import check_alert_libraries
 from everbell.bootstrap.watches.labels import watch_labels
 from everbell.bootstrap.watches.monitor import call_monitor
 from everbell.bootstrap.watches.own_problems import OwnAlerts
+from everbell.bootstrap.watches.side_tasks import SideTask, SideTasks
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError, StoreError
 from everbell.domain.rights.access import ROLES, parse_rule
@@ -66,16 +67,17 @@ async def needs_isolation(settings: Settings, store: Store, user: str, now_us: i
 
 @contextlib.contextmanager
 def log_errors(purpose: str) -> Iterator[None]:
-    """Log an unexpected error in one step of a periodic check, so that the check continues."""
+    """Log an unexpected error in one step of a periodic check, so that its other steps run."""
     try:
         yield
-    except Exception:  # service loop: nothing restarts it, so stalled jobs would go unreported
+    except Exception:  # service loop: after a restart, the same step would fail first again
         log.exception("can't %s", purpose)
 
 
 def start_watches(
     engine: NodeEngine,
     services: Services,
+    side_tasks: SideTasks,
     program: Program | None = None,
     *,
     is_first: bool = True,
@@ -87,7 +89,6 @@ def start_watches(
     the first of them, so that warnings and alerts aren't repeated. ``reserve`` is the spare file
     that is emptied when the database's disk is full; None = this node keeps none.
     """
-    loop = asyncio.get_running_loop()
     url = services.settings.notifications.heartbeat_url
     ping = partial(call_monitor, url, services.settings.callbacks) if url else None
 
@@ -97,23 +98,23 @@ def start_watches(
         codes = {problem.code for problem in services.own_problems()}
         return not not_ready_reason(engine) and "cannot_start_python" not in codes
 
-    watches = [
+    tasks: dict[str, SideTask] = {
         # Gives each job with `run_on: each` a copy for every machine.
-        loop.create_task(keep_copies(services, engine.rest.ended)),
+        "copies of jobs": partial(keep_copies, services, engine.rest.ended),
         # Alerts about overdue work, and pings `notifications.heartbeat_url` while healthy.
-        loop.create_task(watch_alerts(services, is_healthy, ping, boundary=log_errors)),
-    ]
+        "alerts": partial(watch_alerts, services, is_healthy, ping, boundary=log_errors),
+    }
     if program is not None and program.watch is not None:
-        watches.append(loop.create_task(program.watch(engine, services)))
+        tasks["declared jobs"] = partial(program.watch, engine, services)
     if services.primaries is not None:
-        watches.append(loop.create_task(_watch_primaries(services.primaries, services.clock)))
+        tasks["database hosts"] = partial(_watch_primaries, services.primaries, services.clock)
 
     if is_first:
-        watches.append(loop.create_task(_warn_about_setup(services)))
+        tasks["check of the setup"] = partial(_warn_about_setup, services)
         # `OwnAlerts` reports problems of the node itself, such as a database that is down.
         notify = engine.dependencies.executors["notify"]
         if isinstance(notify, NotifyExecutor):
-            watches.append(loop.create_task(OwnAlerts(engine, services, notify, reserve).watch()))
+            tasks |= OwnAlerts(engine, services, notify, reserve).tasks()
 
     # Turn the labels of this machine's containers into jobs.
     settings = services.settings
@@ -121,13 +122,10 @@ def start_watches(
         store_labels = partial(
             container_labels.update, services, settings.node.host, settings.containers.project
         )
-        watches.append(
-            loop.create_task(watch_labels(services.clock, label_reader(settings), store_labels))
-        )
+        read_labels = label_reader(settings)
+        tasks["container labels"] = partial(watch_labels, services.clock, read_labels, store_labels)
 
-    for watch in watches:
-        watch.add_done_callback(_log_crash)
-    return watches
+    return [side_tasks.start(name, run) for name, run in tasks.items()]
 
 
 async def _warn_about_setup(services: Services) -> None:
@@ -149,13 +147,4 @@ async def _watch_primaries(primaries: Primaries, clock: Clock) -> None:
     """Keep checking which of the database's hosts accept writes, to notice if two of them do."""
     while True:
         await clock.sleep(PROBE_PRIMARIES_S)
-        with log_errors("check the hosts of the database"):
-            await primaries.probe()
-
-
-def _log_crash(watch: asyncio.Task[None]) -> None:
-    if watch.cancelled():
-        return
-    error = watch.exception()
-    if error is not None:
-        log.error("a part of this node has a bug and stopped", exc_info=error)
+        await primaries.probe()

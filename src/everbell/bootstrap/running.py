@@ -17,6 +17,7 @@ import os
 import resource
 import socket
 from collections.abc import AsyncIterator, Callable, Collection
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,7 +25,7 @@ import msgspec
 import uvloop
 
 from everbell.bootstrap import tune_process
-from everbell.bootstrap.assembly import Program, assemble, close_traces
+from everbell.bootstrap.assembly import AssembledNode, Program, assemble, close_traces
 from everbell.bootstrap.blocked_loop import lease_kept
 from everbell.bootstrap.cluster import cluster_server
 from everbell.bootstrap.commands import answer_commands
@@ -215,10 +216,10 @@ async def _serve_on(
                     start.ready(address)
 
             # 3. Serve requests until a signal arrives, or the engine fails.
-            watching = supervisor.watching(SystemClock(), lambda: not engine.failed.is_set())
-            until_closed.enter_context(watching)
+            watchdog = partial(supervisor.watch, SystemClock(), lambda: not engine.failed.is_set())
+            until_closed.enter_context(node.side_tasks.running("watchdog", watchdog))
             async with (
-                _watched(engine, services, program, reserve, is_first=is_first),
+                _watched(node, program, reserve, is_first=is_first),
                 answer_commands(app, settings, loaded.socket if is_first else None),
                 serve_bus(bus, certificate, app, services),
             ):
@@ -322,19 +323,20 @@ async def _prepare_commands(settings: Settings, store: Store) -> None:
 
 @contextlib.asynccontextmanager
 async def _watched(
-    engine: NodeEngine,
-    services: Services,
+    node: AssembledNode,
     program: Program | None,
     reserve: Reserve | None,
     *,
     is_first: bool,
 ) -> AsyncIterator[None]:
-    clock = SystemClock()
-    loop = asyncio.get_running_loop()
-    watches = start_watches(engine, services, program, is_first=is_first, reserve=reserve)
+    engine = node.engine
+    watches = start_watches(
+        engine, node.services, node.side_tasks, program, is_first=is_first, reserve=reserve
+    )
     metrics = engine.dependencies.observer
     if isinstance(metrics, Metrics):
-        watches.append(loop.create_task(watch_loop(clock, metrics, engine.rest.ended)))
+        measure_lag = partial(watch_loop, SystemClock(), metrics, engine.rest.ended)
+        watches.append(node.side_tasks.start("lag of the event loop", measure_lag))
     try:
         yield
     finally:

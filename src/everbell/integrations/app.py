@@ -379,8 +379,11 @@ class Everbell:
 
     async def _watch(self, engine: NodeEngine, services: Services) -> None:
         """Keep the stored jobs right while the node runs, until cancelled."""
-        reloads = (self._follow_when_loaded(celery, services) for celery in self._celery_apps)
-        await asyncio.gather(self._deployment.watch(engine, services), *reloads)
+        # If one of these crashes, the group cancels the others, so a restart doubles none.
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._deployment.watch(engine, services))
+            for celery in self._celery_apps:
+                tasks.create_task(self._follow_when_loaded(celery, services))
 
     async def _follow_when_loaded(self, celery: CeleryJobs, services: Services) -> None:
         """Add the jobs of a Celery application that couldn't be loaded at the start."""

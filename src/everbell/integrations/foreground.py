@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import os
+from functools import partial
 
 from everbell.integrations.host import Host
 from everbell.telemetry.signals import catch_signals
@@ -23,15 +24,15 @@ async def run_until_signal(app: Host) -> None:
     stop = asyncio.Event()
     supervisor = Supervisor(os.environ)
     catch_signals(stop)
-    # The stack is the outer block, so that `watching` lasts until the node has shut down.
+    # The stack is the outer block, so that the watchdog's task lasts until the node has shut down.
     async with contextlib.AsyncExitStack() as until_stopped, app.running():
         node = app.node
         assert node is not None
         log.info("%s is running", app.name)
         supervisor.notify("READY=1")
         failed = node.engine.failed
-        watching = supervisor.watching(node.services.clock, lambda: not failed.is_set())
-        until_stopped.enter_context(watching)
+        watchdog = partial(supervisor.watch, node.services.clock, lambda: not failed.is_set())
+        until_stopped.enter_context(node.side_tasks.running("watchdog", watchdog))
 
         await _wait_for_any(stop, failed)
 

@@ -35,6 +35,7 @@ FRESH_S = 5.0
 """For how long after sending a sync an agent may start the attempts in the reply. If the reply
 takes longer, it hands them back, because their jobs may have been held or changed since."""
 
+_TaskName = Annotated[str, Meta(pattern=r"\A[a-z ]{1,40}\Z")]
 _Number = Annotated[int, Meta(ge=0, le=2**53)]
 _Amount = Annotated[int, Meta(ge=1, le=2**50)]
 _Seconds = Annotated[float, Meta(ge=0, le=1e9)]
@@ -139,6 +140,8 @@ class Sync(Versioned, frozen=True, kw_only=True):
     """Sent until a sync has succeeded."""
     format: Annotated[int, Meta(ge=1, le=10**6)] = FIRST_AGENT_FORMAT
     """The number that says which fields of a job it understands (``domain.cluster.formats``)."""
+    crashed_tasks: Annotated[tuple[_TaskName, ...], Meta(max_length=10)] = ()
+    """Its side tasks that have crashed recently."""
 
 
 class Order(Claim, frozen=True, kw_only=True):

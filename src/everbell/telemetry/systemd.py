@@ -8,7 +8,7 @@ import logging
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 
 from everbell.ports.clock import Clock
 
@@ -58,22 +58,11 @@ class Supervisor:
             f"EXTEND_TIMEOUT_USEC={round((grace_s + kill_grace_s + STOP_EXTRA_S) * 1e6)}",
         )
 
-    @contextlib.contextmanager
-    def watching(self, clock: Clock, is_healthy: Callable[[], bool]) -> Iterator[None]:
-        """Run ``watch`` during a block.
-
-        The block must include the node's shutdown, or the watchdog would cut that short.
-        """
-        task = asyncio.get_running_loop().create_task(self.watch(clock, is_healthy))
-        try:
-            yield
-        finally:
-            task.cancel()
-
     async def watch(self, clock: Clock, is_healthy: Callable[[], bool]) -> None:
         """Notify the watchdog twice per period while ``is_healthy`` returns True, until cancelled.
 
-        It runs on the node's event loop, so that a node whose loop hangs is restarted.
+        It runs on the node's event loop, so that a node whose loop hangs is restarted. It must also
+        run during the node's shutdown, or the watchdog would cut that short.
         """
         if not self.watchdog_s:
             # There is no watchdog to notify, so just wait to be cancelled.

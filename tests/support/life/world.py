@@ -176,6 +176,7 @@ class Node(_Process):
         self.engine = node.engine
         self.app = create_api(node)
         self.services = node.services
+        self.side_tasks = node.side_tasks
         self.watches = []
 
     async def start(self):
@@ -184,7 +185,7 @@ class Node(_Process):
 
     async def _start(self):
         await self.engine.start()
-        self.watches = start_watches(self.engine, self.services)
+        self.watches = start_watches(self.engine, self.services, self.side_tasks)
 
     def stop(self, *, lets_finish):
         """Begin to shut down, and return the task that does it."""

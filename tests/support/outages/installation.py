@@ -268,7 +268,7 @@ class Installation(contextlib.ExitStack):
             for service in node.engine.services():
                 service.poll_every(POLLS_S.get(type(service), service.period_s))
             self._nodes.append(node)
-            self._watches += start_watches(node.engine, node.services, None)
+            self._watches += start_watches(node.engine, node.services, node.side_tasks)
         self._api = AsgiClient(create_api(self._nodes[0]), local=True)
 
     async def _stop_nodes(self):

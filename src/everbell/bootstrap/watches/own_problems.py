@@ -14,12 +14,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from everbell.bootstrap.watches.forgotten_hold import report_forgotten_hold
 from everbell.bootstrap.watches.own_python import OwnPython
+from everbell.bootstrap.watches.side_tasks import SideTask
 from everbell.core.alerts.alerts import read_alerts
 from everbell.core.clones import second_instances
 from everbell.core.secrets.secrets import SecretReader
@@ -131,23 +133,33 @@ class OwnAlerts:
         self._cluster_problems: list[ServerProblem] = []
         """The latest result of ``_keep_cluster_problems``."""
         self._problems: dict[_ProblemKey, ServerProblem] = {}
-        """The problems of the latest check that are worth a message. Only ``watch`` sets them."""
+        """The problems of the latest check that are worth a message. Only ``_check`` sets them."""
+        self._suspected: set[_ProblemKey] = set()
+        """All problems of the latest check."""
+        self._begun: dict[tuple[str, _ProblemKey], ServerProblem] = {}
+        """The problems of which an address has heard the beginning, but not the end."""
         self._reports: dict[tuple[str, _ProblemKey], asyncio.Task[None]] = {}
         """For each address and problem, the task that reports its beginning and its end."""
         self._last_message_us = 0
         self._has_older_dump = False
 
-    async def watch(self) -> None:
-        """Check the node until cancelled."""
-        suspected: set[_ProblemKey] = set()
+    def tasks(self) -> dict[str, SideTask]:
+        """Return the endless tasks, by name. Each can start again without repeating a message."""
+        # A query may hang during an outage. So whatever needs the database has its own task, and
+        # `_check` only uses what those tasks have read.
+        tasks: dict[str, SideTask] = {
+            "server alerts": self._check,
+            "addresses of alerts": self._messenger.keep_recipients,
+            "cluster problems": self._keep_cluster_problems,
+            "forgotten hold": self._watch_global_hold,
+        }
+        if self._reserve is not None:
+            tasks["disk reserve"] = partial(self._keep_reserve, self._reserve)
+        return tasks
+
+    async def _check(self) -> None:
+        """Check the node, and start the reports, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            # A query may hang during an outage. So whatever needs the database has its own task,
-            # and the loop below only uses what those tasks have read.
-            tasks.create_task(self._messenger.keep_recipients())
-            tasks.create_task(self._keep_cluster_problems())
-            tasks.create_task(self._watch_global_hold())
-            if self._reserve is not None:
-                tasks.create_task(self._keep_reserve(self._reserve))
             while True:
                 await self._wakeup.wait(CHECK_S)
                 self._notice_older_dump()
@@ -157,17 +169,19 @@ class OwnAlerts:
                 self._problems = {
                     key: problem
                     for key, problem in current.items()
-                    if _is_worth_reporting(problem, was_suspected=key in suspected)
+                    if _is_worth_reporting(problem, was_suspected=key in self._suspected)
                 }
-                suspected = set(current)
+                self._suspected = set(current)
 
-                # Start a report for each address that has none under way for a problem.
+                # Start a report for each address that has none under way for a problem. A crash
+                # cancels the reports, so also resume those whose address still waits for the end.
                 reports = {key: task for key, task in self._reports.items() if not task.done()}
                 self._reports = reports
-                for key in self._problems:
-                    for address in self._messenger.recipients:
-                        if (address, key) not in reports:
-                            reports[address, key] = tasks.create_task(self._report(address, key))
+                recipients = self._messenger.recipients
+                wanted = [(address, key) for key in self._problems for address in recipients]
+                for address, key in (*wanted, *self._begun):
+                    if (address, key) not in reports:
+                        reports[address, key] = tasks.create_task(self._report(address, key))
 
     def _notice_older_dump(self) -> None:
         """Report an outage again when it turns out that only a person can end it.
@@ -204,6 +218,7 @@ class OwnAlerts:
         for address, key in list(self._reports):
             if key.code == code:
                 self._reports.pop((address, key)).cancel()
+                self._begun.pop((address, key), None)
         self._wakeup.set()
 
     async def _keep_cluster_problems(self) -> None:
@@ -273,13 +288,15 @@ class OwnAlerts:
 
     async def _report(self, address: str, key: _ProblemKey) -> None:
         """Follow one problem to its end. An address that never heard of it gets no recovery."""
-        problem = await self._report_beginning(address, key)
+        problem = self._begun.get((address, key)) or await self._report_beginning(address, key)
         if problem is None:
             return
+        self._begun[address, key] = problem
         await self._clock.sleep(CHECK_S)
         while key in self._problems:
             await self._clock.sleep(CHECK_S)
         await self._report_end(address, key, problem)
+        del self._begun[address, key]
 
     async def _report_beginning(self, address: str, key: _ProblemKey) -> ServerProblem | None:
         """Try to report a problem until that works, and return it; None = it ended first."""

@@ -439,7 +439,7 @@ def _show_nodes(nodes: list[NodeJson], problems: list[ServerProblemJson]) -> Non
 
 
 def _show_agents(agents: list[NodeJson]) -> None:
-    """Print how many agents are up, and those that take no runs."""
+    """Print how many agents are up, and those that take no runs or have a warning."""
     offline = [agent for agent in agents if agent["state"] in {"dead", "left"}]
     if agents:
         click.echo(f"agents   {len(agents) - len(offline)} of {len(agents)} up")
@@ -451,6 +451,11 @@ def _show_agents(agents: list[NodeJson]) -> None:
         f"{agent['name']}  starts no new runs: {plain(agent['drained'] or 'draining')}"
         for agent in agents
         if agent not in offline and (agent["drained"] or agent["state"] == "draining")
+    ]
+    lines += [
+        f"{agent['name']}  {plain(agent['reason'])}"
+        for agent in agents
+        if agent["state"] == "up" and agent["reason"]
     ]
     for line in lines[:SHOWN]:
         click.echo(f"  {line}")

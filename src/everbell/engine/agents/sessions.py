@@ -22,6 +22,7 @@ from everbell.core.clones import record_refusal
 from everbell.domain.agents.agents import Agent, Session, is_online, latest_sessions
 from everbell.domain.agents.clones import Refusal
 from everbell.domain.errors import ConflictError, StoreConflict, StoreError, StoreUnavailable
+from everbell.domain.health.server import crashes_text
 from everbell.domain.job import US
 from everbell.domain.records import AGENT_ROLES, Node, name_scope
 from everbell.domain.remembered import topic
@@ -258,4 +259,5 @@ class AgentSessions:
 def _with_state(node: Node, drained: str, message: Sync) -> Node:
     """Return a session with its state. ``drained``: the reason of a drain; "" = none."""
     is_draining = bool(drained) or message.is_leaving
-    return replace(node, state="draining" if is_draining else "up", drained=drained, reason=drained)
+    reason = drained or crashes_text(message.crashed_tasks)
+    return replace(node, state="draining" if is_draining else "up", drained=drained, reason=reason)

@@ -60,6 +60,8 @@ class NodeDependencies(NamedTuple):
     transports: Transports = Transports()
     output_budget: OutputBudget | None = None
     """The limit on each project's output that the sinks use. Output from agents counts too."""
+    crashed_tasks: Callable[[], tuple[str, ...]] = tuple
+    """Returns the names of the tasks beside the engine that have crashed, for the node's row."""
 
 
 class RunEvents(Protocol):

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from everbell.config.schema import NodeSettings
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import StoreError
+from everbell.domain.health.server import crashes_text
 from everbell.domain.job import US, Record
 from everbell.domain.records import FINISHING_ROLE, Node
 from everbell.domain.runs.waiting import Wait
@@ -133,6 +134,7 @@ class Heartbeat(Service):
         self._load = dependencies.load
         self._entropy = dependencies.entropy
         self._transports = dependencies.transports
+        self._crashed_tasks = dependencies.crashed_tasks
         self._identity = identity
         self._settings = settings
         self._claims = claims
@@ -384,7 +386,9 @@ class Heartbeat(Service):
         if self.throttled:
             return "throttled", self.throttled
         redis_problem = self._transports.problem
-        return "up", f"redis: {redis_problem}" if redis_problem else ""
+        redis_warning = f"redis: {redis_problem}" if redis_problem else ""
+        warnings = (redis_warning, crashes_text(self._crashed_tasks()))
+        return "up", "; ".join(filter(None, warnings))
 
     def _node(self, rss_bytes: int, cpu_percent: float, extra_s: float) -> Node:
         """Return the row that a heartbeat stores. ``extra_s`` is added to the usual lease."""

@@ -150,9 +150,12 @@ def _by_machine(members: Iterable[NodeStatus]) -> tuple[NodeStatus, ...]:
             continue
         oldest = min(live, key=lambda member: member.node.started_us)
         sums = {name: sum(getattr(member.node, name) for member in live) for name in _SUMS}
+        # A warning, as about a crashed task, may come from any of the processes.
+        alike = [member.node for member in live if member.node.state == oldest.node.state]
+        reason = oldest.node.reason or next((node.reason for node in alike if node.reason), "")
         machines.append(
             NodeStatus(
-                node=replace(oldest.node, **sums),
+                node=replace(oldest.node, **sums, reason=reason),
                 shards=sum(member.shards for member in live),
                 load=round(sum(member.load for member in live), 1),
                 notes=tuple(dict.fromkeys(note for member in live for note in member.notes)),

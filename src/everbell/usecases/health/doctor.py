@@ -14,7 +14,7 @@ from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, latest_sessions
 from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
 from everbell.domain.cluster.programs import start_like
-from everbell.domain.health.health import Problem
+from everbell.domain.health.facts import Problem
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import US
@@ -190,6 +190,14 @@ def is_alive(node: Node, now_us: int) -> bool:
     return is_online(node, now_us)
 
 
+def _warnings(machines: Iterable[Node], now_us: int) -> Iterable[Finding]:
+    """Yield the problems that don't stop a node or an agent, such as a crashed side task."""
+    for machine in machines:
+        if machine.state == "up" and machine.reason and is_alive(machine, now_us):
+            text = f"{machine.name}: {machine.reason}"
+            yield Finding(WARN, "agents" if machine.is_agent else "nodes", text, "see its log")
+
+
 def check_nodes(
     nodes: Sequence[Node], now_us: int, problems: Sequence[ServerProblem] = ()
 ) -> Iterable[Finding]:
@@ -236,6 +244,7 @@ def check_nodes(
         if node.state == "throttled":
             text = f"{node.name} starts no new runs: {node.reason or 'its limits are reached'}"
             yield Finding(WARN, "nodes", text, "see node.max_memory and node.max_cpu")
+    yield from _warnings([*up, *agents.values()], now_us)
     dead = [node.name for node in nodes if node.state != "left" and not is_alive(node, now_us)]
     if dead:
         text = f"{len(dead)} crashed or were killed: {', '.join(dead[:5])}"
