@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from everbell.compat.earlier.output import RENAMED_SERVICES
 from everbell.domain.alerts.alerts import MESSAGES
-from everbell.domain.health.health import Problem
+from everbell.domain.health.facts import Problem
 from everbell.domain.health.long_run import LongRun
 from everbell.domain.job import US, Action, HttpAction, Record
 from everbell.domain.ledger.decision import Decision

@@ -9,7 +9,7 @@ from typing import get_args
 
 import pytest
 
-from everbell.domain.health.health import Code
+from everbell.domain.health.facts import Code
 from everbell.domain.jobs.starts import Obstacle, StartKind
 from support.answers import (  # noqa: F401  (importing them adds their readers)
     command_readers,

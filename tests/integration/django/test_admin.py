@@ -363,8 +363,8 @@ def test_the_server_decides_which_jobs_are_failing(monkeypatch):
 
     admin = visitor()
     assert not failing()
-    for module in ("core", "domain"):  # its next run is overdue
-        monkeypatch.setattr(f"everbell.{module}.health.health.OVERDUE_US", -40 * 86_400 * 10**6)
+    for module in ("core.health.health", "domain.health.stalls"):  # its next run is overdue
+        monkeypatch.setattr(f"everbell.{module}.OVERDUE_US", -40 * 86_400 * 10**6)
     assert failing()
     assert not job("report").failures
 

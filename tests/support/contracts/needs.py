@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.health.health import OVERDUE_US
+from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import Needs
 from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.run import RunKey

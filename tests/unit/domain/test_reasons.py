@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.domain import reasons
-from everbell.domain.health import health
+from everbell.domain.health.finished_work import INTENDED
 from everbell.domain.ledger import why
 from everbell.domain.reasons import CODES, Reason, of_function, read_reason
 from everbell.domain.runs.waiting import WAIT_BY_REASON
@@ -37,7 +37,7 @@ def test_a_function_can_only_give_the_code_for_nothing_to_do():
 
 
 def test_all_codes_that_are_explained_are_listed():
-    assert {*why._REASONS, *WAIT_BY_REASON, *health.INTENDED} <= CODES
+    assert {*why._REASONS, *WAIT_BY_REASON, *INTENDED} <= CODES
 
 
 def test_stored_sentences_keep_the_bytes_that_earlier_releases_wrote():

@@ -21,7 +21,8 @@ from everbell.core.health.health import RESULTS, ROWS
 from everbell.core.health.records import read_records
 from everbell.core.results import recent_results_of_jobs
 from everbell.domain.alerts.alerts import is_crowded_out
-from everbell.domain.health.health import OVERDUE_US, Facts
+from everbell.domain.health.facts import Facts
+from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import Job
 from everbell.domain.run import PLANNED, UNFINISHED, Run
 from everbell.domain.runs import expiry

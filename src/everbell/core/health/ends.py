@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from everbell.core.batching import Batches
 from everbell.core.health.health import Examiner
 from everbell.core.health.records import note_end
-from everbell.domain.health.health import Facts
+from everbell.domain.health.facts import Facts
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
 from everbell.ports.store import Store

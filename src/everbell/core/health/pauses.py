@@ -14,7 +14,7 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import NamedTuple
 
-from everbell.domain.health.health import OVERDUE_US
+from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.machines.machines import matches

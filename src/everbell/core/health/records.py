@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.health.health import HealthRecord
+from everbell.domain.health.facts import HealthRecord
 from everbell.domain.remembered import ATTENTION, FOREVER_US
 from everbell.domain.run import RunKey
 from everbell.ports.bulk import Recall

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Literal, NamedTuple
 
-from everbell.domain.health.health import Problem
+from everbell.domain.health.facts import Problem
 from everbell.domain.job import Job
 from everbell.domain.jobs.starts import Start, Stop, by_time, next_start, stop_of
 from everbell.domain.ledger.why import awaits_ping

@@ -35,7 +35,7 @@ from everbell.core.health.ends import Ends
 from everbell.core.health.records import read_record
 from everbell.core.pipelines.chains import followers
 from everbell.domain.alerts.alerts import AlertEvent, has_event, is_late, output_event, reports
-from everbell.domain.health.health import OVERDUE_US
+from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import AlertOn, Job, Record
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of

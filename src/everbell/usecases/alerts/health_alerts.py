@@ -26,15 +26,10 @@ from everbell.core.health.pauses import enabled_us
 from everbell.core.health.records import keep_in_view, read_record, store_record
 from everbell.domain.alerts.alert_state import AlertState, alert_state_scope
 from everbell.domain.alerts.alerts import AlertEvent, has_event, reported_scope, reports
-from everbell.domain.health.health import (
-    WRITE_DELAY_US,
-    Facts,
-    Problem,
-    failed_runs,
-    last_success,
-    problems,
-    to_remember,
-)
+from everbell.domain.health.facts import Facts, Problem
+from everbell.domain.health.finished_work import failed_runs, last_success
+from everbell.domain.health.health import problems
+from everbell.domain.health.remembering import WRITE_DELAY_US, to_remember
 from everbell.domain.job import AlertOn, Job
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import RunKey

@@ -7,7 +7,7 @@ then examine each of them.
 from __future__ import annotations
 
 from everbell.core.health.health import JUDGED, Examiner
-from everbell.domain.health.health import Problem
+from everbell.domain.health.facts import Problem
 from everbell.domain.job import Job
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services, require_on

@@ -12,7 +12,7 @@ from functools import partial
 
 from starlette.responses import Response
 
-from everbell.domain.health.health import Problem
+from everbell.domain.health.facts import Problem
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import SCHEDULED
 from everbell.domain.runs.work import has_surely_failed

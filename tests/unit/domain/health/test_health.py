@@ -8,7 +8,9 @@ from datetime import datetime
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.health.health import Facts, HealthRecord, problems, to_remember
+from everbell.domain.health.facts import Facts, HealthRecord
+from everbell.domain.health.health import problems
+from everbell.domain.health.remembering import to_remember
 from everbell.domain.job import US, CommandAction, ContainerAction, Definition, Job, Misfire
 from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.run import FINAL, Run, RunKey

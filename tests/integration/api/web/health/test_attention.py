@@ -8,7 +8,7 @@ import pytest
 from everbell.compat.systemd.conditions import ANALYZE, check_of
 from everbell.core.alerts.alerts import enqueue, messages
 from everbell.domain.alerts.alerts import AlertEvent
-from everbell.domain.health.health import Problem
+from everbell.domain.health.facts import Problem
 from everbell.domain.health.server import ServerProblem
 from everbell.ports.store import OutputChunk
 from support.contracts.making import decision, end, node
