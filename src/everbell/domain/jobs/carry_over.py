@@ -20,22 +20,35 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import date
 from itertools import count
-from shlex import quote
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import ScheduleError
-from everbell.domain.job import US, Definition, Job, JobVersion, Pin, compile_schedule
+from everbell.domain.job import US, Definition, Job, Pin
+from everbell.domain.jobs.carry_over_notes import (
+    dropped_notes,
+    forgotten_notes,
+    limited_notes,
+    moved_notes,
+    other_day_notes,
+    pin_notes,
+)
+from everbell.domain.jobs.edited_job import (
+    Moment,
+    Past,
+    Times,
+    readable_schedule,
+    schedule_of,
+    with_fields,
+)
 from everbell.domain.jobs.edits import changes_only_own_end, first_slot, reschedules
 from everbell.domain.jobs.one_time import keep_run
 from everbell.domain.ledger.decision import UnclaimedSlot, UndecidedSlots
 from everbell.domain.ledger.planner import due_slots, skipped_slots
-from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import EPOCH, MAX_US, aware
 from everbell.domain.schedule.days import month_length, nearest_weekday
@@ -49,32 +62,10 @@ from everbell.domain.schedule.occurrences import (
 )
 from everbell.domain.schedule.ordinals import as_meant
 from everbell.domain.schedule.phrases import counts_days, counts_from_start
-from everbell.domain.times import local_text, time_text
 
 PINS_MAX = 1000
-_NOTES_MAX = 3
 _DATE_NAME = re.compile(r"([0-9]+)-([0-9]+)-([0-9]+)( [0-9]+)?")
 """The name of an occurrence that is a date: year, month, day, and perhaps a time of day."""
-Times = Mapping[str, int | None]
-"""The slot of each occurrence, by name; None = it has none."""
-
-
-class Past(NamedTuple):
-    """What the store knows about a job's slots.
-
-    Unless ``follows_days`` is true, the caller only fills in ``skipped``.
-    """
-
-    from_us: int = 0
-    """The start of the period that was read."""
-    rows: Collection[int] = ()
-    """The slots from ``from_us`` on that have a row in the run history."""
-    versions: Sequence[JobVersion] = ()
-    """The job's versions, oldest first. They show when it was disabled."""
-    gaps_until_us: int = 0
-    """Up to this time, ``rows`` may have gaps, because rows were deleted or merged into ranges."""
-    skipped: Collection[int] = ()
-    """The future slots that a user has skipped, such as with ``job skip-next``."""
 
 
 class Carried(NamedTuple):
@@ -148,12 +139,12 @@ def carry_over(
     slots are due.
     """
     first_day = kept_first_day(old, new.definition)
-    old_schedule = _readable(old)
+    old_schedule = readable_schedule(old)
     if old_schedule is None and not reschedules(old.definition, new.definition):
         # There are no old slots to carry over: the job has no schedule, or we can't read it.
         return Carried(replace(new, next_slot_us=first_slot(new, now_us) if new.enabled else None))
 
-    unpinned = _with(new, pins=(), first_day=first_day)
+    unpinned = with_fields(new, pins=(), first_day=first_day)
     calendar = _new_schedule(unpinned)
     old_cursor_us = old.next_slot_us if old.enabled else None
     due = due_slots(old_cursor_us, old_schedule, now_us, ranges=ranges)
@@ -161,14 +152,14 @@ def carry_over(
     # 1. Pin the runs that the new calendar would repeat or lose.
     is_named = _has_names(old, unpinned, old_schedule, calendar)
     if is_named and calendar is not None:
-        kept = _keep_occurrences(_Moment(old, past, now_us), unpinned, calendar, project)
+        kept = _keep_occurrences(Moment(old, past, now_us), unpinned, calendar, project)
     elif old.definition.is_one_time and not (old.definition.on_each and new.definition.on_each):
         # A one-time job has its own rules. If it runs on each machine, its copies have the runs.
         pins, note = keep_run(old, unpinned, now_us, past.skipped)
         kept = _KeptRuns(pins=pins, notes=[note] if note else [])
     else:
         kept = _KeptRuns()
-    pinned = _with(unpinned, pins=kept.pins)
+    pinned = with_fields(unpinned, pins=kept.pins)
     notes = list(kept.notes)
     notes += forgotten_notes(old, pinned, past.skipped, now_us, kept.times, project=project)
 
@@ -183,8 +174,8 @@ def carry_over(
         reason = "disabled"
     else:
         reason = "rescheduled"
-        notes += _dropped_notes(finished, old_schedule, gone, kept.moved)
-        notes += _moved_notes(finished, calendar, gone, kept.moved)
+        notes += dropped_notes(finished, old_schedule, gone, kept.moved)
+        notes += moved_notes(finished, calendar, gone, kept.moved)
     rows = _skipped_rows(gone, staying, reason, ranges=ranges)
 
     # 4. The result depends on which slots were decided when we read the job. Pass on the old
@@ -198,25 +189,9 @@ def carry_over(
     return Carried(finished, undecided, tuple(notes))
 
 
-def _with(job: Job, **fields: object) -> Job:
-    return replace(job, definition=replace(job.definition, **fields))
-
-
-def _schedule(job: Job) -> Schedule | None:
-    return compile_schedule(job.definition, job.uuid, job.created_us)
-
-
-def _readable(job: Job) -> Schedule | None:
-    """Return a job's schedule; None if it has none, or if this process can't parse it."""
-    try:
-        return _schedule(job)
-    except ScheduleError:
-        return None
-
-
 def _new_schedule(new: Job) -> Schedule | None:
     """Return a new version's schedule. Disabling must always work, even with an invalid one."""
-    return _schedule(new) if new.enabled else _readable(new)
+    return schedule_of(new) if new.enabled else readable_schedule(new)
 
 
 def kept_first_day(old: Job, new: Definition) -> int | None:
@@ -232,15 +207,15 @@ def kept_first_day(old: Job, new: Definition) -> int | None:
         return None
 
     # Without `run_on`, a job for each machine has the schedule of its copies.
-    before = _readable(_with(old, run_on="", pins=()))
+    before = readable_schedule(with_fields(old, run_on="", pins=()))
     day = old.definition.first_day
     if day is None and before is not None and 0 < start_us < MAX_US:
         day = (aware(start_us, ZoneInfo(before.tz)).date() - EPOCH.date()).days
 
     # Store that date only if it makes a difference: compare the new schedule with and without it.
     job = replace(old, definition=replace(new, run_on="", pins=()))
-    plain = _readable(_with(job, first_day=None))
-    counted = _readable(_with(job, first_day=day))
+    plain = readable_schedule(with_fields(job, first_day=None))
+    counted = readable_schedule(with_fields(job, first_day=day))
     if not plain or not counted:
         return None
     # The date only affects the pattern of days, so leave out bounds, jitter and exclusions.
@@ -270,7 +245,7 @@ def _has_names(old: Job, new: Job, before: Schedule | None, calendar: Schedule |
     return is_needed and can_name(before) and can_name(calendar)
 
 
-def _keep_occurrences(moment: _Moment, new: Job, calendar: Schedule, project: str) -> _KeptRuns:
+def _keep_occurrences(moment: Moment, new: Job, calendar: Schedule, project: str) -> _KeptRuns:
     """Decide each occurrence's slot, from its old one and the one that the new calendar wants."""
     old, past, now_us = moment
     months = _months(past, now_us)
@@ -285,8 +260,8 @@ def _keep_occurrences(moment: _Moment, new: Job, calendar: Schedule, project: st
 
     # Don't repeat the warning about an existing pin, unless the job was disabled.
     fresh = [pin for pin in pins if pin not in old.definition.pins or not old.enabled]
-    notes = _limited(new, _pin_notes(new, calendar, fresh, moment, project))
-    notes += _other_days(new, calendar, was, wanted, now_us)
+    notes = limited_notes(new, pin_notes(new, calendar, fresh, moment, project))
+    notes += other_day_notes(new, calendar, was, wanted, now_us)
     return _KeptRuns(pins=pins, notes=notes, times=times, moved=moved)
 
 
@@ -301,7 +276,7 @@ def _months(past: Past, now_us: int) -> list[Month]:
 
 def _times(job: Job, months: Sequence[Month]) -> Times:
     """Return the slot that each occurrence of these months has in a version, including its pins."""
-    calendar = _schedule(_with(job, pins=()))
+    calendar = schedule_of(with_fields(job, pins=()))
     assert calendar is not None
     pins = job.definition.pins
     # A pin without a name only removes a slot (see `_with_cursor`).
@@ -331,32 +306,7 @@ def _named_as_weekdays(was: Times, wanted: Times) -> Times:
     return renamed
 
 
-class _Moment(NamedTuple):
-    """A job just before its edit, which can say what has happened to each of its slots."""
-
-    job: Job
-    past: Past
-    now_us: int
-
-    def was_off(self, at_us: int) -> bool:
-        """Return whether the job was disabled at a time, or didn't exist yet."""
-        earlier = [version for version in self.past.versions if version.since_us < at_us]
-        return not (earlier and earlier[-1].enabled)
-
-    def is_decided(self, at_us: int) -> bool:
-        """Return whether a slot has a row, or had one before it was deleted for its age."""
-        if at_us in self.past.rows or at_us > self.past.gaps_until_us:
-            return at_us in self.past.rows
-        # Its row may be gone. Assume that a passed slot had one if the job was enabled then.
-        return not (self.is_open(at_us) or self.was_off(at_us))
-
-    def is_open(self, at_us: int) -> bool:
-        """Return whether a time is in the future, or the job's cursor hasn't passed it yet."""
-        cursor_us = self.job.next_slot_us if self.job.enabled else None
-        return at_us > self.now_us or (cursor_us is not None and at_us >= cursor_us)
-
-
-def _decide(was: Times, wanted: Times, moment: _Moment) -> Times:
+def _decide(was: Times, wanted: Times, moment: Moment) -> Times:
     """Return the slot of each occurrence after an edit, given its old and its wanted slot."""
     now_us = moment.now_us
     rows = moment.past.rows
@@ -427,7 +377,7 @@ def _with_cursor(old: Job, new: Job, due: Sequence[int], now_us: int) -> tuple[J
     if due and schedule is not None and new.enabled and not old.quarantined:
         staying, extra = _still_due(due, schedule, now_us)
         removals = (Pin(calendar_us=at_us) for at_us in extra)
-        new = _with(new, pins=(*new.definition.pins, *removals))
+        new = with_fields(new, pins=(*new.definition.pins, *removals))
 
     next_us = None
     if staying:
@@ -481,137 +431,3 @@ def _still_due(due: Sequence[int], schedule: Schedule, now_us: int) -> tuple[lis
             differences += 1
         at_us = schedule.previous_us(at_us)
     return staying[::-1], extra[::-1]
-
-
-# --- warnings ------------------------------------------------------------------------------------
-
-
-def _the(job: Job) -> str:
-    return f"job `{job.name:.80}`"
-
-
-def _limited(job: Job, notes: Iterable[str]) -> list[str]:
-    """Return the first few notes, and one that counts the rest."""
-    listed = list(notes)
-    if (more := len(listed) - _NOTES_MAX) > 1:
-        listed[_NOTES_MAX:] = [f"the same goes for {more} more runs of {_the(job)}"]
-    return listed
-
-
-def _pin_notes(
-    job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Moment, project: str
-) -> Iterator[str]:
-    """Yield a warning for each pin that changes which runs are still to come."""
-    zone = ZoneInfo(calendar.tz)
-    name = quote(job.name) + project_flag(project)
-    now_us = moment.now_us
-    for pin in pins:
-        if pin.at_us is None or pin.calendar_us is None:
-            continue
-        stays = local_text(pin.at_us, zone)
-        other = local_text(pin.calendar_us, zone)
-        if pin.at_us == pin.calendar_us + US:
-            continue  # `_decide` has only moved it by a second, to keep two runs apart
-        if moment.is_decided(pin.at_us):
-            # Only warn if the user would expect a run at the calendar's time, and gets none.
-            if pin.calendar_us <= now_us or pin.is_shared:
-                continue
-            yield f"{_the(job)} doesn't run on {other}: that run was already decided on {stays}"
-        elif not moment.is_open(pin.at_us):
-            continue  # it passed while the job was disabled
-        else:
-            now = f"everbell job run-instead {name} --slot {time_text(pin.at_us)}"
-            advice = f"; to run it now: `{now}`" if pin.at_us > now_us else ""
-            yield f"the run of {_the(job)} stays on {stays}, because {other} has passed{advice}"
-
-
-def forgotten_notes(
-    old: Job, new: Job, skipped: Collection[int], now_us: int, times: Times, *, project: str
-) -> list[str]:
-    """Return a warning for each pin and each skipped slot that an edit makes ineffective.
-
-    For example, a user has skipped tomorrow's 09:00 run, and then moves the job to 10:00. ``times``
-    has the occurrences that the new version has taken over, which need no warning.
-    """
-    # A job and its copies for each machine share neither pins nor rows. So skips are also lost when
-    # the slots pass from a job to its copies, or back.
-    has_rows = old.id == new.id and not new.definition.on_each
-    if not (old.definition.pins or skipped):
-        return []
-    if has_rows and not reschedules(old.definition, new.definition):
-        return []
-
-    before = _readable(old)
-    after = _readable(_with(new, run_on=""))
-    if before is None or after is None:
-        return []
-    zone = ZoneInfo(after.tz)
-    name = quote(new.name) + project_flag(project)
-    notes = []
-    skip = f"`everbell job skip-next {name}`"
-    run = f"`everbell job run {name} --at TIME`"
-
-    def is_coming(schedule: Schedule, at_us: int) -> bool:
-        return at_us > now_us and schedule.next_us(at_us - 1) == at_us
-
-    # ``keep_run`` warns about the pin of a one-time job.
-    old_pins = () if old.definition.is_one_time else old.definition.pins
-    for pin in old_pins:
-        if not pin.name or pin.at_us is None or times.get(pin.name) is not None:
-            continue
-        stayed = local_text(pin.at_us, zone)
-        other_us = pin.calendar_us or 0
-        if is_coming(after, other_us) and pin.at_us <= now_us and not pin.is_shared:
-            # The pinned run is over, and without the pin, its calendar slot is still to come.
-            other = local_text(other_us, zone)
-            notes.append(f"{_the(new)} repeats the run of {stayed} on {other}; see {skip}")
-        elif other_us <= now_us < pin.at_us and not is_coming(after, pin.at_us):
-            # The calendar slot has passed, and only the pin gave the run a time in the future.
-            notes.append(f"{_the(new)} loses the run that had stayed on {stayed}; see {run}")
-
-    notes += [
-        f"the run of {local_text(at_us, zone)} was skipped or moved, which doesn't apply to the new"
-        f" runs of {_the(new)}; see {skip}"
-        for at_us in sorted(skipped)
-        if is_coming(before, at_us) and not (has_rows and is_coming(after, at_us))
-    ]
-    return _limited(new, notes)
-
-
-def _other_days(job: Job, calendar: Schedule, was: Times, wanted: Times, now_us: int) -> list[str]:
-    """Return a warning if the next run is a new occurrence, such as the 26th after the 24th."""
-    coming = min(((at, name) for name, at in wanted.items() if at and at > now_us), default=None)
-    last_us = max((at for at in was.values() if at and job.created_us < at <= now_us), default=0)
-    if coming is None or not last_us:
-        return []
-    coming_us, coming_name = coming
-    if coming_name in was:
-        return []
-    zone = ZoneInfo(calendar.tz)
-    last = local_text(last_us, zone)
-    following = local_text(coming_us, zone)
-    return [f"{_the(job)} gets other days or times: after {last}, its next run is {following}"]
-
-
-def _dropped_notes(
-    job: Job, old_schedule: Schedule | None, gone: Sequence[int], moved: Mapping[int, int]
-) -> list[str]:
-    """Return a warning if some of the due slots in ``gone`` get no new time."""
-    dropped = [at_us for at_us in gone if at_us not in moved]
-    if not dropped:
-        return []
-    last = local_text(dropped[-1], ZoneInfo("UTC" if old_schedule is None else old_schedule.tz))
-    runs = f"{len(dropped):,} runs that were due by {last}"
-    if len(dropped) == 1:
-        runs = f"the run that was due at {last}"
-    return [f"{_the(job)} skips {runs}, because its schedule has changed"]
-
-
-def _moved_notes(
-    job: Job, calendar: Schedule | None, gone: Sequence[int], moved: Mapping[int, int]
-) -> list[str]:
-    """Return a warning for each of the due slots in ``gone`` that gets a new time."""
-    if calendar is None:
-        return []
-    times = (local_text(moved[at_us], ZoneInfo(calendar.tz)) for at_us in gone if at_us in moved)
-    return _limited(job, (f"the due run of {_the(job)} moves to {time}" for time in times))

@@ -18,14 +18,9 @@ from everbell.core.alerts.alerts import read_alerts
 from everbell.core.projects import read_hint_project
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.job import HttpAction, Job
-from everbell.domain.jobs.carry_over import (
-    Carried,
-    Past,
-    carry_over,
-    follows_days,
-    forgotten_notes,
-    replans,
-)
+from everbell.domain.jobs.carry_over import Carried, carry_over, follows_days, replans
+from everbell.domain.jobs.carry_over_notes import forgotten_notes
+from everbell.domain.jobs.edited_job import Past
 from everbell.domain.jobs.edits import first_slot, restarted
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.tags import removed_tags, tag_notes

@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US, Job, JobVersion, compile_schedule
-from everbell.domain.jobs.carry_over import PINS_MAX, Past, carry_over, follows_days, replans
+from everbell.domain.jobs.carry_over import PINS_MAX, carry_over, follows_days, replans
+from everbell.domain.jobs.edited_job import Past
 from everbell.domain.ledger.planner import SINGLE_ROWS_MAX
 from everbell.domain.schedule.base import to_us
 from everbell.domain.schedule.occurrences import REACH_US

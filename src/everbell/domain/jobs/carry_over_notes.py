@@ -1,0 +1,152 @@
+"""The warnings about runs that an edit of a job keeps, moves or drops. Pure.
+
+``domain.jobs.carry_over`` decides what happens to them, and explains *pin* and *occurrence*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from shlex import quote
+from zoneinfo import ZoneInfo
+
+from everbell.domain.job import US, Job, Pin
+from everbell.domain.jobs.edited_job import Moment, Times, readable_schedule, with_fields
+from everbell.domain.jobs.edits import reschedules
+from everbell.domain.projects.hints import project_flag
+from everbell.domain.schedule import Schedule
+from everbell.domain.times import local_text, time_text
+
+_NOTES_MAX = 3
+
+
+def _the(job: Job) -> str:
+    return f"job `{job.name:.80}`"
+
+
+def limited_notes(job: Job, notes: Iterable[str]) -> list[str]:
+    """Return the first few notes, and one that counts the rest."""
+    listed = list(notes)
+    if (more := len(listed) - _NOTES_MAX) > 1:
+        listed[_NOTES_MAX:] = [f"the same goes for {more} more runs of {_the(job)}"]
+    return listed
+
+
+def pin_notes(
+    job: Job, calendar: Schedule, pins: Sequence[Pin], moment: Moment, project: str
+) -> Iterator[str]:
+    """Yield a warning for each pin that changes which runs are still to come."""
+    zone = ZoneInfo(calendar.tz)
+    name = quote(job.name) + project_flag(project)
+    now_us = moment.now_us
+    for pin in pins:
+        if pin.at_us is None or pin.calendar_us is None:
+            continue
+        stays = local_text(pin.at_us, zone)
+        other = local_text(pin.calendar_us, zone)
+        if pin.at_us == pin.calendar_us + US:
+            continue  # `_decide` has only moved it by a second, to keep two runs apart
+        if moment.is_decided(pin.at_us):
+            # Only warn if the user would expect a run at the calendar's time, and gets none.
+            if pin.calendar_us <= now_us or pin.is_shared:
+                continue
+            yield f"{_the(job)} doesn't run on {other}: that run was already decided on {stays}"
+        elif not moment.is_open(pin.at_us):
+            continue  # it passed while the job was disabled
+        else:
+            now = f"everbell job run-instead {name} --slot {time_text(pin.at_us)}"
+            advice = f"; to run it now: `{now}`" if pin.at_us > now_us else ""
+            yield f"the run of {_the(job)} stays on {stays}, because {other} has passed{advice}"
+
+
+def forgotten_notes(
+    old: Job, new: Job, skipped: Collection[int], now_us: int, times: Times, *, project: str
+) -> list[str]:
+    """Return a warning for each pin and each skipped slot that an edit makes ineffective.
+
+    For example, a user has skipped tomorrow's 09:00 run, and then moves the job to 10:00. ``times``
+    has the occurrences that the new version has taken over, which need no warning.
+    """
+    # A job and its copies for each machine share neither pins nor rows. So skips are also lost when
+    # the slots pass from a job to its copies, or back.
+    has_rows = old.id == new.id and not new.definition.on_each
+    if not (old.definition.pins or skipped):
+        return []
+    if has_rows and not reschedules(old.definition, new.definition):
+        return []
+
+    before = readable_schedule(old)
+    after = readable_schedule(with_fields(new, run_on=""))
+    if before is None or after is None:
+        return []
+    zone = ZoneInfo(after.tz)
+    name = quote(new.name) + project_flag(project)
+    notes = []
+    skip = f"`everbell job skip-next {name}`"
+    run = f"`everbell job run {name} --at TIME`"
+
+    def is_coming(schedule: Schedule, at_us: int) -> bool:
+        return at_us > now_us and schedule.next_us(at_us - 1) == at_us
+
+    # ``keep_run`` warns about the pin of a one-time job.
+    old_pins = () if old.definition.is_one_time else old.definition.pins
+    for pin in old_pins:
+        if not pin.name or pin.at_us is None or times.get(pin.name) is not None:
+            continue
+        stayed = local_text(pin.at_us, zone)
+        other_us = pin.calendar_us or 0
+        if is_coming(after, other_us) and pin.at_us <= now_us and not pin.is_shared:
+            # The pinned run is over, and without the pin, its calendar slot is still to come.
+            other = local_text(other_us, zone)
+            notes.append(f"{_the(new)} repeats the run of {stayed} on {other}; see {skip}")
+        elif other_us <= now_us < pin.at_us and not is_coming(after, pin.at_us):
+            # The calendar slot has passed, and only the pin gave the run a time in the future.
+            notes.append(f"{_the(new)} loses the run that had stayed on {stayed}; see {run}")
+
+    notes += [
+        f"the run of {local_text(at_us, zone)} was skipped or moved, which doesn't apply to the new"
+        f" runs of {_the(new)}; see {skip}"
+        for at_us in sorted(skipped)
+        if is_coming(before, at_us) and not (has_rows and is_coming(after, at_us))
+    ]
+    return limited_notes(new, notes)
+
+
+def other_day_notes(
+    job: Job, calendar: Schedule, was: Times, wanted: Times, now_us: int
+) -> list[str]:
+    """Return a warning if the next run is a new occurrence, such as the 26th after the 24th."""
+    coming = min(((at, name) for name, at in wanted.items() if at and at > now_us), default=None)
+    last_us = max((at for at in was.values() if at and job.created_us < at <= now_us), default=0)
+    if coming is None or not last_us:
+        return []
+    coming_us, coming_name = coming
+    if coming_name in was:
+        return []
+    zone = ZoneInfo(calendar.tz)
+    last = local_text(last_us, zone)
+    following = local_text(coming_us, zone)
+    return [f"{_the(job)} gets other days or times: after {last}, its next run is {following}"]
+
+
+def dropped_notes(
+    job: Job, old_schedule: Schedule | None, gone: Sequence[int], moved: Mapping[int, int]
+) -> list[str]:
+    """Return a warning if some of the due slots in ``gone`` get no new time."""
+    dropped = [at_us for at_us in gone if at_us not in moved]
+    if not dropped:
+        return []
+    last = local_text(dropped[-1], ZoneInfo("UTC" if old_schedule is None else old_schedule.tz))
+    runs = f"{len(dropped):,} runs that were due by {last}"
+    if len(dropped) == 1:
+        runs = f"the run that was due at {last}"
+    return [f"{_the(job)} skips {runs}, because its schedule has changed"]
+
+
+def moved_notes(
+    job: Job, calendar: Schedule | None, gone: Sequence[int], moved: Mapping[int, int]
+) -> list[str]:
+    """Return a warning for each of the due slots in ``gone`` that gets a new time."""
+    if calendar is None:
+        return []
+    times = (local_text(moved[at_us], ZoneInfo(calendar.tz)) for at_us in gone if at_us in moved)
+    return limited_notes(job, (f"the due run of {_the(job)} moves to {time}" for time in times))
