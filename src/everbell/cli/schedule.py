@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 import click
 
 from everbell.cli.base import Layout, LazyGroup, RepeatingOption
-from everbell.cli.jobs.job_options import RULES
+from everbell.cli.jobs.definition_options import RULES
 from everbell.cli.messages import note
 from everbell.cli.output import local_time, print_answer, print_document, wants_document
 from everbell.cli.values import field_default, time_in, zones

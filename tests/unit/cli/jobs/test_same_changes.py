@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from everbell.cli.jobs import job_options
+from everbell.cli.jobs.job_body import _FIELDS
 from everbell.shapes.job import as_body
 from everbell.telemetry.clock import SystemClock
 from everbell.web.jobs.job_fields import FIELDS
@@ -40,7 +40,7 @@ KINDS = list(REQUIRED)
 JOB_KINDS = [kind for kind in KINDS if kind != "notify"]
 SHARED = {"user": "nobody", "cwd": "/usr", "env": {"A": "b"}, "umask": "027"}
 SHARED |= {"keep_background": True}
-OPTIONS = {field: name.replace("_", "-") for name, field in job_options._FIELDS.items()}
+OPTIONS = {field: name.replace("_", "-") for name, field in _FIELDS.items()}
 OPTIONS |= {"tags": "tag", "limits": "limit", "schedule": "schedule", "override": "override"}
 OPTIONS |= {
     f"{kind}.{name}": name
