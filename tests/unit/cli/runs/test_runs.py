@@ -10,6 +10,7 @@ from everbell.cli.api import Log
 from everbell.cli.base import State
 from everbell.cli.output import fit_columns
 from everbell.cli.runs import run as run_module
+from everbell.cli.runs import run_choice
 from everbell.client.base import Output
 from everbell.client.errors import api_error
 from everbell.client.records import Run
@@ -63,6 +64,7 @@ class FakeApi:
 def with_api(bare_cli, monkeypatch):
     def use(api):
         monkeypatch.setattr(run_module, "connect", lambda _, **_options: api)
+        monkeypatch.setattr(run_choice, "connect", lambda _, **_options: api)
         return bare_cli
 
     return use

@@ -1,0 +1,149 @@
+"""Finds the run that a command means: by its id, or as the latest run of a job.
+
+The id may also be that of a *request* in an application's outbox, which ``cli.runs.run`` explains.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from everbell.cli.base import state
+from everbell.cli.connection import connect, get_job
+from everbell.cli.messages import UsageError
+from everbell.cli.output import local_time
+from everbell.cli.runs.future_runs import without_future
+from everbell.cli.runs.outbox import outbox_of
+from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.domain.machines.machines import label_wanted
+from everbell.telemetry.clock import SystemClock
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.cli.responses import JobJson, RunJson
+from everbell.cli.connection import job_in_hint
+from everbell.domain.ledger.why import state_text
+
+_MAY_HAVE_STARTED = ("claimed", "running", "succeeded", "failed", "timed_out", "lost")
+
+
+def _runs_on_each(job: JobJson) -> bool:
+    return label_wanted(job.get("run_on", "")) is not None
+
+
+def can_list_copies(api: Api, job: JobJson) -> bool:
+    """Return whether a job runs on each machine, and the server can list its copies' runs."""
+    from everbell.client.errors import BadRequest, Invalid
+
+    if not _runs_on_each(job):
+        return False
+    try:
+        api.call("runs_list", query={"job": job["id"], "copies": True, "future": True, "limit": 1})
+    except (BadRequest, Invalid):  # a server before 1.12
+        return False
+    return True
+
+
+def id_with_runs(job: JobJson) -> int:
+    """Return the id of a job. Raises UsageError if it has no runs because it runs on each machine.
+
+    The runs of such a job belong to its copies, like ``backup@web1``, so the user must name one.
+    """
+    if _runs_on_each(job) and not job["last_run"]:
+        hint = f"name one, as in `{job['name']}@web1`; `everbell job list` shows them"
+        raise UsageError(f"job `{job['name']}` runs on each machine", hint=hint)
+    return job["id"]
+
+
+def choose_run(
+    run_id: str | None,
+    job_key: str | None,
+    project: str | None,
+    *,
+    started: bool = False,
+    allows_request: bool = False,
+    timeout: float | None = None,
+) -> tuple[Api, str]:
+    """Connect, and return the API with the id of the given run, or of a job's latest one.
+
+    With ``started``, prefer the latest run that has started, because only that can have output.
+    With ``allows_request``, the id of a request in the outbox isn't translated into a run's.
+    """
+    if (run_id is None) == (job_key is None):
+        hint = "add its ID, or --job JOB for the latest run of a job"
+        raise UsageError("which run?", hint=hint)
+    api = connect(state(), reads=True, timeout=timeout)
+    if run_id is not None:
+        return api, run_id if allows_request else run_id_of(api, run_id)
+    assert job_key is not None
+    job = get_job(api, job_key, project)
+    query, _ = without_future(api, {"job": id_with_runs(job), "limit": 50})
+    latest = api.call("runs_list", query=query)["data"]
+    if not latest:
+        raise _no_run_error(api, job, job_key)
+    if started:
+        candidates = latest
+        if not any(map(_has_started, latest)):  # many runs can wait behind one that hangs
+            candidates = api.call("runs_list", query=query | {"state": _MAY_HAVE_STARTED})["data"]
+        if started_run := next(filter(_has_started, candidates), None):
+            return api, _or_last_run(started_run, candidates, job)["id"]
+
+    # After `job skip-next`, the newest row is a skipped slot in the future, which the user hardly
+    # means by the latest run.
+    chosen = next((run for run in latest if not _is_skipped_in_advance(run)), latest[0])
+    return api, _or_last_run(chosen, latest, job)["id"]
+
+
+def _or_last_run(newest: RunJson, runs: list[RunJson], job: JobJson) -> RunJson:
+    """Return the job's ``last_run`` if it started after the newest slot's run, or else that run.
+
+    A chained run has the slot of its chain's first run, so the list's order isn't that of starts.
+    """
+    last_start = job.get("last_run")
+    if not (last_start and newest["started_at"] and newest["finished_at"]):
+        return newest
+    # The job was read before its runs, so its last run may be out of date.
+    if datetime.fromisoformat(last_start) <= datetime.fromisoformat(newest["started_at"]):
+        return newest
+    return next((run for run in runs if run["started_at"] == last_start), newest)
+
+
+def _no_run_error(api: Api, job: JobJson, job_key: str) -> NotFoundError:
+    """Explain an empty history. Starting a job that may have run would repeat its work."""
+    from everbell.domain.ledger.why import DETAILS_EXPIRED, no_run_text
+
+    if job["last_run"]:
+        started = local_time(job["last_run"], job["timezone"])
+        last_run = f"{started} ({state_text(job['last_status'] or '')})"
+        return NotFoundError(f"the last run of `{job_key}` was at {last_run}; {DETAILS_EXPIRED}")
+    if days := job.get("no_run_days"):
+        return NotFoundError(f"job `{job_key}` has had {no_run_text(days)}")
+    hint = f"start one with `everbell job run {job_in_hint(api, job)}`"
+    return NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
+
+
+def _has_started(run: RunJson) -> bool:
+    return bool(run["started_at"] or run["attempt"] > 1)
+
+
+def _is_skipped_in_advance(run: RunJson) -> bool:
+    is_ahead = datetime.fromisoformat(run["slot"]).timestamp() > SystemClock().now_us() / 1e6
+    return is_ahead and run["state"] == "skipped"
+
+
+def outbox_request(api: Api, given_id: str) -> RunJson | None:
+    """Return the request with this id, if it is in the application's outbox."""
+    outbox = outbox_of(api)
+    return outbox.get_request(given_id) if outbox else None
+
+
+def run_id_of(api: Api, given_id: str) -> str:
+    """Translate a request's id into that of its run; a run's id stays as it is.
+
+    Raises ConflictError if the request is still in the outbox.
+    """
+    if request := outbox_request(api, given_id):
+        hint = f"`everbell run cancel {given_id}` cancels it"
+        raise ConflictError(f"run {given_id} has not started: it {request['why']}", hint=hint)
+    outbox = outbox_of(api)
+    return outbox.run_id(given_id) if outbox else given_id

@@ -1,0 +1,151 @@
+"""Prints the output of a run, or follows it until the run ends."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from everbell.cli.messages import EXIT_OK, EXIT_PENDING, EXIT_RUN_FAILED, for_terminal, note, say
+from everbell.cli.output import print_answer
+from everbell.cli.runs.run_choice import choose_run
+from everbell.cli.runs.run_fields import state_word, why_as_typed
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.cli.responses import RunJson
+    from everbell.client.base import Output
+    from everbell.client.records import Run
+from everbell.cli.messages import say_verbatim
+
+
+def _explain_silence(api: Api, run: RunJson) -> None:
+    from everbell.client.errors import NotFound
+    from everbell.domain.jobs.script_hints import silence_hint
+
+    try:
+        job = api.call("jobs_get", run["job_id"])["data"]
+    except NotFound:  # deleted meanwhile
+        return
+    if hint := silence_hint(job["action"], run["state"]):
+        note(hint)
+
+
+def print_logs(
+    run_id: str | None,
+    job_key: str | None,
+    project: str | None,
+    attempt: int | None,
+    *,
+    follow: bool,
+) -> None:
+    """Print the output of the given run, or of a job's latest run."""
+    api, chosen_id = choose_run(run_id, job_key, project, started=not follow)
+    if follow:
+        follow_run(api, chosen_id, attempt=attempt)
+        return
+    log = api.log(chosen_id, attempt)
+    output = log.output
+    if not output:
+        run = api.call("runs_get", chosen_id)["data"]
+        say_verbatim(f"run {chosen_id} has no output; it is " + _state(state_word(run), run["why"]))
+        if run["started_at"]:
+            _explain_silence(api, run)
+    elif sys.stdout.isatty():
+        click.echo(for_terminal(output.decode(errors="replace")), nl=False)
+    else:
+        sys.stdout.flush()
+        sys.stdout.buffer.write(output)
+        sys.stdout.buffer.flush()
+    if log.note:
+        if not output.endswith(b"\n"):
+            say("")
+        note(log.note)
+
+
+def follow_run(api: Api, run_id: str, *, report: bool = False, attempt: int | None = None) -> int:
+    """Print the output of all attempts as it is written; return the exit code for the result.
+
+    EXIT_PENDING if the connection's deadline passes first. With ``report``, the run is printed at
+    the end, in the chosen format, instead of its output. ``attempt``: print only that one.
+    """
+    from everbell.client.base import Output
+    from everbell.client.errors import AnswerLost, Unreachable
+
+    run = api.call("runs_get", run_id)["data"]
+    why = run.get("why")
+    if why and run["state"] in {"queued", "claimed"}:
+        say_verbatim(f"run {run_id} is {_state('queued', why)}")
+    printer = _Printer()
+    ended_run = None
+    try:
+        for event in api.follow(run_id):
+            if not isinstance(event, Output):
+                ended_run = event.run
+            elif not report and attempt in {None, event.attempt}:
+                printer.add(event)
+    except TimeoutError:
+        pass
+    except (Unreachable, AnswerLost):
+        printer.end_line()
+        say(f"run {run_id} may continue; `everbell run watch {run_id}` follows it again")
+        raise
+    except KeyboardInterrupt:
+        printer.end_line()
+        say(f"run {run_id} continues; `everbell run cancel {run_id}` ends it")
+        raise
+    printer.end_line()
+    if report:
+        print_answer(api.call("runs_get", run_id), [("ID", "id"), ("STATE", "state")])
+    if ended_run is None:
+        run = api.call("runs_get", run_id)["data"]
+        say_verbatim(f"run {run_id} is still {_state(state_word(run), run.get('why', ''))}")
+        return EXIT_PENDING
+    return _show_result(ended_run)
+
+
+def _state(name: str, why: str) -> str:
+    return f"{name}: {why_as_typed(name, why)}" if why else name
+
+
+def _show_result(run: Run) -> int:
+    """Print how a run ended. Return 0 if it succeeded, otherwise 3."""
+    if run.state == "succeeded":
+        say(f"run {run.id} succeeded")
+        return EXIT_OK
+    say_verbatim(f"run {run.id} {_state(run.state, run.why)}")
+    return EXIT_RUN_FAILED
+
+
+class _Printer:
+    """Prints the output of a run, and puts our own messages on separate lines."""
+
+    def __init__(self) -> None:
+        self._attempt = 1
+        self._line_is_open = False
+        self._last_note = ""
+
+    def add(self, output: Output) -> None:
+        """Print a piece of output, and where another attempt begins."""
+        if output.attempt != self._attempt:
+            self.end_line()
+            say(f"attempt {output.attempt}")
+            self._attempt = output.attempt
+            self._last_note = ""
+        # The server sends its note again after a reconnect.
+        if output.note and output.note != self._last_note:
+            self.end_line()
+            note(output.note)
+            self._last_note = output.note
+        stream = sys.stderr if output.stream == "stderr" else sys.stdout
+        text = for_terminal(output.text) if stream.isatty() else output.text
+        click.echo(text, nl=False, file=stream, color=True)  # or click strips colors in a pipe
+        if text:
+            self._line_is_open = not text.endswith("\n")
+
+    def end_line(self) -> None:
+        """End a line that the run left open, on stderr: stdout has only the run's bytes."""
+        if self._line_is_open:
+            say("")
+            self._line_is_open = False
