@@ -4,7 +4,6 @@ from everbell.domain.jobs.edits import reschedules, restarted
 from everbell.usecases.jobs.drafts import check_together
 from everbell.usecases.jobs.jobs import (
     MACHINES_MAX,
-    TRIES,
     Edit,
     change,
     copies,
@@ -16,6 +15,7 @@ from everbell.usecases.jobs.jobs import (
     resolve,
     set_enabled,
 )
+from everbell.usecases.jobs.next_version import TRIES
 
 __all__ = [
     "MACHINES_MAX",

@@ -1,7 +1,7 @@
 """Creates, changes, enables, disables and deletes jobs.
 
 A change reads the job, computes its next version, and stores that unless another request got there
-first (``_swap``). A few words recur:
+first (``next_version.swap``). A few words recur:
 
 - A job's *cursor* (``next_slot_us``) is its first slot that no node has decided yet.
 - A job is *parked* after too many failures, and *quarantined* if a node can't read its definition
@@ -13,9 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -33,10 +32,7 @@ from everbell.domain.errors import (
     unreadable_definition,
 )
 from everbell.domain.job import Definition, Job
-from everbell.domain.jobs.edits import (
-    first_slot,
-    restarted,
-)
+from everbell.domain.jobs.edits import first_slot, restarted
 from everbell.domain.jobs.job_rules import UUID
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.records import Project
@@ -48,11 +44,10 @@ from everbell.usecases.agents import refuse_unsupported
 from everbell.usecases.audit import audited_store
 from everbell.usecases.cluster.formats import refuse_new_parts
 from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key
-from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs import deletions, histories, kept_definitions, left_undone, referrers
-from everbell.usecases.jobs.change_account import account_for, warn_of, without_stale_quarantine
 from everbell.usecases.jobs.drafts import check_drafts, checked_new, normalized_draft
+from everbell.usecases.jobs.next_version import Apply, ChangeRequest, check_version, swap
 from everbell.usecases.jobs.renames import follow_rename
 from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
@@ -62,29 +57,11 @@ from everbell.usecases.rights.approval import ProjectEdit, approve
 from everbell.usecases.runs import lingering
 from everbell.usecases.secrets import refuse_unknown
 
-TRIES = 5
-"""How many times to try a change without an expected version if other requests conflict."""
-
 MACHINES_MAX = 10_000
 """Maximum copies of a job that runs on each machine."""
 
-_ENDED = (
-    "job `{:.80}` will never run by itself, because its schedule has no time left:"
-    " run it now, or give it a new schedule"
-)
-
 
 Edit = Callable[[Job], Draft]
-_Apply = Callable[[Job, int], Job]
-"""Returns the next version of a job, given the current one and the time (us)."""
-
-
-class _Request(NamedTuple):
-    """Who changes a job, the operation for the audit log, and the expected version (None = any)."""
-
-    actor: Actor
-    what: str
-    expected: int | None
 
 
 async def create(
@@ -283,16 +260,16 @@ async def change(
         await refuse_unsupported(services, [(draft.definition, current.definition)])
         return draft
 
-    async def edit_again(current: Job) -> _Apply:
+    async def edit_again(current: Job) -> Apply:
         return partial(_with_draft, services, await checked_draft(current))
 
     draft = await checked_draft(job)
     is_counted_as_alert = kind_of(job.definition.action).sends_messages
     possible_alerts = [] if is_counted_as_alert else [(job.project_id, draft.definition)]
     async with quotas.room_for_alerts(services, possible_alerts):
-        request = _Request(actor, "job.change", expected)
+        request = ChangeRequest(actor, "job.change", expected)
         apply = partial(_with_draft, services, draft)
-        changed = await _swap(services, request, job, apply, edit_again)
+        changed = await swap(services, request, job, apply, edit_again)
 
     if changed.definition.on_each and not job.definition.on_each:
         # From here on its copies run instead, so no success of its own could clear its problems.
@@ -375,7 +352,7 @@ async def _switch(
         return job if job.enabled == enabled else replace(job, enabled=enabled)
 
     what = "job.enable" if enabled else "job.disable"
-    return await _swap(services, _Request(actor, what, expected), job, apply)
+    return await swap(services, ChangeRequest(actor, what, expected), job, apply)
 
 
 async def copies(services: Services, job: Job) -> list[Job]:
@@ -432,7 +409,9 @@ async def resolve(
             next_us = first_slot(job, now_us)
         return replace(job, parked="", quarantined="", failures=0, next_slot_us=next_us)
 
-    resolved = await _swap(services, _Request(actor, "job.resolve", expected), stored_job, apply)
+    resolved = await swap(
+        services, ChangeRequest(actor, "job.resolve", expected), stored_job, apply
+    )
 
     # Forget work that is recorded as still running although its run has ended ("lingering").
     if threads := await lingering.of_job(services, stored_job):
@@ -492,7 +471,7 @@ async def remove(
     actor.require("write")
     job = await find(services, actor, key)
     _refuse_copy(actor, job)
-    _check_version(job, expected)
+    check_version(job, expected)
     if checks_rights and not job.copy_of:
         deletion = ProjectEdit(job.project_id, rights.Edit(job, None))
         await _approve_and_record(services, actor, [deletion])
@@ -536,82 +515,6 @@ async def _project(services: Services, actor: Actor, draft: Draft) -> Project:
     except NotFoundError as error:
         problem = FieldProblem("/project", error.message, hint="create it: POST /projects")
         raise NotFoundError(error.message, hint=error.hint, problems=(draft.at(problem),)) from None
-
-
-async def _readable_version(services: Services, job: Job) -> Job:
-    """Return the job; if it is quarantined, with the definition stored with its version.
-
-    That definition may be readable if the job's own is damaged, and provides the slots that passed.
-    """
-    if not job.quarantined:
-        return job
-    for version in await services.store.job_versions(job.id):
-        if version.version == job.version:
-            return replace(job, definition=version.definition)
-    return job
-
-
-def _check_version(job: Job, expected: int | None) -> None:
-    if expected is not None and job.version != expected:
-        raise VersionMismatch(
-            f"job {job.id} is at version {job.version}, not {expected}",
-            hint="read the job again, then repeat the change with its new ETag",
-        )
-
-
-async def _swap(
-    services: Services,
-    request: _Request,
-    job: Job,
-    apply: _Apply,
-    edit_again: Callable[[Job], Awaitable[_Apply]] | None = None,
-) -> Job:
-    """Store the next version of a job. Every change by a person or a file passes through here.
-
-    If another request changes the job first, we read it again and retry. ``edit_again`` then
-    returns the ``apply`` for that version; None = use the same ``apply``.
-    """
-    for tried in range(TRIES):
-        now_us = services.clock.now_us()
-        changed = await services.offload.run(apply, job, now_us)
-        # Invalid fields are reported first; the expected version only matters for a valid change.
-        _check_version(job, request.expected)
-        if changed is job:
-            return job
-
-        # Work out the new cursor, the overdue slots that the change skips (`undecided`), and the
-        # warnings. Many skipped slots normally share one row, but the store refuses such a range if
-        # one of its slots already has a row. So after a conflict, use one row for each slot.
-        readable = await _readable_version(services, without_stale_quarantine(job))
-        changed = replace(changed, updated_us=now_us)
-        account = await account_for(
-            services, readable, changed, now_us, ranges=not tried, author=request.actor.name
-        )
-        changed = account.job
-        if changed.enabled or not job.enabled:  # disabling must always work
-            quotas.check_bytes(services, request.actor)
-
-        # If the action, check or data changes, the store keeps the old ones for the job's history.
-        replaced = await earlier_actions.replaced(services, request.actor, job, changed.definition)
-        try:
-            store = audited_store(services, request.actor, request.what, job)
-            stored = await store.change_job(
-                changed, job.version, now_us, account.undecided, replaced=replaced
-            )
-        except StoreConflict:
-            job = await services.store.get_job(job.id)
-            if edit_again is not None:
-                apply = await edit_again(job)
-            continue
-
-        services.hints.changed(Change(jobs=(job.id,)))
-        await quotas.count_bytes(services, request.actor, [stored.definition])
-        warn_of(services, account)
-        is_enabled = stored.enabled and not (job.enabled or stored.definition.on_each)
-        if is_enabled and stored.definition.active_schedule and stored.next_slot_us is None:
-            services.warn(_ENDED.format(stored.name))
-        return stored
-    raise ConflictError(f"job {job.id} keeps changing", hint="try again")
 
 
 async def by_ids(services: Services, actor: Actor, ids: Sequence[int]) -> list[Job]:

@@ -32,7 +32,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, VersionMismatch
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs.next_version import TRIES
 from everbell.usecases.runs.repeats import after_storing
 
 AHEAD_MAX = 1_000
@@ -78,7 +78,7 @@ async def skip(services: Services, actor: Actor, job: Job, request: SkipRequest)
         raise ValidationError.of(FieldProblem("/at", message))
 
     # The store refuses the change if the job has changed since we read it. Read it again and retry.
-    for _ in range(jobs.TRIES):
+    for _ in range(TRIES):
         if request.expected is not None and job.version != request.expected:
             raise VersionMismatch(
                 f"job {job.id} is at version {job.version}, not {request.expected}"

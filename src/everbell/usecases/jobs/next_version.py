@@ -1,0 +1,115 @@
+"""Stores the next version of a job, unless another request has changed the job first.
+
+The use cases in ``jobs`` say what changes, and explain *cursor*, *parked* and *quarantined*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import ConflictError, StoreConflict
+from everbell.domain.job import Job
+from everbell.ports.observer import Change
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import Actor, Services, VersionMismatch
+from everbell.usecases.history import earlier_actions
+from everbell.usecases.jobs.change_account import account_for, warn_of, without_stale_quarantine
+from everbell.usecases.projects import quotas
+
+TRIES = 5
+"""How many times to try a change without an expected version if other requests conflict."""
+
+_ENDED = (
+    "job `{:.80}` will never run by itself, because its schedule has no time left:"
+    " run it now, or give it a new schedule"
+)
+Apply = Callable[[Job, int], Job]
+"""Returns the next version of a job, given the current one and the time (us)."""
+
+
+class ChangeRequest(NamedTuple):
+    """Who changes a job, the operation for the audit log, and the expected version (None = any)."""
+
+    actor: Actor
+    what: str
+    expected: int | None
+
+
+async def _readable_version(services: Services, job: Job) -> Job:
+    """Return the job; if it is quarantined, with the definition stored with its version.
+
+    That definition may be readable if the job's own is damaged, and provides the slots that passed.
+    """
+    if not job.quarantined:
+        return job
+    for version in await services.store.job_versions(job.id):
+        if version.version == job.version:
+            return replace(job, definition=version.definition)
+    return job
+
+
+def check_version(job: Job, expected: int | None) -> None:
+    """Raise VersionMismatch if a job isn't at the expected version; None = any will do."""
+    if expected is not None and job.version != expected:
+        raise VersionMismatch(
+            f"job {job.id} is at version {job.version}, not {expected}",
+            hint="read the job again, then repeat the change with its new ETag",
+        )
+
+
+async def swap(
+    services: Services,
+    request: ChangeRequest,
+    job: Job,
+    apply: Apply,
+    edit_again: Callable[[Job], Awaitable[Apply]] | None = None,
+) -> Job:
+    """Store the next version of a job. Every change by a person or a file passes through here.
+
+    If another request changes the job first, we read it again and retry. ``edit_again`` then
+    returns the ``apply`` for that version; None = use the same ``apply``.
+    """
+    for tried in range(TRIES):
+        now_us = services.clock.now_us()
+        changed = await services.offload.run(apply, job, now_us)
+        # Invalid fields are reported first; the expected version only matters for a valid change.
+        check_version(job, request.expected)
+        if changed is job:
+            return job
+
+        # Work out the new cursor, the overdue slots that the change skips (`undecided`), and the
+        # warnings. Many skipped slots normally share one row, but the store refuses such a range if
+        # one of its slots already has a row. So after a conflict, use one row for each slot.
+        readable = await _readable_version(services, without_stale_quarantine(job))
+        changed = replace(changed, updated_us=now_us)
+        account = await account_for(
+            services, readable, changed, now_us, ranges=not tried, author=request.actor.name
+        )
+        changed = account.job
+        if changed.enabled or not job.enabled:  # disabling must always work
+            quotas.check_bytes(services, request.actor)
+
+        # If the action, check or data changes, the store keeps the old ones for the job's history.
+        replaced = await earlier_actions.replaced(services, request.actor, job, changed.definition)
+        try:
+            store = audited_store(services, request.actor, request.what, job)
+            stored = await store.change_job(
+                changed, job.version, now_us, account.undecided, replaced=replaced
+            )
+        except StoreConflict:
+            job = await services.store.get_job(job.id)
+            if edit_again is not None:
+                apply = await edit_again(job)
+            continue
+
+        services.hints.changed(Change(jobs=(job.id,)))
+        await quotas.count_bytes(services, request.actor, [stored.definition])
+        warn_of(services, account)
+        is_enabled = stored.enabled and not (job.enabled or stored.definition.on_each)
+        if is_enabled and stored.definition.active_schedule and stored.next_slot_us is None:
+            services.warn(_ENDED.format(stored.name))
+        return stored
+    raise ConflictError(f"job {job.id} keeps changing", hint="try again")
