@@ -1,0 +1,173 @@
+"""Builds a ``Draft`` from a job's JSON in our own field names, or reports all its problems."""
+
+# Annotations aren't postponed here: every command would have to parse them again.
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from everbell.domain.alerts.push import stored_address
+from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
+from everbell.domain.job import Definition, HttpAction, NotifyAction, Tls
+from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
+from everbell.domain.jobs.kinds import default_run_on
+from everbell.domain.schedule.parse import zone_of_start
+from everbell.domain.times import parse_time
+from everbell.shapes.job_durations import in_seconds
+from everbell.shapes.job_forms import JobIn
+from everbell.shapes.reading import Key, as_given, convert
+from everbell.shapes.times import TIME_HINT, zone_of
+
+
+class Draft(msgspec.Struct, frozen=True, kw_only=True):
+    """A job that was read from a request, and is yet to be stored."""
+
+    definition: Definition
+    project: Key | None = None
+    enabled: bool = True
+    pointer: str = ""  # its place in the request, such as "/3" in an array; "" = the whole body
+    given: dict[str, str] = {}  # the names that the caller used, by our field names
+    renamed_from: str = ""  # the job's earlier name, according to a file; "" = not renamed
+    may_have_ended: bool = False  # its schedule needs no future slot, as in an export
+
+    def at(self, problem: FieldProblem) -> FieldProblem:
+        """Return a problem of this job with its pointer into the request, in the caller's names."""
+        pointer = self.pointer + as_given(problem.pointer, self.given)
+        return FieldProblem(
+            pointer,
+            problem.message,
+            hint=problem.hint,
+            code=problem.code,
+            wanted_start=problem.wanted_start,
+        )
+
+
+def checked_draft(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> Draft:
+    """Return a draft. Raises ValidationError with all problems."""
+    if is_external(body.get("action")):
+        # A run that still waits for its ping must not prevent the next ones.
+        body = {"overlap": "allow", **body}
+    try:
+        return _draft(body, caller_names, pointer)
+    except ValidationError as error:
+        error.problems += tuple(_other_problems(body, caller_names, pointer, error.problems))
+        raise
+
+
+def _draft(body: dict[str, Any], caller_names: dict[str, str], pointer: str) -> Draft:
+    """Return a draft. Raises ValidationError at the first step that finds problems."""
+    job: Any = convert(in_seconds(body, pointer), JobIn, pointer, caller_names)
+
+    # Read the times in the job's zone. But if the schedule counts from the job's start and names
+    # its own zone, use that one, because the start's date chooses the days.
+    zone = zone_of(zone_of_start(job.schedule or "") or job.timezone)
+    problems: list[FieldProblem] = []
+    times: dict[str, int | None] = {}
+    for attribute, name in _TIMES.items():
+        text = getattr(job, attribute)
+        try:
+            times[attribute] = None if text is None else parse_time(text, None, zone)
+        except ValueError as error:
+            shown = caller_names.get(name, name)
+            problems.append(FieldProblem(f"{pointer}/{shown}", str(error), hint=TIME_HINT))
+    if problems:
+        raise ValidationError("a time can't be read", problems=tuple(problems))
+
+    timed = msgspec.structs.replace(job, **times)
+    definition = msgspec.convert(timed, Definition, from_attributes=True)
+    definition = _without_empty_tls(definition)
+    definition = _with_stored_addresses(definition)
+    if not definition.run_on:
+        run_on = default_run_on(definition)
+        if run_on:
+            definition = msgspec.structs.replace(definition, run_on=run_on)
+    return Draft(
+        definition=definition,
+        project=job.project,
+        enabled=job.enabled,
+        pointer=pointer,
+        given=caller_names,
+    )
+
+
+def _without_empty_tls(definition: Definition) -> Definition:
+    """Remove a ``tls`` that has neither part. Stored, it would keep the job from older nodes."""
+    for name in ("action", "check"):
+        action = getattr(definition, name)
+        if isinstance(action, HttpAction) and action.tls == Tls():
+            action = msgspec.structs.replace(action, tls=None)
+            definition = msgspec.structs.replace(definition, **{name: action})
+    return definition
+
+
+def _with_stored_addresses(definition: Definition) -> Definition:
+    """Replace an alert's short addresses, such as ``gotifys://HOST/TOKEN``, with their URLs."""
+    if not isinstance(definition.action, NotifyAction):
+        return definition
+    to = tuple(stored_address(address) for address in definition.action.to)
+    action = msgspec.structs.replace(definition.action, to=to)
+    return msgspec.structs.replace(definition, action=action)
+
+
+def _other_problems(
+    body: dict[str, Any],
+    caller_names: dict[str, str],
+    pointer: str,
+    problems: tuple[FieldProblem, ...],
+) -> Iterator[FieldProblem]:
+    """Yield the remaining problems of a job, so that the user can fix them all at once.
+
+    The job's rules can only be checked on a complete draft, which an invalid field prevents. So we
+    drop the fields with ``problems``, fill in those that are required, and try again. With an
+    unreadable ``timeout`` and an invalid schedule, that second pass finds the schedule.
+    """
+    # The top-level fields to drop: "retry" for the pointer "/3/retry/max".
+    refused = {problem.pointer.removeprefix(pointer).split("/")[1] for problem in problems}
+    # The pointers have the caller's names, but the body has ours.
+    refused |= {
+        ours.partition("/")[0] for ours, theirs in caller_names.items() if theirs in refused
+    }
+
+    valid_fields = {name: value for name, value in body.items() if name not in refused}
+    placeholders: dict[str, Any] = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
+    if "start_at" in refused:  # some schedules need one
+        placeholders["start_at"] = "1970-01-02T00:00:00Z"
+    try:
+        draft = _draft(placeholders | valid_fields, caller_names, pointer)
+    except ValidationError as error:
+        # Durations, types and times are read in turn, and a problem stops the later steps. So this
+        # pass may have found more invalid fields. Drop those too, and try again.
+        reported = {problem.pointer for problem in problems}
+        further = tuple(problem for problem in error.problems if problem.pointer not in reported)
+        if further:
+            yield from further
+            yield from _other_problems(body, caller_names, pointer, problems + further)
+        return
+
+    definition = draft.definition
+    # Some fields require a schedule. Don't report them just because we dropped an invalid one.
+    if refused & {"schedule", "override"}:
+        definition = msgspec.structs.replace(definition, schedule="@daily")
+    for problem in own_problems(definition):
+        yield draft.at(problem)
+    _, invalid = read_schedule(draft.definition, "", 0)
+    if invalid is not None:
+        yield draft.at(schedule_field(invalid) if isinstance(invalid, ScheduleError) else invalid)
+
+
+# The public name of each time field, by its attribute: "start_at" for `start_us`.
+_TIMES = {
+    field.name: field.encode_name
+    for field in msgspec.structs.fields(JobIn)
+    if field.name.endswith("_us")
+}
+
+
+def is_external(action: Any) -> bool:
+    """Return whether an action that isn't validated yet has the kind ``external``."""
+    return action_kind_name(action) == "external"
+
+
+def action_kind_name(action: Any) -> object:
+    """Return the ``kind`` of an action that isn't validated yet; None if it has none."""
+    return action.get("kind") if isinstance(action, dict) else None
