@@ -7,7 +7,7 @@ run loop would wait behind all of them. Here they wait in front of the store ins
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from inspect import iscoroutinefunction
 from typing import Any
 
 from everbell.ports.store import Store
@@ -19,14 +19,19 @@ CALLS_OF_METHOD_MAX = 4
 
 
 class ThrottledStore:
-    """Has the asynchronous methods of a store, but passes on only a few calls at a time."""
+    """Has the members of a store, but passes on only a few calls at a time."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._semaphore = asyncio.Semaphore(CALLS_MAX)
 
-    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+    def __getattr__(self, name: str) -> Any:
         """Create a method when it is first used."""
+        # Ask the protocol: a wrapped store may implement a query as a plain function.
+        declared = getattr(Store, name, None)
+        if declared is not None and not iscoroutinefunction(declared):
+            return getattr(self._store, name)  # such as a property, which needs no query
+
         method_semaphore = asyncio.Semaphore(CALLS_OF_METHOD_MAX)
 
         async def method(*args: Any, **named: Any) -> Any:
