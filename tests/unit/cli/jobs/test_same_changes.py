@@ -203,7 +203,9 @@ def edit_by_form(interfaces, change, kind, *, is_valid):
 
 def notes_of_command(interfaces):
     lines = interfaces.cli.err.splitlines()
-    return {line.partition(": ")[2] for line in lines if line.startswith(("note: ", "warning: "))}
+    notes = {line.partition(": ")[2] for line in lines if line.startswith(("note: ", "warning: "))}
+    # Only the command line knows the time zone of the user's machine.
+    return {text for text in notes if "but this machine is in" not in text}
 
 
 def assert_same_warnings(interfaces, entrance, notes):
