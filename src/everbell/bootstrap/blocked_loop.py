@@ -22,7 +22,8 @@ from everbell.config.loader import Loaded
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import US
 from everbell.engine.node import NodeEngine
-from everbell.ports.store import Store
+from everbell.ports.cluster import ClusterStore
+from everbell.ports.store import RunStore
 
 log = logging.getLogger(__name__)
 
@@ -136,7 +137,7 @@ class _Keeper:
                         )
                 await self._clock.sleep(self._step_s)
 
-    async def _extend(self, store: Store) -> None:
+    async def _extend(self, store: ClusterStore) -> None:
         heartbeat = self._engine.heartbeat
         if (sent := heartbeat.last_sent) is not None:
             # Repeat the last heartbeat, with both of its times advanced by the time since then.
@@ -145,7 +146,7 @@ class _Keeper:
             lease_until_us = sent.lease_until_us + passed_us
             await store.extend_lease(sent.id, heartbeat_us, lease_until_us, REASON)
 
-    async def _return_unstarted(self, store: Store) -> bool:
+    async def _return_unstarted(self, store: RunStore) -> bool:
         """Give other nodes the runs that haven't started; return whether that is done."""
         heartbeat = self._engine.heartbeat
         inflight = self._engine.parts.inflight

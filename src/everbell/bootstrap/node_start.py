@@ -22,7 +22,7 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.clock import Clock
 from everbell.ports.primaries import Primaries
-from everbell.ports.store import Page, Store
+from everbell.ports.store import DefinitionStore, Page
 from everbell.telemetry.disk import Reserve
 from everbell.usecases.alerts.alerts import watch as watch_alerts
 from everbell.usecases.context import Services
@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 PROBE_PRIMARIES_S = 60.0
 
 
-async def refuse_shared_user(settings: Settings, store: Store) -> None:
+async def refuse_shared_user(settings: Settings, store: DefinitionStore) -> None:
     """Raise ConfigError if this node would run commands of separate projects as the same user.
 
     ``execution.project_uids`` may be missing on one node, or have been removed.
@@ -52,7 +52,9 @@ async def refuse_shared_user(settings: Settings, store: Store) -> None:
         raise ConfigError(message, hint=hint)
 
 
-async def needs_isolation(settings: Settings, store: Store, user: str, now_us: int) -> bool:
+async def needs_isolation(
+    settings: Settings, store: DefinitionStore, user: str, now_us: int
+) -> bool:
     """Return whether it matters that commands, which run as ``user``, can read the node's secrets.
 
     It doesn't if only administrators store commands, in one project and without root.

@@ -14,6 +14,7 @@ from everbell.config.secrets import Secrets
 from everbell.domain import meta_keys
 from everbell.domain.database.upgrade import Announce
 from everbell.domain.errors import ConfigError, ConflictError, StoreError
+from everbell.ports.cluster import ClusterStore
 from everbell.ports.store import Store
 from everbell.stores.restoring import Restarts as Restarts  # noqa: PLC0414
 from everbell.telemetry.clock import SystemClock
@@ -97,7 +98,7 @@ async def recover_postgres(loaded: Loaded, secrets: Secrets, upgrade: Announce) 
         await cast("PostgresStore", store).settle_restored()
 
 
-async def _refuse_nodes(store: Store) -> None:
+async def _refuse_nodes(store: ClusterStore) -> None:
     """Raise ConflictError if a node is using the database.
 
     A fresh backup has leases that haven't expired yet, so its nodes look alive. To tell, we wait:

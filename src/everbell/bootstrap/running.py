@@ -50,7 +50,7 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.launcher.linux import keep_capabilities
 from everbell.executors.process import users
 from everbell.executors.process.environment import remove_leftovers
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 from everbell.serving.server import (
     UNENCRYPTED_HINT,
     Server,
@@ -295,7 +295,7 @@ async def _start_boot_jobs(services: Services, labels: Collection[str], director
         log.warning("can't start or record all jobs with the tag @reboot: %s", error)
 
 
-async def _prepare_commands(settings: Settings, store: Store) -> None:
+async def _prepare_commands(settings: Settings, store: DefinitionStore) -> None:
     """Warn if the commands of jobs can read the secrets of this node, and that matters.
 
     Raises ConfigError if ``execution.user`` is set but doesn't prevent it, or if

@@ -68,7 +68,7 @@ from everbell.usecases.projects.projects import make_default
 
 if TYPE_CHECKING:
     from everbell.ports.checkup import Checkup
-    from everbell.ports.store import Store
+    from everbell.ports.store import DefinitionStore, Store
     from everbell.queues.redis import RedisParts
     from everbell.stores import rqlite
     from everbell.stores.postgres import Tls
@@ -316,13 +316,13 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
     return DatabaseMissing(error.message + origin_note, hint=hint)
 
 
-async def read_or_create_id(store: Store) -> str:
+async def read_or_create_id(store: DefinitionStore) -> str:
     """Return the random id of a database; all processes get the same one."""
     return await store.insert_meta(meta_keys.DATABASE_ID, SystemEntropy().token_bytes(16).hex())
 
 
 async def remember(
-    store: Store, loaded: Loaded, secrets: Secrets, *, is_node: bool = False
+    store: DefinitionStore, loaded: Loaded, secrets: Secrets, *, is_node: bool = False
 ) -> bool:
     """Store the id of the database with the secrets, so that a lost one is never silently replaced.
 
@@ -413,7 +413,7 @@ async def _keys_of_unused_file(loaded: Loaded, secrets: Secrets) -> list[Credent
     return credentials
 
 
-async def _add_credentials(store: Store, credentials: Sequence[Credential]) -> None:
+async def _add_credentials(store: DefinitionStore, credentials: Sequence[Credential]) -> None:
     """Store credentials, unless another node has stored them already."""
     for credential in credentials:
         with contextlib.suppress(ConflictError):

@@ -14,7 +14,7 @@ import msgspec
 
 from everbell.domain import meta_keys
 from everbell.domain.job import US, Job, PythonAction
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 
 AWAITED_US = 300 * US
 """How long a job is missing before it is retired."""
@@ -24,12 +24,12 @@ LateJobs = dict[str, int]
 """For each job's name: the time (us) since which no process has the job, or ``PRESENT``."""
 
 
-async def read(store: Store, project_id: int, program: str) -> LateJobs:
+async def read(store: DefinitionStore, project_id: int, program: str) -> LateJobs:
     """Return the late jobs of a program."""
     return _decode(await store.read_current_meta(meta_keys.late_jobs(project_id, program)))
 
 
-async def write(store: Store, project_id: int, program: str, jobs: LateJobs) -> None:
+async def write(store: DefinitionStore, project_id: int, program: str, jobs: LateJobs) -> None:
     """Replace the late jobs of a program."""
     await store.overwrite_meta(meta_keys.late_jobs(project_id, program), _encode(jobs))
 
@@ -49,7 +49,7 @@ def declared_name(job: Job) -> str:
 class AwaitedJobs:
     """The awaited jobs at one time. It reads the entries of each program once."""
 
-    def __init__(self, store: Store, now_us: int) -> None:
+    def __init__(self, store: DefinitionStore, now_us: int) -> None:
         self._store = store
         self._now_us = now_us
         self._by_key: dict[meta_keys.MetaKey, LateJobs] = {}

@@ -16,6 +16,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import name_scope
 from everbell.domain.remembered import Topic
+from everbell.ports.needs import NeedsStore
 from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
 
 
@@ -37,7 +38,7 @@ async def find_job(
 
 
 async def jobs_by_name(
-    store: Store, names: Iterable[tuple[int, str]]
+    store: NeedsStore, names: Iterable[tuple[int, str]]
 ) -> dict[tuple[int, str], Job]:
     """Return the jobs with these project ids and names, with one query."""
     # No job's name has control characters, and PostgreSQL refuses a query with NUL.

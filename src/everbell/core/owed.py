@@ -24,7 +24,8 @@ from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.owed import can_owe, owes_each_slot
 from everbell.domain.runs.repair_advice import Origin
 from everbell.domain.runs.work import listing_of
-from everbell.ports.store import JobFilter, RunFilter, Store
+from everbell.ports.bulk import BulkStore
+from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, RunStore, Store
 
 
 class Debtors:
@@ -39,7 +40,7 @@ class Debtors:
                 self._leaders_by_link.setdefault((job.project_id, link.job), []).append(job)
 
     @classmethod
-    async def read(cls, store: Store, jobs: Sequence[Job]) -> Debtors:
+    async def read(cls, store: DefinitionStore, jobs: Sequence[Job]) -> Debtors:
         """Read what is needed to judge these jobs."""
         where = JobFilter(project_ids=tuple({job.project_id for job in jobs}), with_followers=True)
         with_followers = [job async for job in all_jobs(store, where)]
@@ -76,7 +77,7 @@ class Debtors:
         return any(owes_each_slot(member.definition) for member in (job, *self.leaders(job)))
 
 
-async def incident_start_us(store: Store, job: Job, slot_us: int) -> int:
+async def incident_start_us(store: RunStore, job: Job, slot_us: int) -> int:
     """Return when the series of failures that includes this slot may have begun.
 
     That is just after the job's last successful slot before it, or else the job's creation. The
@@ -90,7 +91,7 @@ async def incident_start_us(store: Store, job: Job, slot_us: int) -> int:
     return min(start_us, slot_us)  # a backfilled slot can be older than its job
 
 
-async def followers_of_slots(store: Store, followers: Sequence[Run]) -> set[RunKey]:
+async def followers_of_slots(store: BulkStore, followers: Sequence[Run]) -> set[RunKey]:
     """Return the keys of those followers' runs whose chain began with a slot.
 
     All earlier runs of the chain must still be stored, and must have succeeded.

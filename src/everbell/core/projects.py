@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from everbell.domain.projects.hints import hint_project
-from everbell.ports.store import Page, Store
+from everbell.ports.store import DefinitionStore, Page
 
 
-async def read_hint_project(store: Store, project_id: int) -> str:
+async def read_hint_project(store: DefinitionStore, project_id: int) -> str:
     """Return the ``hint_project``; "" if the project is gone. Raises StoreError.
 
     All projects count, because an alert or a hint may be passed on to someone who sees them all.

@@ -23,7 +23,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import work_in_key
 from everbell.domain.runs.work import deciding_run, replacement_in_note, retried_in_note
-from everbell.ports.store import Store
+from everbell.ports.store import RunStore, Store
 
 UNLINKED_MAX = 1000
 """How many runs of earlier releases are read at once."""
@@ -99,7 +99,7 @@ async def read_works(store: Store, runs: Sequence[Run]) -> dict[RunKey, Work]:
     return {key: Work(work, list(runs_by_work[work].values())) for key, work in work_by_run.items()}
 
 
-async def _add_replacement(store: Store, first: Run, runs_of_work: dict[RunKey, Run]) -> None:
+async def _add_replacement(store: RunStore, first: Run, runs_of_work: dict[RunKey, Run]) -> None:
     key = replacement_in_note(first)
     if key is not None and key not in runs_of_work:
         replacement = await _stored(store, key)
@@ -121,7 +121,7 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
     return list(runs)
 
 
-async def _stored(store: Store, key: RunKey) -> Run | None:
+async def _stored(store: RunStore, key: RunKey) -> Run | None:
     try:
         return await store.get_run(key)
     except NotFoundError:

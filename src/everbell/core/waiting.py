@@ -20,7 +20,8 @@ from everbell.domain.records import Limit
 from everbell.domain.run import Run
 from everbell.domain.runs.lanes import lane_of
 from everbell.domain.runs.waiting import Wait
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import DefinitionStore, RunFilter, Store
+from everbell.ports.waiting import WaitingStore
 
 
 async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> Wait | None:
@@ -52,7 +53,7 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
     return None
 
 
-async def has_full_shared_limit(store: Store, job: Job, run: Run) -> bool:
+async def has_full_shared_limit(store: DefinitionStore, job: Job, run: Run) -> bool:
     """Return whether a limit that a job shares with others has no capacity for a queued run."""
     limits = await _shared_limits(store, job)
     # A run that waits for its retry keeps its permit, so the limit counts it already.
@@ -77,13 +78,13 @@ async def must_queue_again(store: Store, retry: Run, job: Job) -> bool:
     return any(limit.active > limit.most for limit in await _shared_limits(store, job))
 
 
-async def _shared_limits(store: Store, job: Job) -> list[Limit]:
+async def _shared_limits(store: DefinitionStore, job: Job) -> list[Limit]:
     names = job.definition.limits
     limits = await store.list_limits((job.project_id,)) if names else []
     return [limit for limit in limits if limit.name in names]
 
 
-async def lingering_text(store: Store, job: Job) -> str:
+async def lingering_text(store: WaitingStore, job: Job) -> str:
     """Return which lingering work keeps a job's runs from starting; "" = none does."""
     if job.definition.active_limit is None:  # any number of its runs may be active
         return ""

@@ -21,7 +21,7 @@ from everbell.domain.errors import DatabaseMissing, DatabaseOutdated, EverbellEr
 
 if TYPE_CHECKING:
     from everbell.config.loader import Loaded
-    from everbell.ports.store import Store
+    from everbell.ports.store import DefinitionStore, Store
 
 log = logging.getLogger(__name__)
 
@@ -48,11 +48,11 @@ def with_database_in_use(loaded: Loaded, project: str) -> Loaded:
 
 
 async def _choose_url(loaded: Loaded, project: str) -> str:
-    async def is_recorded(store: Store) -> bool:
+    async def is_recorded(store: DefinitionStore) -> bool:
         # `migrate` and the runner write this key when they store the project's jobs.
         return bool(await store.read_meta(meta_keys.django_place(project)))
 
-    async def has_project(store: Store) -> bool:
+    async def has_project(store: DefinitionStore) -> bool:
         try:
             await store.get_project(project)
         except NotFoundError:

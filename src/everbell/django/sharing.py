@@ -24,7 +24,7 @@ from everbell.domain import meta_keys
 from everbell.domain.job import Record
 
 if TYPE_CHECKING:
-    from everbell.ports.store import Store
+    from everbell.ports.store import DefinitionStore
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class Sharing(Record, frozen=True):
         return not self.is_guest and name not in self.guest_jobs
 
 
-async def read_sharing(store: Store) -> Sharing:
+async def read_sharing(store: DefinitionStore) -> Sharing:
     """Compare this project with what the database has recorded. Raises StoreError."""
     # A project that sets its name has said which jobs are its own. Tests have another file name.
     if "project" in conf.read_dict("EVERBELL") or under_test.is_under_test():
@@ -56,7 +56,7 @@ async def read_sharing(store: Store) -> Sharing:
     return Sharing(is_guest=is_guest, guest_jobs=frozenset(guest_jobs))
 
 
-async def record_sharing(store: Store, job_names: Iterable[str]) -> Sharing:
+async def record_sharing(store: DefinitionStore, job_names: Iterable[str]) -> Sharing:
     """Record this project before it stores its jobs, and warn a guest. Raises StoreError."""
     place_key = meta_keys.django_place(conf.named().project)
     first_place = await store.insert_meta(place_key, _own_place())

@@ -20,7 +20,7 @@ from everbell.domain.ledger.passed_slots import deciding_release
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
 from everbell.domain.urls.pings import ENDS, decode_pings, scope_of
 from everbell.ports.clock import Clock
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import DefinitionStore, RunFilter, Store
 
 ON_TIME_US = US
 """A planned run that starts this soon after its slot needs no query about holds."""
@@ -31,7 +31,7 @@ CHECKS_MAX = 20
 wait for its end for hours, which must not delay a reported failure."""
 
 
-async def release_of(store: Store, run: Run, now_us: int) -> Release | None:
+async def release_of(store: DefinitionStore, run: Run, now_us: int) -> Release | None:
     """Return the release of the hold that has kept a run from starting; None = there was none."""
     key = run.key
     if run.trigger == "schedule" and now_us - key.slot_us < ON_TIME_US:

@@ -46,7 +46,7 @@ from everbell.domain.machines.machines import CONTAINER_JOBS_LABEL, label_wanted
 from everbell.domain.records import Credential, Node, name_scope
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.observer import Change
-from everbell.ports.store import Page, Store
+from everbell.ports.store import DefinitionStore, Page, Store
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, AgentDesk, Services, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
@@ -215,7 +215,7 @@ async def machine_names(store: Store) -> set[str]:
     return hosts | {credential.name for credential in await _credentials(store)}
 
 
-async def _credentials(store: Store) -> list[Credential]:
+async def _credentials(store: DefinitionStore) -> list[Credential]:
     credentials, _ = await store.list_credentials(Page(limit=10 * MAX_AGENTS), "agent")
     return [credential for credential in credentials if not credential.archived]
 

@@ -22,7 +22,7 @@ from everbell.domain.secrets.answers import PLAIN
 from everbell.domain.secrets.references import names_in, recipients, refusal
 from everbell.domain.secrets.secrets import NONCE_BYTES, key_id, seal, unseal
 from everbell.ports.clock import Entropy
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
 from everbell.shapes.job import Draft
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services
@@ -261,7 +261,7 @@ async def change_key(store: Store, keys: Sequence[bytes], entropy: Entropy) -> i
 MISSING_KEY_HINT = "copy .everbell from where `everbell secret rekey` ran, or set the secrets again"
 
 
-async def missing_key(store: Store, keys: Sequence[bytes]) -> str:
+async def missing_key(store: DefinitionStore, keys: Sequence[bytes]) -> str:
     """Return which stored secrets none of the keys decrypts; "" = there are none."""
     key_ids = {key_id(key) for key in keys}
     secrets = await store.list_secrets(None)

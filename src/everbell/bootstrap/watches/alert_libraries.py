@@ -11,11 +11,11 @@ from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.errors import NotFoundError, RefusedError
 from everbell.domain.job import NotifyAction
 from everbell.executors.notify import chat
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 from everbell.usecases.health.doctor import WARN, Finding
 
 
-async def check_alert_libraries(store: Store, keys: Sequence[bytes]) -> list[Finding]:
+async def check_alert_libraries(store: DefinitionStore, keys: Sequence[bytes]) -> list[Finding]:
     """Name each such alert. ``keys`` decrypt the secrets in addresses. Raises StoreError."""
     if chat.is_installed():
         return []

@@ -8,14 +8,14 @@ from everbell.compat.crontab.meanings import of_command
 from everbell.core.lookup import all_jobs
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.jobs.tags import MOVED_TAG
-from everbell.ports.store import JobFilter, Store
+from everbell.ports.store import DefinitionStore, JobFilter
 from everbell.usecases.health.doctor import WARN, Finding
 
 SEARCHED = 20_000
 """Enabled jobs that are read; twice as many as one import can have."""
 
 
-async def misread_commands(store: Store, host: str) -> list[Finding]:
+async def misread_commands(store: DefinitionStore, host: str) -> list[Finding]:
     """Name the jobs of this machine's crontabs whose command its cron reads differently."""
     cron = installed_cron()
     if cron not in {"debian", "busybox"}:

@@ -51,10 +51,10 @@ from everbell.domain.job import US, AlertOn, Job
 from everbell.domain.remembered import topic
 from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import is_later
-from everbell.ports.bulk import Remembered
+from everbell.ports.bulk import BulkStore, Remembered
 from everbell.ports.clock import Clock
 from everbell.ports.health import PendingReport
-from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, Store
+from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, RunStore, Store
 
 
 async def read_alerts(
@@ -140,7 +140,7 @@ async def messages_of_group(
     return runs
 
 
-async def enqueue(store: Store, clock: Clock, runs: Iterable[NewRun]) -> None:
+async def enqueue(store: RunStore, clock: Clock, runs: Iterable[NewRun]) -> None:
     """Queue each message once, except those of alerts that were deleted meanwhile."""
     by_key = {run.key: run for run in runs}
     for run in by_key.values():
@@ -149,7 +149,7 @@ async def enqueue(store: Store, clock: Clock, runs: Iterable[NewRun]) -> None:
 
 
 async def _store_events(
-    store: Store, alert: Job, period: Period, events: Sequence[AlertEvent], now_us: int
+    store: BulkStore, alert: Job, period: Period, events: Sequence[AlertEvent], now_us: int
 ) -> dict[str, AlertEvent]:
     """Store events in a period, and return them by name, with their times corrected.
 
@@ -249,13 +249,13 @@ async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: in
     return not await examiner.is_drained(job)
 
 
-async def runs_before(store: Store, run: Run, count: int) -> list[Run]:
+async def runs_before(store: RunStore, run: Run, count: int) -> list[Run]:
     """Return the planned runs of the same job before a run, the latest first."""
     where = RunFilter(job_id=run.key.job_id, triggers=tuple(PLANNED), to_us=run.key.slot_us - 1)
     return await store.list_runs(where, count)
 
 
-async def _previous_run(store: Store, run: Run) -> Run | None:
+async def _previous_run(store: RunStore, run: Run) -> Run | None:
     """Return the run whose delay would be part of the same problem as that of ``run``.
 
     For a planned run, that is the previous planned run. For a run that a person has requested for a

@@ -47,13 +47,13 @@ from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import FINAL, RunKey
 from everbell.domain.times import HOUR_US
-from everbell.ports.bulk import Recall, Remembered
+from everbell.ports.bulk import BulkStore, Recall, Remembered
 from everbell.ports.clock import Clock
 from everbell.ports.store import DefinitionStore, Store
 
 
 async def note_urgent(
-    store: Store, alert: Job, events: Sequence[AlertEvent], now_us: int
+    store: BulkStore, alert: Job, events: Sequence[AlertEvent], now_us: int
 ) -> set[str]:
     """Remember events, and return the names of the urgent ones.
 

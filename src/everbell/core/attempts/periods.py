@@ -31,7 +31,8 @@ from everbell.domain.jobs.slot_versions import (
     version_of_planned,
 )
 from everbell.domain.run import Run, RunKey
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.needs import NeedsStore
+from everbell.ports.store import RunFilter, RunStore, Store
 
 _PAGE_ROWS = 50
 """One page is enough for the hours of a day, or the days of a month."""
@@ -115,7 +116,7 @@ async def read_planned_period(
     return Period(version.definition, start_us, is_extended=start_us < own_start_us)
 
 
-async def rows_of_slot(store: Store, job: Job, slot_us: int) -> list[Run]:
+async def rows_of_slot(store: NeedsStore, job: Job, slot_us: int) -> list[Run]:
     """Return the runs of a slot, including a row that stands for it among many skipped or missed.
 
     The store may answer with the rows of an earlier slot, which are left out.
@@ -148,7 +149,7 @@ def _version_of_slot(
 
 
 async def _before_skipped_slots(
-    store: Store, job: Job, versions: Sequence[JobVersion], start_us: int, slot_us: int
+    store: RunStore, job: Job, versions: Sequence[JobVersion], start_us: int, slot_us: int
 ) -> int:
     """Return the start of a slot's period, extended back over the slots that an edit has skipped.
 
@@ -172,7 +173,7 @@ async def _before_skipped_slots(
     return start_us
 
 
-async def _planned_rows(store: Store, job: Job, to_us: int) -> AsyncIterator[Run]:
+async def _planned_rows(store: RunStore, job: Job, to_us: int) -> AsyncIterator[Run]:
     """Yield the rows of a job's slots up to a time, newest first."""
     where = RunFilter(job_id=job.id, to_us=to_us, triggers=("schedule", "catch_up"), future=None)
     before: RunKey | None = None

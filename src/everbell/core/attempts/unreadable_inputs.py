@@ -7,7 +7,7 @@ import logging
 from everbell.domain.run import Run
 from everbell.domain.run_input import UnreadableInput
 from everbell.domain.times import MINUTE_US
-from everbell.ports.store import Store
+from everbell.ports.waiting import WaitingStore
 
 log = logging.getLogger(__name__)
 
@@ -18,7 +18,7 @@ RECHECK_US = MINUTE_US
 class UnreadableInputs:
     """Postpones such runs, and logs the first one of each job."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: WaitingStore) -> None:
         self._store = store
         self._logged_job_ids: set[int] = set()
 

@@ -26,6 +26,7 @@ from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import Job
 from everbell.domain.run import PLANNED, UNFINISHED, Run
 from everbell.domain.runs import expiry
+from everbell.ports.bulk import BulkStore
 from everbell.ports.store import RunFilter, Store
 
 PASSED_MAX = 50
@@ -98,7 +99,7 @@ async def _latest_results(store: Store, jobs: Sequence[Job], now_us: int) -> dic
 
 
 async def _passed_since(
-    store: Store, results: dict[int, list[Run]], now_us: int
+    store: BulkStore, results: dict[int, list[Run]], now_us: int
 ) -> dict[int, list[Run]]:
     since_us = {job_id: runs[0].key.slot_us if runs else None for job_id, runs in results.items()}
     where = RunFilter(states=("skipped", "cancelled"), to_us=now_us)

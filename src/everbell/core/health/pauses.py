@@ -23,7 +23,7 @@ from everbell.domain.records import Hold, Node
 from everbell.domain.remembered import topic
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_later
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore, Store
 
 RESUMED_US = 120 * US
 """How long a machine still counts as drained after that has ended: it is catching up."""
@@ -42,13 +42,13 @@ class _Resume(NamedTuple):
         return matches(run_on, self.labels) if run_on else not self.is_agent
 
 
-async def note_resumed(store: Store, node: Node, now_us: int) -> None:
+async def note_resumed(store: DefinitionStore, node: Node, now_us: int) -> None:
     """Remember that the drain of a machine ends."""
     labels = " ".join(node.labels).encode()
     await store.remember(topic("resumed"), f"{now_us} {node.name}", labels, now_us)
 
 
-async def enabled_us(store: Store, job: Job) -> int:
+async def enabled_us(store: DefinitionStore, job: Job) -> int:
     """Return when a job was last enabled again; 0 = it was never disabled."""
     changes = pairwise(await store.job_versions(job.id))
     return max((new.since_us for old, new in changes if new.enabled and not old.enabled), default=0)

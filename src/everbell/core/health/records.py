@@ -22,14 +22,14 @@ from msgspec.structs import replace
 from everbell.domain.health.facts import HealthRecord
 from everbell.domain.remembered import ATTENTION, FOREVER_US
 from everbell.domain.run import RunKey
-from everbell.ports.bulk import Recall
-from everbell.ports.store import Store
+from everbell.ports.bulk import BulkStore, Recall
+from everbell.ports.store import DefinitionStore, Store
 
 NOTED = 20
 """How many runs a record can name between two checks."""
 
 
-async def read_record(store: Store, job_id: int) -> tuple[HealthRecord, bytes | None]:
+async def read_record(store: DefinitionStore, job_id: int) -> tuple[HealthRecord, bytes | None]:
     """Return a job's record, and its stored form for ``store_record``; None = it has none."""
     entries = await store.recall([ATTENTION], key=str(job_id))
     if not entries:
@@ -38,7 +38,7 @@ async def read_record(store: Store, job_id: int) -> tuple[HealthRecord, bytes | 
     return _decode(stored), stored
 
 
-async def read_records(store: Store, job_ids: Sequence[int]) -> dict[int, HealthRecord]:
+async def read_records(store: BulkStore, job_ids: Sequence[int]) -> dict[int, HealthRecord]:
     """Return the record of each job, which is empty if it has none."""
     answers = await store.recall_many([Recall(ATTENTION, str(job_id), 0) for job_id in job_ids])
     return {

@@ -27,8 +27,8 @@ from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
 from everbell.domain.runs.keys import links as count_earlier_runs
 from everbell.domain.runs.keys import work_in_key
-from everbell.ports.output import OutputChunk
-from everbell.ports.store import NewRun, Store
+from everbell.ports.output import OutputChunk, OutputStore
+from everbell.ports.store import DefinitionStore, NewRun, Store
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ async def _follower(store: Store, job: Job, link: Then) -> Job | None:
     return follower or await _renamed_follower(store, job, link)
 
 
-async def _renamed_follower(store: Store, job: Job, link: Then) -> Job | None:
+async def _renamed_follower(store: DefinitionStore, job: Job, link: Then) -> Job | None:
     """Return the follower of a link, if it was renamed while the run was active.
 
     ``job`` is the job as the run knows it. A rename changes the link in the stored job, so the new
@@ -154,7 +154,7 @@ async def read_parent(store: Store, run_id: str) -> Parent:
     )
 
 
-async def _end_of_output(store: Store, run: Run) -> tuple[str, Any]:
+async def _end_of_output(store: OutputStore, run: Run) -> tuple[str, Any]:
     """Return the end of a run's output, and its result if all of it is stored."""
     read_bytes = READ_BYTES
     while True:

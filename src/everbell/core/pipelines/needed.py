@@ -28,6 +28,7 @@ from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_waited, must_wait
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import slot_in_key, work_in_key
+from everbell.ports.needs import NeedsStore
 from everbell.ports.store import Store
 
 
@@ -79,7 +80,7 @@ async def read_slots(store: Store, slots: Sequence[tuple[Job, int]]) -> list[Nee
     ]
 
 
-async def needing(store: Store, job: Job, limit: int) -> list[Job]:
+async def needing(store: NeedsStore, job: Job, limit: int) -> list[Job]:
     """Look the other way: return the jobs with slots that need a job, or all copies of it."""
     names = [job.name]
     if job.copy_of:

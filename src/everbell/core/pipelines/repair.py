@@ -33,7 +33,8 @@ from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import owes_each_slot
 from everbell.domain.runs.repair_advice import Advice, Origin, Selection, advise, covering
 from everbell.domain.runs.work import deciding_run
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.needs import NeedsStore
+from everbell.ports.store import RunFilter, RunStore, Store
 
 SEARCHED_MAX = 60
 """Maximum runs whose needs one search follows, and jobs that it reads at once."""
@@ -120,7 +121,7 @@ async def repair_of(store: Store, job: Job, run: Run, *, for_later: bool = False
     return search.findings.repair()
 
 
-async def _is_superseded(store: Store, job: Job, run: Run) -> bool:
+async def _is_superseded(store: RunStore, job: Job, run: Run) -> bool:
     """Return whether a run gave up, but is no longer owed because its job has a later slot.
 
     Most jobs owe only their latest slot, so `failed retry` wouldn't find this run.
@@ -158,7 +159,7 @@ async def repair_after(store: Store, job: Job, run: Run) -> Repair:
     return search.findings.repair()
 
 
-async def is_in_pipeline(store: Store, job: Job) -> bool:
+async def is_in_pipeline(store: NeedsStore, job: Job) -> bool:
     """Return whether `failed retry --job` can reach other jobs from this one. Raises StoreError."""
     return job.definition.needs is not None or bool(await needing(store, job, SEARCHED_MAX))
 

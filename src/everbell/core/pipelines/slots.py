@@ -42,7 +42,7 @@ from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.summaries import Summary
 from everbell.domain.runs.work import deciding_run
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import DefinitionStore, RunFilter, RunStore, Store
 
 RETRIES_MAX = 100
 """How many remaining runs of an expired slot are read."""
@@ -90,7 +90,7 @@ def _may_lack_later_slot(rows: list[Run]) -> bool:
 
 
 async def _remains_of_slot(
-    store: Store, job: Job, slot_us: int, summaries: Sequence[Summary]
+    store: RunStore, job: Job, slot_us: int, summaries: Sequence[Summary]
 ) -> list[Run]:
     """Return the runs of a slot that may have expired: the summarized ones, then the stored."""
     runs = [
@@ -151,7 +151,7 @@ async def replaced_until_us(store: Store, job: Job, run: Run) -> int | None:
     return None
 
 
-async def _covering_slot_us(store: Store, job: Job, skipped: Run) -> int | None:
+async def _covering_slot_us(store: RunStore, job: Job, skipped: Run) -> int | None:
     """Return the slot that took over the work of one that a schedule edit skipped, or None.
 
     This is for jobs whose runs process the period since the previous slot. Suppose that 01:00,
@@ -263,7 +263,7 @@ def _runs_of_slot(latest_rows: list[Run], slot_us: int | None) -> list[Run]:
 
 
 async def _decided_slot_us(
-    store: Store, job: Job, latest_rows: list[Run], at_us: int
+    store: DefinitionStore, job: Job, latest_rows: list[Run], at_us: int
 ) -> int | None:
     """Return the latest slot up to ``at_us`` of a job whose cursor is past it.
 
@@ -282,7 +282,7 @@ async def _decided_slot_us(
 
 
 async def _counts_without_row(
-    store: Store, job: Job, slot_us: int, earlier_runs: list[Run]
+    store: DefinitionStore, job: Job, slot_us: int, earlier_runs: list[Run]
 ) -> bool:
     """Return whether a slot of the current schedule counts, although it has no row.
 
@@ -312,7 +312,7 @@ def _is_only_backfilled(slot_runs: list[Run]) -> bool:
     return bool(slot_runs) and all(run.key.trigger_id for run in slot_runs)
 
 
-async def _was_disabled(store: Store, job: Job, at_us: int) -> bool:
+async def _was_disabled(store: DefinitionStore, job: Job, at_us: int) -> bool:
     versions = await store.job_versions(job.id)
     versions_before = [version for version in versions if version.since_us < at_us]
     return bool(versions_before) and not versions_before[-1].enabled

@@ -22,7 +22,7 @@ from everbell.domain.projects.hints import project_flag
 from everbell.domain.records import Project, Secret
 from everbell.domain.secrets.references import as_plain_text, fill, names_in, recipients, refusal
 from everbell.domain.secrets.secrets import unseal
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 
 _ReadKey = tuple[int, frozenset[str]]
 """The id of a project, and the names of some of its secrets."""
@@ -75,7 +75,7 @@ def _require_usable(
 class SecretReader:
     """Reads secrets for runs. Runs that start together share one query for the same secrets."""
 
-    def __init__(self, store: Store, keys: Sequence[bytes]) -> None:
+    def __init__(self, store: DefinitionStore, keys: Sequence[bytes]) -> None:
         self._store = store
         self._keys = keys
         self._reads: dict[_ReadKey, asyncio.Task[list[Secret]]] = {}

@@ -15,14 +15,14 @@ from everbell.domain.agents.agents import Agent, may_be_sent
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock
-from everbell.ports.store import BoundRun, Store
+from everbell.ports.store import BoundRun, RunStore
 
 POLL_S = 0.2
 """Polling interval while agents wait: other nodes and the command line queue runs too."""
 
 
 async def runs_for_labels(
-    store: Store, catalog: Catalog, labels: Collection[str], now_us: int
+    store: RunStore, catalog: Catalog, labels: Collection[str], now_us: int
 ) -> list[BoundRun]:
     """Return the runs that wait for these labels, with their jobs read into the catalog."""
     runs = await store.bound_queue(labels, now_us)
@@ -51,7 +51,7 @@ class AgentHints(Service):
 
     name = "agents"
 
-    def __init__(self, clock: Clock, store: Store, catalog: Catalog) -> None:
+    def __init__(self, clock: Clock, store: RunStore, catalog: Catalog) -> None:
         super().__init__(clock)
         self._store = store
         self._catalog = catalog

@@ -22,8 +22,7 @@ from everbell.domain.cluster.resources import Uses
 from everbell.domain.job import Record
 from everbell.domain.records import Node
 from everbell.ports.clock import Clock
-from everbell.ports.cluster import ShardAssignment
-from everbell.ports.store import Store
+from everbell.ports.cluster import ClusterStore, ShardAssignment
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +47,7 @@ class _Inputs(Record, frozen=True, kw_only=True):
 class Assigner:
     """Keeps this node's copy of the ``assignment``. Its async methods raise StoreError."""
 
-    def __init__(self, clock: Clock, store: Store) -> None:
+    def __init__(self, clock: Clock, store: ClusterStore) -> None:
         self._clock = clock
         self._store = store
         self.assignment = ShardAssignment()

@@ -14,13 +14,13 @@ from __future__ import annotations
 from everbell.compat.earlier.jobs import with_earlier_leftovers
 from everbell.domain import meta_keys
 from everbell.domain.job import Job
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 
 
 class EarlierJobs:
     """Gives the jobs from before version 1.0 the defaults that they had then."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: DefinitionStore) -> None:
         self._store = store
         self._last_id = 0
 

@@ -27,7 +27,7 @@ from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import holding
 from everbell.ports.clock import Clock
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore, Store
 
 log = logging.getLogger(__name__)
 
@@ -123,7 +123,7 @@ class PlannedHolds:
             log.info("started the planned hold on %s %d", plan.scope, plan.target_id)
 
 
-async def audit_entry(store: Store, hold: Hold, what: str, now_us: int) -> AuditEntry:
+async def audit_entry(store: DefinitionStore, hold: Hold, what: str, now_us: int) -> AuditEntry:
     """Return the audit entry for a node's start or end of a hold."""
     project_id = hold.target_id if hold.scope == "project" else None
     if hold.scope == "job":

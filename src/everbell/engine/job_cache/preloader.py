@@ -18,7 +18,7 @@ from everbell.domain.job import US
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock
-from everbell.ports.store import OwnShards, Store
+from everbell.ports.store import OwnShards, RunStore
 
 AHEAD_US = 3 * US
 """Jobs that are due within this time are cached."""
@@ -45,7 +45,7 @@ class Preloader(Service):
 
     name = "preloader"
 
-    def __init__(self, clock: Clock, store: Store, catalog: Catalog) -> None:
+    def __init__(self, clock: Clock, store: RunStore, catalog: Catalog) -> None:
         super().__init__(clock)
         self._store = store
         self._catalog = catalog

@@ -21,7 +21,7 @@ from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.results.finisher import Finisher
 from everbell.engine.running.queued_runs import NEVER_US
 from everbell.ports.clock import Clock
-from everbell.ports.store import OwnShards, Store
+from everbell.ports.store import OwnShards, RunStore
 
 FAIR_SHARE_DIVISOR = 10
 """A project with more than a tenth of the due jobs must not delay the others."""
@@ -35,7 +35,7 @@ class DueJobReader:
     def __init__(
         self,
         clock: Clock,
-        store: Store,
+        store: RunStore,
         *,
         catalog: Catalog,
         loads: Loads,

@@ -29,7 +29,8 @@ from everbell.domain.run import UNFINISHED, Run, RunKey
 from everbell.domain.runs.work import lists_its_slot
 from everbell.domain.urls.pings import scope_of, undecided_slots
 from everbell.engine.job_cache.catalog import Catalog, Entry
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.bulk import BulkStore
+from everbell.ports.store import DefinitionStore, RunFilter, RunStore, Store
 
 BLOCKING_RUNS_READ = 10
 """How many of a job's newest unfinished runs show whether it is being repaired."""
@@ -38,7 +39,7 @@ BEFORE_PLAN_US = 20_000
 
 
 async def with_late_runs(
-    store: Store, catalog: Catalog, due: list[DueJob], now_us: int
+    store: RunStore, catalog: Catalog, due: list[DueJob], now_us: int
 ) -> list[DueJob]:
     """Return the due jobs, with ``has_late_run`` set on those that have a queued catch-up run.
 
@@ -101,7 +102,7 @@ async def with_held_catch_ups(
 
 
 async def with_repairs(
-    store: Store, catalog: Catalog, due: list[DueJob], now_us: int
+    store: BulkStore, catalog: Catalog, due: list[DueJob], now_us: int
 ) -> list[DueJob]:
     """Return the due jobs, with ``waits_for_repair`` set. Only jobs with unfinished runs are read.
 
@@ -148,7 +149,7 @@ async def with_repairs(
 
 
 async def with_reported_slots(
-    store: Store, catalog: Catalog, due: list[DueJob], now_us: int
+    store: DefinitionStore, catalog: Catalog, due: list[DueJob], now_us: int
 ) -> list[DueJob]:
     """Return the due jobs, with ``reported_us`` set on external jobs whose slots have passed.
 
@@ -171,7 +172,7 @@ async def with_reported_slots(
     return [replace(job, reported_us=tuple(reported_us[job.id])) for job in due]
 
 
-async def with_stranded_runs(store: Store, due: list[DueJob], now_us: int) -> list[DueJob]:
+async def with_stranded_runs(store: RunStore, due: list[DueJob], now_us: int) -> list[DueJob]:
     """Return the due jobs with their ``stranded`` runs counted, for a node that is starting.
 
     A *stranded* run is due for another attempt, but is still queued because no node was running.

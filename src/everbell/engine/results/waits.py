@@ -22,7 +22,7 @@ from everbell.domain.remembered import topic
 from everbell.domain.run import RunKey
 from everbell.domain.times import duration_text
 from everbell.ports.needs import MovedWait, WaitingRun
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore, Store
 
 log = logging.getLogger(__name__)
 
@@ -72,12 +72,12 @@ async def _outage_until(store: Store, settings: NodeSettings, now_us: int) -> Ou
     return Outage(last.heartbeat_us, now_us + takeover_us)
 
 
-async def note_finishing(store: Store, node_id: str, now_us: int) -> None:
+async def note_finishing(store: DefinitionStore, node_id: str, now_us: int) -> None:
     """Record that a node starts no more runs, although its heartbeats continue."""
     await store.remember(topic("finishing", node_id), "", str(now_us).encode(), now_us)
 
 
-async def _as_last_working(store: Store, node: Node) -> Node:
+async def _as_last_working(store: DefinitionStore, node: Node) -> Node:
     """Return a node as if it had left when it stopped starting runs; see ``note_finishing``.
 
     A node that release 1.1 has left in the database has no such time, and is returned unchanged.

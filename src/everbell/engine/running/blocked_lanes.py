@@ -21,7 +21,7 @@ from everbell.domain.runs.lanes import ALERTS, ANY_LANE, ANY_PROJECT, Lane
 from everbell.domain.runs.waiting import BlockedLane, Wait
 from everbell.engine.running.inflight import InFlight
 from everbell.ports.clock import Clock
-from everbell.ports.store import Store
+from everbell.ports.waiting import WaitingStore
 
 CHECK_S = 0.5
 """Time between checks. A run counts as late after a second, so a check has seen its limit then."""
@@ -53,7 +53,11 @@ class BlockedLanes:
     """
 
     def __init__(
-        self, clock: Clock, store: Store, inflight: InFlight, overload: Callable[[], Wait | None]
+        self,
+        clock: Clock,
+        store: WaitingStore,
+        inflight: InFlight,
+        overload: Callable[[], Wait | None],
     ) -> None:
         self._clock = clock
         self._store = store

@@ -27,7 +27,7 @@ from everbell.domain.run import ACTIVE, Run
 from everbell.engine.base.dependencies import RunEvents
 from everbell.engine.running.inflight import InFlight
 from everbell.ports.clock import Clock
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import RunFilter, RunStore
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ class LostClaims:
     def __init__(
         self,
         clock: Clock,
-        store: Store,
+        store: RunStore,
         inflight: InFlight,
         events: RunEvents,
         claiming: asyncio.Lock,

@@ -20,7 +20,7 @@ from everbell.domain.runs.retry_pacing import RetryPacer
 from everbell.engine.base.service import until_available
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import RunFilter, RunStore
 
 CALL_S = 1.0
 """The time that a delayed retry leaves for its call before the job's next slot."""
@@ -29,7 +29,7 @@ CALL_S = 1.0
 class PacedRetries:
     """Learns from the callbacks of jobs with retries. Batches aren't paced."""
 
-    def __init__(self, clock: Clock, store: Store, catalog: Catalog, defaults: Defaults) -> None:
+    def __init__(self, clock: Clock, store: RunStore, catalog: Catalog, defaults: Defaults) -> None:
         self._clock = clock
         self._store = store
         self._catalog = catalog

@@ -22,7 +22,7 @@ from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.running.inflight import InFlight
 from everbell.engine.running.other_machines import OtherMachines
 from everbell.ports.clock import Clock
-from everbell.ports.store import Store
+from everbell.ports.store import RunStore
 
 EARLY_OFFER_US = US // 2
 """Clocks differ, so an offered run may be claimed this long before its time by the local clock."""
@@ -76,7 +76,7 @@ class QueuedRuns:
     def __init__(
         self,
         clock: Clock,
-        store: Store,
+        store: RunStore,
         *,
         settings: Settings,
         catalog: Catalog,

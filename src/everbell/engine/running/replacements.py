@@ -15,7 +15,7 @@ from everbell.domain.run import UNFINISHED, RunKey
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.running.claims import Claims
 from everbell.ports.clock import Clock
-from everbell.ports.store import Store
+from everbell.ports.store import RunStore
 
 REPLACED_MAX = 1000
 """How many runs of a job one call reads to replace them. The next call continues."""
@@ -24,7 +24,7 @@ REPLACED_MAX = 1000
 class Replacements:
     """The queued slots whose older runs this node still has to cancel."""
 
-    def __init__(self, clock: Clock, store: Store, catalog: Catalog, claims: Claims) -> None:
+    def __init__(self, clock: Clock, store: RunStore, catalog: Catalog, claims: Claims) -> None:
         self._clock = clock
         self._store = store
         self._catalog = catalog

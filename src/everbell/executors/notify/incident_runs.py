@@ -15,7 +15,7 @@ from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import slot_in_key
 from everbell.domain.runs.owed import is_undone
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import RunFilter, RunStore
 
 STREAK_MAX = 2000
 """A message doesn't say since when a job has failed if more runs than this have failed in a row."""
@@ -46,7 +46,7 @@ def end_order(run: Run) -> tuple[int, RunKey]:
     return run.finished_us or run.key.slot_us, run.key
 
 
-async def read_incident(store: Store, event: AlertEvent, run: Run | None) -> IncidentRuns:
+async def read_incident(store: RunStore, event: AlertEvent, run: Run | None) -> IncidentRuns:
     """Read the incident of an event, whose run may not be stored. Raises StoreError.
 
     The message may be sent much later, so runs that ended after the event don't count.

@@ -21,7 +21,8 @@ from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.selectors import COUNTED, split_tags
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule.words import join_words
-from everbell.ports.store import JobFilter, Page, Store
+from everbell.ports.needs import NeedsStore
+from everbell.ports.store import DefinitionStore, JobFilter, Page, Store
 from everbell.usecases.context import Actor, Services
 
 CHECKED = 20_000
@@ -70,7 +71,7 @@ async def other_project_warnings(services: Services, actor: Actor, alert: Job) -
     return [f"no alert reports the failures in {amount}: {listed}; each project needs its own"]
 
 
-async def _lacks_alert(store: Store, project_id: int) -> bool:
+async def _lacks_alert(store: DefinitionStore, project_id: int) -> bool:
     first = Page(limit=1, most_counted=1)
     enabled_jobs = JobFilter(project_ids=(project_id,), enabled=True)
     enabled_alerts = JobFilter(project_ids=(project_id,), enabled=True, notifies=True)
@@ -149,7 +150,7 @@ def _unknown_jobs_text(names: list[str]) -> str:
     return f"the jobs {join_words(listed)}, which don't exist"
 
 
-async def _unknown_names(store: Store, alert: Job, others: Iterable[Job]) -> list[str]:
+async def _unknown_names(store: NeedsStore, alert: Job, others: Iterable[Job]) -> list[str]:
     """Return the names in an alert that no job has, such as one from before a rename."""
     assert isinstance(alert.definition.action, NotifyAction)
     # No job's name has control characters, and PostgreSQL refuses a query with NUL.
@@ -161,7 +162,7 @@ async def _unknown_names(store: Store, alert: Job, others: Iterable[Job]) -> lis
     return [name for project_id, name in keys if (project_id, name) not in known]
 
 
-async def _unused_tags(store: Store, alert: Job, others: Iterable[Job]) -> list[str]:
+async def _unused_tags(store: DefinitionStore, alert: Job, others: Iterable[Job]) -> list[str]:
     """Return the tags of an alert that select or exclude nothing, such as a misspelled one."""
     assert isinstance(alert.definition.action, NotifyAction)
     selected, excluded = split_tags(alert.definition.action.tags)

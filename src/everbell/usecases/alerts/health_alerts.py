@@ -33,7 +33,7 @@ from everbell.domain.health.remembering import WRITE_DELAY_US, to_remember
 from everbell.domain.job import AlertOn, Job
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import RunKey
-from everbell.ports.store import JobFilter, Page, Store
+from everbell.ports.store import DefinitionStore, JobFilter, Page, Store
 from everbell.usecases.context import Services
 
 CONFIRM_S = 15.0
@@ -233,7 +233,9 @@ def _recovery_threshold_us(open_state: AlertState) -> int:
 # --- problems ------------------------------------------------------------------------------------
 
 
-async def _bad_news(store: Store, case: _Case, job_problems: Sequence[Problem]) -> _News | None:
+async def _bad_news(
+    store: DefinitionStore, case: _Case, job_problems: Sequence[Problem]
+) -> _News | None:
     """Return what an alert has to add about a job that has a failure, a stall, or both."""
     failure = next((problem for problem in job_problems if not problem.is_stall), None)
     if failure is not None:
@@ -245,7 +247,9 @@ async def _bad_news(store: Store, case: _Case, job_problems: Sequence[Problem]) 
     return None if stall is None else await _new_stall(store, case, stall)
 
 
-async def _failure_while_disabled(store: Store, case: _Case, failure: Problem) -> _News | None:
+async def _failure_while_disabled(
+    store: DefinitionStore, case: _Case, failure: Problem
+) -> _News | None:
     """Return a failure that lasts, and that the alert has missed because it was disabled."""
     alert = case.alert
     facts = case.facts
@@ -292,7 +296,7 @@ async def _uncounted_failure(case: _Case, failure: Problem) -> _News | None:
     return _News(alert, alert_state, failure.failures, is_sent=not was_reported)
 
 
-async def _new_stall(store: Store, case: _Case, stall: Problem) -> _News | None:
+async def _new_stall(store: DefinitionStore, case: _Case, stall: Problem) -> _News | None:
     """Open a state for a stall that no open state covers. Alerts report it as ``missed``."""
     alert = case.alert
     if not has_event(alert, "missed") or await case.alert_states.knows_stall(alert, stall.since_us):
@@ -308,7 +312,7 @@ async def _new_stall(store: Store, case: _Case, stall: Problem) -> _News | None:
     return _News(alert, alert_state, is_sent=not was_reported)
 
 
-async def _was_reported_without_state(store: Store, case: _Case, stall: Problem) -> bool:
+async def _was_reported_without_state(store: DefinitionStore, case: _Case, stall: Problem) -> bool:
     """Return whether a stall was reported although it has no state, as release 1.0 kept none."""
     alert = case.alert
     # That release remembered the first slot of a stall that it had reported.

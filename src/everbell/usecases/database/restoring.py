@@ -23,7 +23,7 @@ from everbell.domain.records import Hold
 from everbell.domain.run import ACTIVE
 from everbell.domain.runs.keys import is_replacement
 from everbell.domain.times import time_text
-from everbell.ports.store import JobFilter, Page, RunFilter, Store, Verdict
+from everbell.ports.store import DefinitionStore, JobFilter, Page, RunFilter, Store, Verdict
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL, Services, as_key
 
@@ -58,7 +58,7 @@ async def commands_on_agents(store: Store) -> list[AgentCommand]:
     return sorted(commands)
 
 
-async def ids_with_key(store: Store, key: str) -> list[int]:
+async def ids_with_key(store: DefinitionStore, key: str) -> list[int]:
     """Return the jobs with this name, or else the one with this id or uuid. Raises StoreError."""
     named, _ = await store.list_jobs(JobFilter(name=key), Page())
     if named:

@@ -19,20 +19,21 @@ from everbell.domain.jobs.carry_over import carry_over
 from everbell.domain.jobs.edits import with_clear_phrases
 from everbell.domain.secrets.references import escaped, names_in
 from everbell.ports.clock import Clock
-from everbell.ports.store import JobFilter, Store
+from everbell.ports.cluster import ClusterStore
+from everbell.ports.store import DefinitionStore, JobFilter, Store
 from everbell.usecases.jobs.replanning import read_past
 
 log = logging.getLogger(__name__)
 
 
-async def require_compatible_nodes(store: Store, clock: Clock) -> None:
+async def require_compatible_nodes(store: ClusterStore, clock: Clock) -> None:
     """Raise ConflictError if a live node is too old to run beside this one. Raises StoreError."""
     older = older_nodes(await store.current_nodes(), clock.now_us())
     live_nodes = [LiveNode(node.id, node.name, node.host, node.version) for node in older]
     refuse_older_nodes("this node can't start beside", live_nodes)
 
 
-async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None:
+async def convert_first_jobs(store: DefinitionStore, clock: Clock, directory: str) -> None:
     """Keep the jobs of the first release doing what they did; call it before any job runs.
 
     Commands get ``directory`` as their own, and text like ``${secret.NAME}`` is escaped. It happens
@@ -54,7 +55,7 @@ async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None
         log.warning("upgraded jobs of the first release: %d; commands run in %s", count, directory)
 
 
-async def _convert(store: Store, clock: Clock, job: Job, directory: str) -> bool:
+async def _convert(store: DefinitionStore, clock: Clock, job: Job, directory: str) -> bool:
     while is_readable(job):
         definition = with_directory(job.definition, directory)
         names = names_in(definition)

@@ -26,7 +26,8 @@ from everbell.domain.records import Node
 from everbell.domain.rights.key_expiry import replace_hint
 from everbell.domain.runs.undone import LIST_COMMAND, NOT_COUNTED
 from everbell.domain.times import DAY_US
-from everbell.ports.store import JobFilter, Page, RunFilter, Store
+from everbell.ports.cluster import ClusterStore
+from everbell.ports.store import DefinitionStore, JobFilter, Page, RunFilter, Store
 from everbell.usecases.alerts import coverage
 from everbell.usecases.alerts.alerts import unsent
 from everbell.usecases.context import Actor, Services
@@ -91,7 +92,7 @@ async def check_undone_slots(services: Services, actor: Actor) -> list[Finding]:
     return [Finding(level, "runs", undone.text, hint)] if undone.text else []
 
 
-async def check_unreadable(store: Store) -> list[Finding]:
+async def check_unreadable(store: DefinitionStore) -> list[Finding]:
     """Find the jobs and alerts whose definitions this version can't read."""
     names = [job.name for job in await unreadable.unreadable_jobs(store)]
     if not names:
@@ -107,7 +108,7 @@ async def check_alerts(store: Store, settings: Settings) -> list[Finding]:
     return [Finding(WARN, "alerts", *gap) for gap in await coverage.find_gaps(store, settings)]
 
 
-async def check_keys(store: Store, actor: Actor, now_us: int) -> list[Finding]:
+async def check_keys(store: DefinitionStore, actor: Actor, now_us: int) -> list[Finding]:
     """Find API keys that expire soon."""
     findings = []
     for key in await credentials.expiring(store, actor, now_us):
@@ -120,7 +121,7 @@ async def check_keys(store: Store, actor: Actor, now_us: int) -> list[Finding]:
     return findings
 
 
-async def check_publications(store: Store) -> list[Finding]:
+async def check_publications(store: ClusterStore) -> list[Finding]:
     """Find the logical replication that the daily partitions on PostgreSQL will stop."""
     findings = []
     for name in await store.partition_publications():
@@ -137,7 +138,7 @@ async def check_publications(store: Store) -> list[Finding]:
     return findings
 
 
-async def _stopped(store: Store) -> list[Finding]:
+async def _stopped(store: DefinitionStore) -> list[Finding]:
     findings = []
     for where, text, hint in (
         (JobFilter(parked=True), "parked or quarantined", "`everbell job resolve NAME`"),
@@ -378,7 +379,7 @@ async def _chains(store: Store, rules: Sequence[str]) -> list[Finding]:
     return findings
 
 
-async def _holidays(store: Store, now_us: int) -> list[Finding]:
+async def _holidays(store: DefinitionStore, now_us: int) -> list[Finding]:
     """Find jobs whose excluded dates end soon, or have ended."""
     today = day_of(now_us)
     names_by_day = defaultdict[date, list[str]](list)

@@ -17,7 +17,7 @@ from everbell.domain.job import US
 from everbell.domain.machines.takers import is_live_worker, missing_roles
 from everbell.domain.records import Node
 from everbell.domain.times import time_text
-from everbell.ports.store import Store
+from everbell.ports.store import RunStore, Store
 
 ON_TIME_US = 30 * US
 """Work that hasn't started after this time is late. A restart or a failover takes less."""
@@ -32,7 +32,7 @@ async def role_problems(store: Store, now_us: int, name: str = "") -> list[Serve
 
 
 async def _role_problems(
-    store: Store, nodes: Sequence[Node], now_us: int, name: str = ""
+    store: RunStore, nodes: Sequence[Node], now_us: int, name: str = ""
 ) -> list[ServerProblem]:
     problems = []
     for role in missing_roles(nodes, now_us):
@@ -67,7 +67,7 @@ async def is_on_time(store: Store, now_us: int) -> bool:
 
 
 async def _late_since_us(
-    store: Store, now_us: int, *, queued: bool, labels: set[str]
+    store: RunStore, now_us: int, *, queued: bool, labels: set[str]
 ) -> int | None:
     """Return when the first late slot or, with ``queued``, run was due; None = none is late.
 

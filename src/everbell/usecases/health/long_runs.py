@@ -11,7 +11,7 @@ from everbell.domain.health.long_run import SHORTEST_S, LongRun, is_long, usual_
 from everbell.domain.job import US
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run, RunKey
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import RunFilter, RunStore, Store
 from everbell.usecases.context import Actor, Services, require_on
 
 PAGE = 200
@@ -94,7 +94,7 @@ async def durations_of_jobs(
     }
 
 
-async def _blocked(store: Store, run: Run) -> int:
+async def _blocked(store: RunStore, run: Run) -> int:
     """Return how many slots were skipped or are waiting since the run started, up to 1,000 runs."""
     where = RunFilter(
         project_ids=(run.project_id,),

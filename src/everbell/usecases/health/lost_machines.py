@@ -9,7 +9,7 @@ from everbell.domain.amounts import count
 from everbell.domain.cluster.lost_machines import LOST_US, LostMachine
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.times import time_text
-from everbell.ports.store import Store
+from everbell.ports.cluster import ClusterStore
 from everbell.usecases.context import Actor, Services
 
 
@@ -28,7 +28,7 @@ async def of_cluster(services: Services, actor: Actor) -> list[ServerProblem]:
     return await lost_machine_problems(services.store, services.clock.now_us())
 
 
-async def lost_machine_problems(store: Store, now_us: int) -> list[ServerProblem]:
+async def lost_machine_problems(store: ClusterStore, now_us: int) -> list[ServerProblem]:
     """Return a problem for each machine that has been lost for ``LOST_US``. Raises StoreError."""
     return [
         ServerProblem("lost_machine", machine.name, _detail(machine))
@@ -37,7 +37,7 @@ async def lost_machine_problems(store: Store, now_us: int) -> list[ServerProblem
     ]
 
 
-async def reserve_warning(store: Store) -> ReserveWarning | None:
+async def reserve_warning(store: ClusterStore) -> ReserveWarning | None:
     """Return a warning unless rqlite is known to survive a failure, or isn't used."""
     replication = await store.replication()
     if replication is None or replication.may_fail > 0:

@@ -15,7 +15,7 @@ from everbell.domain import meta_keys
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.database.stored import is_readable
 from everbell.domain.job import Job, Record
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
 
 ALWAYS_READ = 500
 """How many jobs, and how many alerts, each call reads. That is all of most installations."""
@@ -31,7 +31,9 @@ class _Search(Record, frozen=True):
     job_ids: tuple[int, ...] = ()
 
 
-async def unreadable_jobs(store: Store, project_ids: tuple[int, ...] | None = None) -> list[Job]:
+async def unreadable_jobs(
+    store: DefinitionStore, project_ids: tuple[int, ...] | None = None
+) -> list[Job]:
     """Return the unreadable jobs and alerts of projects (None = all) by id, from bounded reads."""
     # We don't need the totals, so `most_counted` stops the store from counting all jobs.
     page = Page(limit=ALWAYS_READ, max_bytes=PAGE_BYTES, most_counted=1)
@@ -60,7 +62,7 @@ async def search_after_rollback(store: Store) -> None:
     await store.overwrite_meta(meta_keys.UNREADABLE_JOBS, msgspec.json.encode(search).decode())
 
 
-async def _last_search(store: Store) -> _Search:
+async def _last_search(store: DefinitionStore) -> _Search:
     try:
         return msgspec.json.decode(await store.read_meta(meta_keys.UNREADABLE_JOBS), type=_Search)
     except msgspec.MsgspecError:  # there was none, or a later release has stored another form

@@ -22,7 +22,7 @@ from everbell.domain.records import EarlierAction
 from everbell.domain.rights.rights import rights_for
 from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
 from everbell.ports.clock import Entropy
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, missing
 from everbell.usecases.projects import quotas
@@ -137,7 +137,7 @@ async def erase(services: Services, actor: Actor, job: Job) -> None:
     await store.erase_actions(job.id)
 
 
-async def change_key(store: Store, keys: Sequence[bytes], entropy: Entropy) -> None:
+async def change_key(store: DefinitionStore, keys: Sequence[bytes], entropy: Entropy) -> None:
     """Encrypt all earlier actions with the first key, if one of the others decrypts them."""
     for job_id in await store.jobs_with_earlier_actions(key_id(keys[0])):
         job = await store.get_job(job_id)

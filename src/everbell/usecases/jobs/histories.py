@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from everbell.domain.errors import StoreError, UserError
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 
 log = logging.getLogger(__name__)
 
 
 @asynccontextmanager
-async def deleted_afterwards(store: Store) -> AsyncIterator[list[int]]:
+async def deleted_afterwards(store: DefinitionStore) -> AsyncIterator[list[int]]:
     """Yield a list for the ids of deleted jobs, and delete their histories when the block ends.
 
     After a cancellation or an error of the database, retention deletes them instead.
@@ -30,7 +30,7 @@ async def deleted_afterwards(store: Store) -> AsyncIterator[list[int]]:
     await _delete(store, job_ids)
 
 
-async def _delete(store: Store, job_ids: list[int]) -> None:
+async def _delete(store: DefinitionStore, job_ids: list[int]) -> None:
     try:
         for job_id in job_ids:
             await store.delete_history(job_id)

@@ -19,7 +19,9 @@ from everbell.domain.jobs.status import (
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.domain.runs.run_rules import is_between_attempts
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.bulk import BulkStore
+from everbell.ports.needs import NeedsStore
+from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services, require_on
 from everbell.usecases.health import job_health
 from everbell.usecases.ledger.timeline import schedule_of
@@ -61,7 +63,7 @@ async def of_jobs(
     return {job.id: with_copies(by_id[job.id], copies_by_job.get(job.id, ())) for job in jobs}
 
 
-async def _copies_of(store: Store, jobs: Sequence[Job]) -> list[Job]:
+async def _copies_of(store: NeedsStore, jobs: Sequence[Job]) -> list[Job]:
     names = [(job.project_id, job.name) for job in jobs if job.definition.on_each]
     return [job for job in await store.named_jobs(names) if job.copy_of] if names else []
 
@@ -91,7 +93,9 @@ async def _read_facts(
     ]
 
 
-async def _waiting_retries(store: Store, job_ids: Sequence[int]) -> dict[int, list[WaitingRetry]]:
+async def _waiting_retries(
+    store: BulkStore, job_ids: Sequence[int]
+) -> dict[int, list[WaitingRetry]]:
     active = RunFilter(future=None).only_with_permit()
     active_by_job = await store.runs_of_jobs(dict.fromkeys(job_ids), active, ACTIVE_READ)
     waiting = [run for runs in active_by_job.values() for run in runs if is_between_attempts(run)]

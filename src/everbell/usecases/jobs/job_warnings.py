@@ -31,7 +31,8 @@ from everbell.domain.pipelines.needs_warnings import warnings_of
 from everbell.domain.run import RunKey
 from everbell.domain.schedule.days_off import cut_off_warning, excluded_warning, too_far_warning
 from everbell.domain.secrets.shell_text import secrets_in_shell_text
-from everbell.ports.store import NewJob, RunFilter, Store
+from everbell.ports.needs import NeedsStore
+from everbell.ports.store import NewJob, RunFilter
 from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.apply import Planned
@@ -163,7 +164,7 @@ async def of_manual_run(services: Services, actor: Actor, job: Job) -> list[str]
     return notes + await _still_blocked(services, job)
 
 
-async def of_needs(store: Store, now_us: int) -> list[str]:
+async def of_needs(store: NeedsStore, now_us: int) -> list[str]:
     """Return the warnings about the ``needs`` of all enabled jobs, except for missing jobs."""
     needing = await store.needing_jobs(None, None, LOOKUPS_MAX)
     jobs = (job for job in needing if job.enabled and not job.copy_of)

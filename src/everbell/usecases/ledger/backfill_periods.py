@@ -28,7 +28,7 @@ from everbell.domain.runs.repair_advice import repair_command
 from everbell.domain.runs.work import deciding_run
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import time_text
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore
 from everbell.usecases.context import Services
 from everbell.usecases.ledger.period_overlaps import is_sent, period_start_us, sent_across
 
@@ -135,7 +135,9 @@ async def warn_of_sent_pieces(
             )
 
 
-async def _overlap_error(store: Store, job: Job, sent: Run, since_us: int) -> ConflictError:
+async def _overlap_error(
+    store: DefinitionStore, job: Job, sent: Run, since_us: int
+) -> ConflictError:
     project = await read_hint_project(store, job.project_id)
     repair = repair_command(project, job.name, since_us=since_us, never_ran=True)
     state = "has succeeded" if sent.state == "succeeded" else "hasn't ended yet"

@@ -32,7 +32,8 @@ from everbell.domain.run import FINAL, PLANNED, UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import OwedSlot
 from everbell.domain.times import time_text
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.cluster import ClusterStore
+from everbell.ports.store import RunFilter, RunStore, Store
 from everbell.usecases.context import Services
 
 _PAGE_ROWS = 200
@@ -168,13 +169,13 @@ async def _read_cover(
     return Cover(slot_us, period.start_us, period.is_extended, is_catch_up)
 
 
-async def _ran_without_extension(store: Store, run: Run) -> bool:
+async def _ran_without_extension(store: ClusterStore, run: Run) -> bool:
     """Return whether a run's node is known to be too old to cover skipped slots."""
     nodes = await store.list_nodes()
     return any(node.id == run.node and node.format < Since.EXTENDED_PERIODS for node in nodes)
 
 
-async def _next_planned_row(store: Store, job: Job, after_us: int) -> Run | None:
+async def _next_planned_row(store: RunStore, job: Job, after_us: int) -> Run | None:
     """Return the first planned slot after a time that no edit has skipped; None = it has no row."""
     planned = tuple(sorted(PLANNED))
     where = RunFilter(job_id=job.id, triggers=planned, future=None, oldest_first=True)
@@ -191,7 +192,7 @@ def is_sent(run: Run) -> bool:
     return run.state == "succeeded" or run.state not in FINAL
 
 
-async def sent_inside(store: Store, job: Job, start_us: int, end_us: int) -> Run | None:
+async def sent_inside(store: RunStore, job: Job, start_us: int, end_us: int) -> Run | None:
     """Return a successful or unfinished run of a slot between two times, which are left out."""
     where = RunFilter(
         job_id=job.id,

@@ -12,13 +12,15 @@ from everbell.domain.jobs.script_hints import program_of, silence_hint
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import FINAL, Run
-from everbell.ports.store import Store
+from everbell.ports.output import OutputStore
 
 TAIL_BYTES = 2048
 """Enough for the node's notes, which come after the program's own output."""
 
 
-async def program_facts(store: Store, job: Job, run: Run, cause: str, project: str) -> list[str]:
+async def program_facts(
+    store: OutputStore, job: Job, run: Run, cause: str, project: str
+) -> list[str]:
     """Return the facts about a run whose output shows this ``cause``. Raises StoreError."""
     action = job.definition.action
     has_ended = run.state in FINAL and run.started_us is not None and not run.has_expired

@@ -28,7 +28,7 @@ from everbell.domain.ledger.passed_slots import (
 from everbell.domain.ledger.planner import SLOTS_MAX
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.domain.times import local_text
-from everbell.ports.store import JobFilter, Page, Store
+from everbell.ports.store import DefinitionStore, JobFilter, Page
 from everbell.usecases.context import Services
 
 CHECKED_MAX = 200
@@ -57,7 +57,7 @@ async def release_warnings(services: Services, hold: Hold, choice: ReleaseChoice
     return warnings
 
 
-async def first_jobs(store: Store, hold: Hold) -> list[Job]:
+async def first_jobs(store: DefinitionStore, hold: Hold) -> list[Job]:
     """Return up to ``CHECKED_MAX`` jobs in the scope of a hold."""
     if hold.scope == "job":
         jobs = await store.get_jobs([hold.target_id])
@@ -70,7 +70,7 @@ async def first_jobs(store: Store, hold: Hold) -> list[Job]:
     return jobs
 
 
-async def _freed_jobs(store: Store, hold: Hold) -> list[Job]:
+async def _freed_jobs(store: DefinitionStore, hold: Hold) -> list[Job]:
     """Return jobs that only this hold pauses."""
     jobs = await first_jobs(store, hold)
     others = [other for other in await store.list_holds() if other.id != hold.id]

@@ -50,7 +50,8 @@ from everbell.domain.runs.retry_pacing import TOO_MANY_REQUESTS
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits
 from everbell.domain.runs.waiting import UNCLAIMED_S, Delay, Wait
 from everbell.domain.times import time_text
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.output import OutputStore
+from everbell.ports.store import DefinitionStore, RunFilter, RunStore, Store
 from everbell.usecases.context import Services
 from everbell.usecases.machines.machines import without_machine
 from everbell.usecases.pipelines.slot_graph import waits_text
@@ -112,7 +113,7 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
     return _with_time_of_retry(run, _or_stored(run, job, obstacle, now_us))
 
 
-async def _unreadable_input_text(store: Store, run: Run) -> str:
+async def _unreadable_input_text(store: OutputStore, run: Run) -> str:
     """Return why this version can't start a run with these parameters; "" = it can."""
     try:
         if run.key.trigger_id:  # only a request has parameters
@@ -206,13 +207,13 @@ async def explain_waits(services: Services, runs: Sequence[Run]) -> dict[RunKey,
     return causes
 
 
-async def last_error(store: Store, run: Run) -> str:
+async def last_error(store: RunStore, run: Run) -> str:
     """Return the error of the last earlier attempt that has a result; "" = there is none."""
     attempt = await _last_result(store, run)
     return attempt.error if attempt else ""
 
 
-async def _last_result(store: Store, run: Run) -> Attempt | None:
+async def _last_result(store: RunStore, run: Run) -> Attempt | None:
     """Return the last earlier attempt that has a result."""
     earlier = reversed(await store.attempts(run.key))
     return next((attempt for attempt in earlier if attempt.state != "lost"), None)
@@ -245,7 +246,9 @@ async def _start_text(store: Store, run: Run, job: Job) -> str:
     return f"{starts}, but {blocked}" if blocked else starts
 
 
-async def _blocked_text(store: Store, job: Job, holds: Iterable[Hold], *, planned: bool) -> str:
+async def _blocked_text(
+    store: DefinitionStore, job: Job, holds: Iterable[Hold], *, planned: bool
+) -> str:
     names_job = job.parked or not job.enabled  # the advice for other jobs needs no query
     project = await read_hint_project(store, job.project_id) if names_job else ""
     return blocked_text(job, holds, project, planned=planned)
@@ -283,7 +286,7 @@ async def _obstacle(store: Store, run: Run, job: Job, now_us: int) -> Explanatio
     return Explanation("") if wait is None else _waiting_for(wait, wait.waiting_text)
 
 
-async def _has_left_queue(store: Store, key: RunKey) -> bool:
+async def _has_left_queue(store: RunStore, key: RunKey) -> bool:
     try:
         run = await store.get_run(key)
     except NotFoundError:

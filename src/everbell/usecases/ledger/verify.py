@@ -29,7 +29,8 @@ from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
 from everbell.domain.times import DAY_US
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter, Store
+from everbell.ports.bulk import BulkStore
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.run_state import DueRuns
 
@@ -219,7 +220,7 @@ class _Prefetched(Record, frozen=True):
 
 
 async def _prefetch(
-    store: Store, jobs: Sequence[Job], after_us: int, to_us: int
+    store: BulkStore, jobs: Sequence[Job], after_us: int, to_us: int
 ) -> dict[int, _Prefetched]:
     """Read the versions and a period's runs of the jobs that have few, for all jobs at once."""
     if len(jobs) < FEW_FROM:

@@ -28,7 +28,7 @@ from everbell.domain.errors import ConflictError, LimitError, NotFoundError, Use
 from everbell.domain.job import US, ContainerAction, Job
 from everbell.domain.machines.containers import GONE_TAG, OWNER_PREFIX, ContainerList, within_limits
 from everbell.domain.records import SCOPES, Project
-from everbell.ports.store import JobFilter, Store
+from everbell.ports.store import DefinitionStore, JobFilter, Store
 from everbell.shapes.job import Draft, to_draft
 from everbell.usecases.agents import machine_names
 from everbell.usecases.context import Actor, Services
@@ -62,7 +62,7 @@ def _decode_report(stored: str) -> Report:
     return msgspec.json.decode(stored or "{}", type=Report)
 
 
-async def reports(store: Store, hosts: Iterable[str], now_us: int) -> dict[str, Report]:
+async def reports(store: DefinitionStore, hosts: Iterable[str], now_us: int) -> dict[str, Report]:
     """Return the recent reports of these machines."""
     reports_by_host = {
         host: _decode_report(await store.read_meta(meta_keys.container_labels(host)))

@@ -37,6 +37,8 @@ from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.machines.takers import is_live_worker
 from everbell.domain.records import Node
+from everbell.ports.cluster import ClusterStore
+from everbell.ports.needs import NeedsStore
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Store
 from everbell.shapes.job import Draft
@@ -138,7 +140,7 @@ async def update_copies(
     return refused
 
 
-async def _is_name_taken(store: Store, template: Job, name: str) -> bool:
+async def _is_name_taken(store: NeedsStore, template: Job, name: str) -> bool:
     """Return whether an unrelated job has the name that a copy needs."""
     namesakes = await store.named_jobs([(template.project_id, name)])
     return any(
@@ -177,7 +179,9 @@ async def _end_runs(
                 await retiring.end_runs(services, copy, own_runs)
 
 
-async def _nodes_for(store: Store, bound: Iterable[Job], *, is_up_to_date: bool) -> list[Node]:
+async def _nodes_for(
+    store: ClusterStore, bound: Iterable[Job], *, is_up_to_date: bool
+) -> list[Node]:
     """Return the nodes that decide about copies, if possible without the many that have ended.
 
     A machine that is off keeps its copies, but has only rows of ended nodes. So those are read if
@@ -268,7 +272,7 @@ def _machines_for(template: Job, workers: Iterable[Node]) -> dict[str, tuple[str
 
 
 async def without_machine(
-    store: Store, jobs: Iterable[Definition], now_us: int, project_id: int | None = None
+    store: ClusterStore, jobs: Iterable[Definition], now_us: int, project_id: int | None = None
 ) -> dict[str, str]:
     """Return why no live node can run a job, by the names of such jobs; ``project_id`` is theirs.
 

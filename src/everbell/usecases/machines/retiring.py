@@ -32,8 +32,8 @@ from everbell.domain.runs.keys import backfill_id, has_chosen_time
 from everbell.domain.runs.work import listing_of
 from everbell.domain.schedule.base import DAY_S
 from everbell.ports.observer import Change
-from everbell.ports.store import Finish, RunFilter, Store
-from everbell.ports.work import WorkFilter
+from everbell.ports.store import DefinitionStore, Finish, RunFilter, RunStore
+from everbell.ports.work import WorkFilter, WorkStore
 from everbell.usecases.context import MACHINES, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs.runs import with_wait
@@ -44,7 +44,7 @@ NO_NODE = ""
 recovered like that of a dead node."""
 
 
-async def due_runs(store: Store, copies: Sequence[Job], now_us: int) -> list[Run]:
+async def due_runs(store: RunStore, copies: Sequence[Job], now_us: int) -> list[Run]:
     """Return the queued runs of these copies, except those requested for a later time."""
     if not copies:
         return []
@@ -105,7 +105,7 @@ async def retire(services: Services, template: Job, copy: Job, *, is_removed: bo
     await jobs.set_enabled(services, MACHINES, copy.id, enabled=False)
 
 
-async def _has_later_run(store: Store, copy: Job) -> bool:
+async def _has_later_run(store: RunStore, copy: Job) -> bool:
     """Return whether a copy has a queued run with a chosen time."""
     where = RunFilter(job_id=copy.id, states=("queued",), future=None)
     return any(has_chosen_time(run.key) for run in await store.list_runs(where, RUNS_READ))
@@ -135,7 +135,7 @@ async def _give_up_slot(services: Services, copy: Job) -> bool:
     return decided.outcome == "done"
 
 
-async def _planned_since_us(store: Store, template: Job) -> int:
+async def _planned_since_us(store: DefinitionStore, template: Job) -> int:
     """Return since when a template has had its present times, machines and ``enabled``."""
     since_us = template.created_us
     for old, new in pairwise(await store.job_versions(template.id)):
@@ -222,7 +222,7 @@ def _latest_slots(copy: Job, after_us: int, until_us: int) -> list[int]:
     return slots[::-1]
 
 
-async def _is_open(store: Store, copy: Job, rows_of_slot: Sequence[Run]) -> bool:
+async def _is_open(store: WorkStore, copy: Job, rows_of_slot: Sequence[Run]) -> bool:
     """Return whether the work of a slot is still to be done, and no run is doing it."""
     if not all(_was_passed_over(copy, row) for row in rows_of_slot):
         return False

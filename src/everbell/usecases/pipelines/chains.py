@@ -12,7 +12,7 @@ from everbell.core.rights import Chains
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Definition, Job
 from everbell.domain.rights.rights import changes_output
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore, Store
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
 
@@ -152,7 +152,7 @@ def find_cycle(links: Mapping[str, Iterable[str]]) -> list[str]:
     return []
 
 
-async def missing_followers(store: Store, jobs: Iterable[Job]) -> list[str]:
+async def missing_followers(store: DefinitionStore, jobs: Iterable[Job]) -> list[str]:
     """Return a sentence for each follower that doesn't exist."""
     wanted = {(job.project_id, then.job): job.name for job in jobs for then in job.definition.then}
     return [

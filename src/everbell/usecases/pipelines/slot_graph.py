@@ -29,6 +29,7 @@ from everbell.domain.pipelines.needs import (
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, is_replacement
 from everbell.domain.runs.work import deciding_run
+from everbell.ports.needs import NeedsStore
 from everbell.ports.store import RunFilter, Store
 from everbell.shapes.times import zone_of
 from everbell.usecases.context import Actor, Services, require_on
@@ -99,7 +100,9 @@ async def graph_of(store: Store, job: Job, key: RunKey) -> Graph:
         level = await _add_steps(store, steps, list(unseen.values())[:steps_left])
 
 
-async def _with_downstream_slots(store: Store, job: Job, slot_us: int) -> list[tuple[Job, int]]:
+async def _with_downstream_slots(
+    store: NeedsStore, job: Job, slot_us: int
+) -> list[tuple[Job, int]]:
     """Return a slot, and the first slot of each job directly or indirectly downstream of it."""
     slots = [(job, slot_us)]
     seen_ids = {job.id}

@@ -20,7 +20,7 @@ from everbell.domain.records import Project
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.observer import Change
-from everbell.ports.store import Page, Store
+from everbell.ports.store import DefinitionStore, Page
 from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, VersionMismatch, as_key, missing
 from everbell.usecases.ids import uuid7
@@ -186,7 +186,7 @@ async def default(services: Services, actor: Actor) -> Project:
         return await services.store.get_project(DEFAULT_PROJECT)
 
 
-async def make_default(store: Store, clock: Clock, entropy: Entropy) -> None:
+async def make_default(store: DefinitionStore, clock: Clock, entropy: Entropy) -> None:
     """Create the default project of a new store, once: it may be renamed or deleted later.
 
     Several processes can do this at the same time.

@@ -45,7 +45,7 @@ from everbell.domain.run import UNFINISHED
 from everbell.domain.runs.keys import is_later
 from everbell.domain.urls.job_urls import kind_of_url, with_new_url
 from everbell.domain.urls.pings import scope_of
-from everbell.ports.store import JobFilter, RunFilter, Store
+from everbell.ports.store import DefinitionStore, JobFilter, RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import control, credentials
 from everbell.usecases.rights.users import User, limited_users
@@ -317,7 +317,7 @@ def _may_change_rights(edit: Edit) -> bool:
     )
 
 
-async def _edits_of_copies(store: Store, edits: Sequence[Edit]) -> list[Edit]:
+async def _edits_of_copies(store: DefinitionStore, edits: Sequence[Edit]) -> list[Edit]:
     """Return what happens to the copies of jobs that run on each machine."""
     edits_of_copies = []
     for stored, new in edits:
@@ -329,7 +329,7 @@ async def _edits_of_copies(store: Store, edits: Sequence[Edit]) -> list[Edit]:
     return edits_of_copies
 
 
-async def _leading_to(store: Store, project_id: int, edits: Sequence[Edit]) -> list[Job]:
+async def _leading_to(store: DefinitionStore, project_id: int, edits: Sequence[Edit]) -> list[Job]:
     """Return the edited jobs that are stored, and all jobs before them in chains."""
     jobs_by_follower = defaultdict[str, list[Job]](list)
     async for job in all_jobs(store, JobFilter(project_ids=(project_id,), with_followers=True)):

@@ -31,12 +31,12 @@ from everbell.domain.rights.rights import (
 )
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import comes_from_later
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore, Store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights.users import User, limited_users
 
 
-def _chains_by_project(store: Store) -> Callable[[int], Chains]:
+def _chains_by_project(store: DefinitionStore) -> Callable[[int], Chains]:
     """Return a function that keeps each project's chains, so that no follower is read twice."""
     return cache(partial(Chains, store))
 
@@ -80,7 +80,7 @@ def _masked(job: Job) -> Job:
     return replace(job, definition=masked_definition(job.definition))
 
 
-async def require(store: Store, actor: Actor, jobs: Sequence[Job]) -> None:
+async def require(store: DefinitionStore, actor: Actor, jobs: Sequence[Job]) -> None:
     """Raise ForbiddenError unless the actor has the rights for these jobs and their chains."""
     if actor.rights == Rights.ANY_USER:
         return
@@ -113,7 +113,7 @@ async def record_escalations(services: Services, jobs: Sequence[Job]) -> None:
         await services.store.overwrite_meta(meta_keys.rights_raised(job.uuid), str(now_us))
 
 
-async def raised_us(store: Store, job: Job) -> int | None:
+async def raised_us(store: DefinitionStore, job: Job) -> int | None:
     """Return when some user last lost control of a job, because its rights rose; None = never."""
     stored = await store.read_current_meta(meta_keys.rights_raised(job.uuid))
     return int(stored) if stored else None

@@ -31,7 +31,7 @@ from everbell.domain.rights.creators import (
 )
 from everbell.domain.rights.key_expiry import expires_soon
 from everbell.domain.secrets.secrets import hash_secret
-from everbell.ports.store import Page, Store
+from everbell.ports.store import DefinitionStore, Page
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
@@ -159,7 +159,7 @@ async def require_separate_users(services: Services) -> None:
             raise ConflictError(message, hint=hint)
 
 
-async def with_exec(store: Store) -> list[str]:
+async def with_exec(store: DefinitionStore) -> list[str]:
     """Return the names of credentials of one project that may store commands."""
     return [
         key.name or key.api_key
@@ -168,7 +168,7 @@ async def with_exec(store: Store) -> list[str]:
     ]
 
 
-async def has_exec_without_admin(store: Store, now_us: int) -> bool:
+async def has_exec_without_admin(store: DefinitionStore, now_us: int) -> bool:
     """Return whether a valid key or a person may store commands without being an administrator."""
     for holder in [*await _every(store), *await _every(store, "person")]:
         has_expired = holder.expires_us is not None and holder.expires_us <= now_us
@@ -179,14 +179,14 @@ async def has_exec_without_admin(store: Store, now_us: int) -> bool:
     return False
 
 
-async def _every(store: Store, kind: CredentialKind = "key") -> list[Credential]:
+async def _every(store: DefinitionStore, kind: CredentialKind = "key") -> list[Credential]:
     # The port has no filter, because there are few credentials.
     _, total = await store.list_credentials(Page(limit=1), kind)
     keys, _ = await store.list_credentials(Page(limit=max(total, 1)), kind)
     return keys
 
 
-async def _visible(store: Store, actor: Actor) -> list[Credential]:
+async def _visible(store: DefinitionStore, actor: Actor) -> list[Credential]:
     return [key for key in await _every(store) if actor.project_id in {None, key.project_id}]
 
 
@@ -308,7 +308,7 @@ async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[C
     return visible[page.offset : page.offset + page.limit], len(visible)
 
 
-async def expiring(store: Store, actor: Actor, now_us: int) -> list[Credential]:
+async def expiring(store: DefinitionStore, actor: Actor, now_us: int) -> list[Credential]:
     """Return the keys that expire soon, the earliest first; only those that the actor may list."""
     if not actor.has("admin"):
         return []

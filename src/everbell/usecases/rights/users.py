@@ -15,7 +15,7 @@ from everbell.domain.records import SCOPES, Credential, Scope
 from everbell.domain.remembered import FOREVER_US, topic
 from everbell.domain.rights.access import ROLES, parse_rule
 from everbell.domain.rights.rights import has_scope, rights_of
-from everbell.ports.store import Page, Store
+from everbell.ports.store import DefinitionStore, Page
 
 
 class User(NamedTuple):
@@ -40,7 +40,7 @@ class User(NamedTuple):
         return any(has_scope(self.scopes, scope, bound=self.is_bound) for scope in scopes)
 
 
-async def remember(store: Store, credential: Credential) -> None:
+async def remember(store: DefinitionStore, credential: Credential) -> None:
     """Record permanently that a user has had a credential's scopes, if they are limited.
 
     Call this before a session begins, and before a credential loses scopes or is removed.
@@ -53,7 +53,9 @@ async def remember(store: Store, credential: Credential) -> None:
         )
 
 
-async def limited_users(store: Store, access: Sequence[str], project_id: int) -> list[User]:
+async def limited_users(
+    store: DefinitionStore, access: Sequence[str], project_id: int
+) -> list[User]:
     """Return the present and former users of a project who lack some rights.
 
     ``access`` are the access rules. A revoked key keeps its row, so it counts too.

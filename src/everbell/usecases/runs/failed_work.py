@@ -33,8 +33,8 @@ from everbell.domain.runs.keys import allowed_rights, is_later, retry_key
 from everbell.domain.runs.owed import EARLIER, SCHEDULED, OwedSlot, includes_slots
 from everbell.domain.runs.work import FailedCount, FailedWork, Obstacle, listing_of, obstacles
 from everbell.ports.observer import Change
-from everbell.ports.store import RunFilter, Store
-from everbell.ports.work import WorkFilter, WorkPosition
+from everbell.ports.store import DefinitionStore, RunFilter
+from everbell.ports.work import WorkFilter, WorkPosition, WorkStore
 from everbell.shapes.failed_work import ExpiredWorkOut, FailedCountOut
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health.job_health import CURRENT_S
@@ -303,7 +303,7 @@ async def scan(
 
 
 async def _page(
-    store: Store, where: WorkFilter, cursor: Cursor, limit: int, max_bytes: int | None = None
+    store: WorkStore, where: WorkFilter, cursor: Cursor, limit: int, max_bytes: int | None = None
 ) -> tuple[list[FailedWork], Cursor | None]:
     """Return a page of listed work, and the next cursor; None = there is no more listed work."""
     if cursor.slots_from is not None:
@@ -317,7 +317,7 @@ async def _page(
 
 
 async def _choose(
-    store: Store, actor: Actor, works: Sequence[FailedWork], include: Collection[str]
+    store: DefinitionStore, actor: Actor, works: Sequence[FailedWork], include: Collection[str]
 ) -> tuple[list[tuple[Job, FailedWork]], Counter[Obstacle]]:
     """Return the work to retry with its jobs, and count the rest by its first obstacle.
 
@@ -342,7 +342,7 @@ async def _choose(
 
 
 async def _with_old_input(
-    store: Store, actor: Actor, job: Job, works: Sequence[FailedWork]
+    store: DefinitionStore, actor: Actor, job: Job, works: Sequence[FailedWork]
 ) -> set[RunKey]:
     """Return the work whose input may be from a user who couldn't give it to the job today.
 

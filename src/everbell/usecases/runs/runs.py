@@ -41,7 +41,7 @@ from everbell.domain.runs.repair_advice import advise, repair_command
 from everbell.domain.runs.work import gave_way, is_done
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
-from everbell.ports.store import OutputChunk, RunFilter, Store
+from everbell.ports.store import OutputChunk, RunFilter, RunStore, Store
 from everbell.ports.work import WorkFilter
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import LOCAL, Actor, Services, missing, require_on
@@ -252,7 +252,7 @@ def _new_key(services: Services, job: Job) -> RunKey:
     return RunKey(services.clock.now_us(), job.id, short_id(services.entropy))
 
 
-async def _queue(services: Services, job: Job, new: NewRun, store: Store) -> Run:
+async def _queue(services: Services, job: Job, new: NewRun, store: RunStore) -> Run:
     """Queue a run. Raises ConflictError for a job that can't run."""
     if job.definition.on_each:
         raise ConflictError(

@@ -24,7 +24,7 @@ from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.owed import EarlierSlots, OwedSlot, SlotGroup, merged_groups
 from everbell.domain.runs.work import FailedWork, Obstacle
 from everbell.ports.observer import Change
-from everbell.ports.store import Store
+from everbell.ports.store import DefinitionStore, Store
 from everbell.ports.work import WorkFilter, WorkPosition
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services
@@ -174,7 +174,7 @@ def still_running_text(retries: Sequence[Run]) -> str:
     return f"the retries {ids}{more} are still running; `everbell run cancel` stops them"
 
 
-async def was_edited(store: Store, read_jobs: Iterable[Job]) -> bool:
+async def was_edited(store: DefinitionStore, read_jobs: Iterable[Job]) -> bool:
     """Return whether any of these jobs has another version by now."""
     versions = {job.id: job.version for job in read_jobs}
     return any(job.version != versions[job.id] for job in await store.get_jobs(list(versions)))

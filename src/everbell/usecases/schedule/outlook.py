@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from everbell.domain.job import Job
 from everbell.domain.records import Hold
 from everbell.domain.times import MINUTE_US
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from everbell.usecases.recent import Pause
@@ -112,7 +112,7 @@ async def outlook(
 
 
 async def job_pages(
-    store: Store, where: JobFilter, pause: Pause | None = None
+    store: DefinitionStore, where: JobFilter, pause: Pause | None = None
 ) -> AsyncIterator[Sequence[Job]]:
     """Yield the jobs that match in pages of limited size, with a ``pause`` between two pages.
 

@@ -23,7 +23,7 @@ from everbell.domain.errors import LimitError
 from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import followers
 from everbell.domain.runs.undone import UndoneSlots
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import WAIT_S, Pause
 from everbell.usecases.runs.owed.candidates import read_candidates
@@ -90,7 +90,7 @@ async def _count_projects(
 
 
 async def _possible_debtors(
-    store: Store, project_ids: tuple[int, ...] | None, pause: Pause
+    store: DefinitionStore, project_ids: tuple[int, ...] | None, pause: Pause
 ) -> AsyncIterator[list[Job]]:
     """Yield pages of the jobs that may owe each slot.
 
@@ -117,7 +117,7 @@ async def _possible_debtors(
         remaining = replace(remaining, after=last[0].id)
 
 
-async def _followers_of(store: Store, leaders: Sequence[Job]) -> list[Job]:
+async def _followers_of(store: DefinitionStore, leaders: Sequence[Job]) -> list[Job]:
     """Return the jobs that a success of these starts through ``then``."""
     found = []
     for leader in leaders:

@@ -15,6 +15,7 @@ from everbell.domain.job import Job
 from everbell.domain.run import RunKey
 from everbell.domain.runs.owed import EarlierSlots
 from everbell.domain.runs.work import never_ran
+from everbell.ports.bulk import BulkStore
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.context import Services
 from everbell.usecases.runs.owed.candidates import Candidate, first_candidates
@@ -78,7 +79,7 @@ async def count_earlier(
 
 
 async def _after_successes(
-    store: Store, starts_us: Mapping[int, int], to_us: int
+    store: BulkStore, starts_us: Mapping[int, int], to_us: int
 ) -> dict[int, int]:
     """Return the time after the last successful slot of each job that has one."""
     where = RunFilter(

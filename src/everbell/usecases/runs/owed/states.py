@@ -28,7 +28,7 @@ from everbell.domain.runs.work import (
     replacement_in_note,
 )
 from everbell.ports.store import RunFilter, Store
-from everbell.ports.work import SlotEnd
+from everbell.ports.work import SlotEnd, WorkStore
 from everbell.usecases.ledger.period_overlaps import without_covered
 from everbell.usecases.runs.owed.candidates import Candidate
 
@@ -85,7 +85,7 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Owed
     return await _without_repeated_leaders(store, slots)
 
 
-async def _without_repeated_leaders(store: Store, slots: list[OwedSlot]) -> list[OwedSlot]:
+async def _without_repeated_leaders(store: WorkStore, slots: list[OwedSlot]) -> list[OwedSlot]:
     """Leave out a follower whose leader is running the same slot again, and will restart it."""
     leaders = {
         slot.key: _slot_of(RunKey.parse(slot.run.parent)) for slot in slots if slot.run.parent
@@ -163,7 +163,7 @@ async def _is_needed(store: Store, slot: OwedSlot) -> bool:
     return any(other.need.slot_us == slot.key.slot_us for other in blocked)
 
 
-async def without_dismissed(store: Store, slots: Sequence[OwedSlot]) -> list[OwedSlot]:
+async def without_dismissed(store: WorkStore, slots: Sequence[OwedSlot]) -> list[OwedSlot]:
     """Return the slots that no user has given up with ``everbell failed dismiss``."""
     if not slots:
         return []
