@@ -20,6 +20,8 @@ from support.redis_server import RedisServer
 from support.requirements import PROGRAM_PATH
 from support.rqlite_cluster import RqliteCluster
 
+# pytest only shows the values of a failed assertion in files of tests, unless it is told of others.
+pytest.register_assert_rewrite("support.contracts")
 pytest_plugins = ["support.suites"]
 
 gc.set_threshold(50_000)  # with the default, the collector takes a tenth of the time
