@@ -13,7 +13,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.text import Text
 
-from support.browser import Demo, chromium
+from support.servers.browser import Demo, chromium
 
 IMAGES = Path(__file__).resolve().parents[1] / "docs/images"
 PAGES = {"overview": "", "jobs": "jobs", "job": "jobs/nightly-report", "new-job": "jobs/new"}

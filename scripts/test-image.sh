@@ -38,7 +38,7 @@ podman stop everbell-test >/dev/null 2>&1
 echo "the image works"
 
 sh scripts/unpack-programs.sh
-TEST_ENGINE=podman .venv/bin/python -m pytest -q --no-header tests/e2e/test_containers.py
+TEST_ENGINE=podman .venv/bin/python -m pytest -q --no-header tests/e2e/actions/test_containers.py
 # Debian's PostgreSQL stands in for the official image. Compose comes from the same release of Debian.
 cat >"$work/Containerfile" <<END
 FROM $base

@@ -12,9 +12,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support.container_engine import ContainerEngine
-from support.nodes import until
-from support.pages import ROOT, blocks, steps
+from support.manual.pages import ROOT, blocks, steps
+from support.processes.nodes import until
+from support.servers.container_engine import ContainerEngine
 
 GUIDE = ROOT / "docs/how-to/jobs-in-containers.md"
 

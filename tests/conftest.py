@@ -15,10 +15,10 @@ from everbell.stores.sqlite.connection import empty_database
 from everbell.telemetry.disk import RESERVE_NAME, Reserve
 from support.effort import EFFORT
 from support.offline import loopback_only
-from support.postgres_server import PostgresServer
-from support.redis_server import RedisServer
 from support.requirements import PROGRAM_PATH
-from support.rqlite_cluster import RqliteCluster
+from support.servers.postgres_server import PostgresServer
+from support.servers.redis_server import RedisServer
+from support.servers.rqlite_cluster import RqliteCluster
 
 # pytest only shows the values of a failed assertion in files of tests, unless it is told of others.
 pytest.register_assert_rewrite("support.contracts")

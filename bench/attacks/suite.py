@@ -34,7 +34,7 @@ from typing import Any
 
 from bench import RESULTS
 from bench.attacks.attackers import ATTACKS
-from support.free_ports import free_port
+from support.processes.free_ports import free_port
 from support.proof.record import now_us, read
 
 HERE = Path(__file__).parent

@@ -15,8 +15,8 @@ from typing import Any
 
 from bench.cluster.harness import at, fill, function, nodes, now_us, rows, server_cpu_s, settled
 from everbell.domain.job import US
-from support.aged import add_reminders
-from support.postgres_server import PostgresServer
+from support.databases.aged import add_reminders
+from support.servers.postgres_server import PostgresServer
 
 GIVE_UP_S = 60
 REMINDERS = 2000

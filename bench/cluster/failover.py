@@ -27,7 +27,7 @@ from bench.cluster.harness import (
 )
 from bench.shared.figures import percentile
 from everbell.domain.job import US
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 JOBS = 90
 """Jobs that are due each second, evenly spread; the killed node has a third of them."""

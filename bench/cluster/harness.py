@@ -24,7 +24,7 @@ from everbell.domain.job import US, Definition, Misfire, PythonAction, compile_s
 from everbell.domain.records import Project
 from everbell.ports.store import NewJob
 from everbell.stores.postgres import PostgresStore
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 HERE = Path(__file__).parent
 SETTINGS = ("shared_buffers=256MB", "max_wal_size=2GB")

@@ -32,9 +32,9 @@ from aiohttp import web
 from bench.shared.destinations import at, callback, destinations, sleep_until, slot_s
 from bench.shared.distance import DELAY_MS, DistantDatabase, distant
 from bench.shared.installation import Installation, installation
-from support.free_ports import free_port
-from support.postgres_server import PostgresServer
-from support.rqlite_cluster import RqliteCluster
+from support.processes.free_ports import free_port
+from support.servers.postgres_server import PostgresServer
+from support.servers.rqlite_cluster import RqliteCluster
 
 HEALTHY_EVERY_S = 2
 GIVE_UP_S = 300

@@ -32,10 +32,10 @@ from bench.shared.destinations import at, callback, destinations, sleep_until, s
 from bench.shared.distance import DELAY_MS, distant
 from bench.shared.figures import percentile
 from bench.shared.installation import BATCH, rare_jobs
-from support.agents import AgentProcess, as_admin
-from support.free_ports import free_port
-from support.nodes import NodeProcess
-from support.postgres_server import PostgresServer
+from support.processes.agents import AgentProcess, as_admin
+from support.processes.free_ports import free_port
+from support.processes.nodes import NodeProcess
+from support.servers.postgres_server import PostgresServer
 
 PERIOD_S = 15
 SAMPLES = 5

@@ -33,7 +33,7 @@ from bench.cluster.harness import (
 )
 from bench.shared.figures import percentile
 from everbell.domain.job import US, CommandAction, Definition
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 BUSY = 100
 OUTAGE_S = 5

@@ -34,8 +34,8 @@ from bench.cluster.harness import SETTINGS, alike
 from bench.cluster.rehearsal import rehearse
 from bench.cluster.steady import idle, precision, stored
 from bench.shared.distance import distant
-from support.postgres_server import PostgresServer
-from support.redis_server import RedisServer
+from support.servers.postgres_server import PostgresServer
+from support.servers.redis_server import RedisServer
 
 HERE = Path(__file__).parent
 PEERS = ROOT / ".venv" / "peers" / "bin" / "python"

@@ -17,8 +17,8 @@ from pathlib import Path
 import psutil
 import psycopg
 
-from support.postgres_server import PostgresServer
-from support.web_servers import WebServer
+from support.processes.web_servers import WebServer
+from support.servers.postgres_server import PostgresServer
 
 PRELOADED_WORKERS = 8
 WORKERS = 12

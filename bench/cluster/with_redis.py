@@ -12,8 +12,8 @@ from statistics import median
 from bench.cluster.burst import burst
 from bench.cluster.harness import SETTINGS
 from bench.cluster.steady import lateness
-from support.postgres_server import PostgresServer
-from support.redis_server import RedisServer
+from support.servers.postgres_server import PostgresServer
+from support.servers.redis_server import RedisServer
 
 SHAPES = {
     "equal": [["scheduler", "worker"]] * 3,

@@ -21,8 +21,8 @@ from pathlib import Path
 
 from bench.compare import counted_node
 from bench.compare.versions import Version, copy_base, copy_ours
-from support.free_ports import free_port
-from support.nodes import until
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
 
 EVERBELL = ("-m", "everbell")
 SLOTS = """

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from bench import ROOT
 from bench.compare.versions import Version, copy_base, copy_ours
-from support.certificates import make_certificates
+from support.servers.certificates import make_certificates
 
 TITLES = {
     "burst": "10,000 async jobs due at once",

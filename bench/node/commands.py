@@ -23,7 +23,7 @@ from typing import Any
 import psutil
 
 from bench.shared.default_alert import alert_command
-from support.nodes import NodeProcess
+from support.processes.nodes import NodeProcess
 
 PERIOD_S = 5
 SCHEDULE = f"*/{PERIOD_S} * * * * * *"

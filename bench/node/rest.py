@@ -17,7 +17,7 @@ from typing import NamedTuple
 import psutil
 
 from bench.shared.figures import own_cpu_s
-from support.free_ports import free_port
+from support.processes.free_ports import free_port
 
 SETTLE_S = 15
 

@@ -19,7 +19,7 @@ from aiohttp import web
 
 from bench.shared.destinations import callback
 from bench.shared.installation import Installation, cpu_s
-from support.free_ports import free_port
+from support.processes.free_ports import free_port
 
 QUIET_S = 15
 REFUSES_S = 30

@@ -11,8 +11,8 @@ from typing import Any
 
 from bench.shared.destinations import callback
 from bench.shared.installation import Installation
-from support.free_ports import free_port
-from support.web_servers import rows
+from support.processes.free_ports import free_port
+from support.processes.web_servers import rows
 
 CALLS = 300
 RETRY = {"max": 6, "delay": 3, "multiplier": 1}

@@ -17,7 +17,7 @@ from bench.outage.backlog import copy_runs
 from bench.shared.default_alert import alert_job
 from bench.shared.destinations import at, callback, destinations, sleep_until, slot_s
 from bench.shared.installation import Installation
-from support.certificates import make_certificates
+from support.servers.certificates import make_certificates
 
 CUSTOMERS = 100
 HANGING = 30

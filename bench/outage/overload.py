@@ -22,7 +22,7 @@ from bench.shared import steady_callbacks
 from bench.shared.default_alert import alert_command
 from bench.shared.distance import distant
 from bench.shared.installation import installation
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 LOADS = (0.7, 2.0, 5.0)
 POLICIES = ("skip", "latest")

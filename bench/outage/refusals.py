@@ -26,9 +26,9 @@ from bench.shared.default_alert import alert_job
 from bench.shared.destinations import callback, destinations, sleep_until, slot_s
 from bench.shared.distance import distant
 from bench.shared.installation import Installation, installation
-from support.free_ports import free_port
-from support.postgres_server import PostgresServer
-from support.rate_limits import AtATime, Bucket, Window
+from support.processes.free_ports import free_port
+from support.servers.postgres_server import PostgresServer
+from support.virtual.rate_limits import AtATime, Bucket, Window
 
 CALLS = 40
 RATE = 2

@@ -27,7 +27,7 @@ from bench.outage import backlog, machines, neighbours, overload, refusals
 from bench.shared.default_alert import alert_command
 from bench.shared.distance import distant
 from bench.shared.installation import Installation, installation
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 PARTS = (
     "normal",

@@ -18,7 +18,7 @@ from typing import Any
 
 from bench.rqlite.nodes import callbacks, failover
 from bench.shared.store_cycles import cycles, fill, through_the_store
-from support.rqlite_cluster import RqliteCluster
+from support.servers.rqlite_cluster import RqliteCluster
 
 
 async def through_rqlite(cluster: RqliteCluster, batch: int, rounds: int) -> tuple[float, float]:

@@ -21,7 +21,7 @@ from typing import Any
 import psutil
 
 from bench.shared.figures import own_cpu_s
-from support.free_ports import free_port
+from support.processes.free_ports import free_port
 
 PROGRAM = (sys.executable, "-m", "everbell")
 BATCH = 1000

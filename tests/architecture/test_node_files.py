@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from support.clone import ROOT, tracked_files
+from support.machines.clone import ROOT, tracked_files
 
 SCRIPT = runpy.run_path(str(ROOT / "scripts/node_files.py"))
 node_files = SCRIPT["node_files"]

@@ -10,8 +10,8 @@ from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
 from support.memory_store import MemoryStore
-from support.postgres_server import PostgresServer
-from support.rqlite_cluster import RqliteCluster, statistics_script
+from support.servers.postgres_server import PostgresServer
+from support.servers.rqlite_cluster import RqliteCluster, statistics_script
 
 # The whole suite on three nodes takes a minute of CPU time, so only `make test-deep` runs that.
 # It also runs all tests with statistics; `test_rqlite_statistics` has a few for every run.

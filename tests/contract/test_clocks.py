@@ -9,9 +9,9 @@ from pathlib import Path
 
 import asyncpg
 
-from support.certificates import make_certificates
-from support.postgres_server import PostgresServer
-from support.redis_server import RedisServer
+from support.servers.certificates import make_certificates
+from support.servers.postgres_server import PostgresServer
+from support.servers.redis_server import RedisServer
 
 NEAR_S = 3600
 DAY_S = 86_400

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from support.free_ports import free_port
-from support.pages import HIDDEN, PAGES, ROOT, Shell, blocks, check, steps
-from support.readme import README
+from support.manual.pages import HIDDEN, PAGES, ROOT, Shell, blocks, check, steps
+from support.manual.readme import README
+from support.processes.free_ports import free_port
 from support.requirements import require
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]

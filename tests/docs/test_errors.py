@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from everbell.serving.problems import TITLES
-from support.pages import ROOT
+from support.manual.pages import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "errors.md").read_text()
 SOURCES = list((ROOT / "src").rglob("*.py"))

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from support.free_ports import free_port
-from support.nodes import PATIENT_SERVERS, until
+from support.processes.free_ports import free_port
+from support.processes.nodes import PATIENT_SERVERS, until
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 

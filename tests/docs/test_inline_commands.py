@@ -8,7 +8,7 @@ import click
 import pytest
 
 from everbell.cli.main import cli
-from support.pages import FENCE, PAGES, ROOT
+from support.manual.pages import FENCE, PAGES, ROOT
 
 SOURCE = ROOT / "src" / "everbell"
 FILLED = "X"

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from support.pages import PAGES, ROOT, Shell, blocks, check, steps
-from support.postgres_server import PostgresServer
-from support.redis_server import RedisServer
+from support.manual.pages import PAGES, ROOT, Shell, blocks, check, steps
+from support.servers.postgres_server import PostgresServer
+from support.servers.redis_server import RedisServer
 
 pytestmark = [
     pytest.mark.e2e,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 
-from support.pages import ROOT
+from support.manual.pages import ROOT
 
 PAGE = (ROOT / "docs" / "promises.md").read_text()
 NAMED = re.compile(r"^- `([\w/.-]+\.py)::(\w+)`$", re.MULTILINE)

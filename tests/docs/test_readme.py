@@ -8,10 +8,15 @@ from contextlib import closing
 
 import pytest
 
-from support.clone import copy_tracked_files, git, offline_pip_variables, write_dependency_wheels
+from support.machines.clone import (
+    copy_tracked_files,
+    git,
+    offline_pip_variables,
+    write_dependency_wheels,
+)
+from support.manual.pages import HOME, Shell, check
+from support.manual.readme import CLUSTER, FIRST_JOB, PYTHON_JOBS, REPLACE_CRON, examples
 from support.offline.loopback_only import python_path
-from support.pages import HOME, Shell, check
-from support.readme import CLUSTER, FIRST_JOB, PYTHON_JOBS, REPLACE_CRON, examples
 
 # One worker runs all of them, so that the package is installed once.
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300), pytest.mark.xdist_group("readme")]

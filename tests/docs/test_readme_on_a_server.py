@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from support import real_cron
-from support.booted_machine import SUPPORT, booted
-from support.clone import (
+from support.machines import real_cron
+from support.machines.booted_machine import SUPPORT, booted
+from support.machines.clone import (
     SITE_PACKAGES,
     copy_tracked_files,
     offline_pip_variables,
     write_dependency_wheels,
 )
-from support.free_ports import free_port
-from support.pages import PORTS, replace_ports
-from support.readme import CLUSTER, PYTHON_JOBS, REPLACE_CRON, examples
+from support.manual.pages import PORTS, replace_ports
+from support.manual.readme import CLUSTER, PYTHON_JOBS, REPLACE_CRON, examples
+from support.processes.free_ports import free_port
 
 pytestmark = [
     pytest.mark.e2e,

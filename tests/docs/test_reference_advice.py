@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from support.pages import ROOT, Shell
+from support.manual.pages import ROOT, Shell
 
 pytestmark = pytest.mark.system
 

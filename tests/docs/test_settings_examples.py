@@ -10,8 +10,8 @@ from everbell.config.fields import all_fields
 from everbell.config.loader import load_settings
 from everbell.config.template import config_text, short_config_text, write_database
 from everbell.domain.errors import ConfigError
-from support.cli import everbell
-from support.pages import PAGES, ROOT, blocks
+from support.callers.cli import everbell
+from support.manual.pages import PAGES, ROOT, blocks
 
 EXAMPLES = {
     f"{page.relative_to(ROOT)}:{block.line}": block.text

@@ -21,7 +21,7 @@ import pytest
 from everbell.config.fields import all_fields
 from everbell.config.schema import Settings
 from everbell.domain.job import Action
-from support.pages import PAGES, ROOT, Shell, blocks, steps
+from support.manual.pages import PAGES, ROOT, Shell, blocks, steps
 
 CALLBACKS = ROOT / "docs" / "how-to" / "callbacks.md"
 SECRET = b"a secret of thirty-two bytes, ok"

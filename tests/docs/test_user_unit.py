@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from support.booted_machine import PROGRAM, booted
-from support.free_ports import free_port
-from support.nodes import until
-from support.pages import ROOT, blocks, steps
+from support.machines.booted_machine import PROGRAM, booted
+from support.manual.pages import ROOT, blocks, steps
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
 
 pytestmark = [
     pytest.mark.e2e,

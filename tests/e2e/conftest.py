@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from support import nodes
-from support.browser import chromium
-from support.postgres_server import PostgresServer
+from support.processes import nodes
 from support.proof.cluster import Proof
+from support.servers.browser import chromium
+from support.servers.postgres_server import PostgresServer
 
 
 @pytest.fixture

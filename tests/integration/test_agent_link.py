@@ -7,7 +7,7 @@ import pytest
 
 from everbell.domain.errors import ConfigError, StoreUnavailable
 from everbell.remote.agent_link import HttpLink, check_url
-from support.free_ports import free_port
+from support.processes.free_ports import free_port
 
 DEEP = b'{"other": ' + b"[" * 50_000 + b"]" * 50_000 + b"}"
 

@@ -13,7 +13,7 @@ from everbell.config.schema import Bus, Server, ServerTls, Settings
 from everbell.domain.errors import ConfigError
 from everbell.serving.server import listen
 from everbell.serving.tls import certificate_of
-from support.certificates import make_certificates
+from support.servers.certificates import make_certificates
 
 
 class Lines:

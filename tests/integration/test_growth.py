@@ -5,7 +5,7 @@ import asyncio
 import psycopg
 import pytest
 
-from support.idle_costs import Amounts, copy_to_postgres, observe, rows_read
+from support.costs.idle_costs import Amounts, copy_to_postgres, observe, rows_read
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from everbell.shapes.job import to_draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
-from support.free_ports import free_port
+from support.processes.free_ports import free_port
 
 MARK = "the-input"
 INPUTS = {"data": MARK, "args": (MARK,), "kwargs": {"key": MARK}, "env": {"GIVEN": MARK}}

@@ -13,10 +13,10 @@ from everbell.ports.store import JobFilter, Page
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.jobs import job_status
 from everbell.usecases.offload import InPlace
-from support import aged
 from support.contracts.making import NOW
-from support.metered import MeteredPostgres, MeteredSqlite
-from support.postgres_server import PostgresServer
+from support.costs.metered import MeteredPostgres, MeteredSqlite
+from support.databases import aged
+from support.servers.postgres_server import PostgresServer
 
 pytestmark = pytest.mark.system
 

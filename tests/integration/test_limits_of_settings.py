@@ -24,7 +24,7 @@ from everbell.ports.store import RunFilter
 from everbell.stores.postgres.queries import cluster
 from everbell.usecases.context import Services
 from everbell.usecases.runs import runs
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.contracts.making import new_job, project
 
 NUMERIC = {name: field for name, field in all_fields().items() if field.base in {int, float}}

@@ -13,7 +13,7 @@ import pytest
 
 from everbell.config.schema import Smtp
 from everbell.executors.notify.mail import compose, send
-from support.certificates import make_certificates
+from support.servers.certificates import make_certificates
 
 LOGIN = base64.b64encode(b"\0everbell\0secret").decode()
 ANSWERS = {"EHLO": "250-test\r\n250-STARTTLS\r\n250 AUTH PLAIN", "AUTH": "235 ok", "DATA": "354 go"}

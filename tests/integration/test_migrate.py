@@ -26,10 +26,10 @@ from everbell.stores.sqlite.backup import back_up
 from everbell.stores.sqlite.checkup import check_up
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource, inspect
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
-from support import program
 from support.contracts import making
 from support.contracts.making import NOW, SEC
-from support.moving import fill, moved, store_contents, usable
+from support.databases.moving import fill, moved, store_contents, usable
+from support.processes import program
 
 pytestmark = pytest.mark.timeout(120)
 DAY = 86_400 * SEC

@@ -16,11 +16,11 @@ from everbell.stores.rqlite import Client
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.database.migration import move
-from support.cli import everbell
+from support.callers.cli import everbell
 from support.contracts import making
 from support.contracts.making import NOW
-from support.moving import DAY, PAGE, fill, nothing, store_contents
-from support.rqlite_cluster import RqliteCluster
+from support.databases.moving import DAY, PAGE, fill, nothing, store_contents
+from support.servers.rqlite_cluster import RqliteCluster
 
 pytestmark = [pytest.mark.timeout(180)]
 FIRST = "sqlite:///everbell.db"

@@ -15,10 +15,10 @@ from everbell.domain.errors import (
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
-from support import program
 from support.contracts import making
 from support.contracts.making import NOW, SEC
-from support.moving import fill, moved, usable
+from support.databases.moving import fill, moved, usable
+from support.processes import program
 
 pytestmark = pytest.mark.timeout(120)
 DAY = 86_400 * SEC

@@ -12,9 +12,9 @@ from everbell.bootstrap.node_api import create_api
 from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
 from everbell.web.app import ROUTES
-from support.asgi import AsgiClient
-from support.rqlite_cluster import RqliteCluster, open_store
-from support.visitor import Visitor
+from support.callers.asgi import AsgiClient
+from support.callers.visitor import Visitor
+from support.servers.rqlite_cluster import RqliteCluster, open_store
 
 pytestmark = [pytest.mark.requires("rqlite"), pytest.mark.timeout(300)]
 

@@ -8,7 +8,7 @@ import pytest
 from everbell.domain.job import US
 from everbell.stores.postgres import PostgresStore
 from everbell.telemetry.clock import SystemClock
-from support import cli
+from support.callers import cli
 from support.contracts import making
 
 pytestmark = pytest.mark.timeout(120)

@@ -12,9 +12,9 @@ import asyncpg
 import pytest
 
 from everbell.stores.postgres import PostgresStore
-from support.cli import everbell
-from support.free_ports import free_port
-from support.postgres_server import PostgresServer
+from support.callers.cli import everbell
+from support.processes.free_ports import free_port
+from support.servers.postgres_server import PostgresServer
 
 pytestmark = [pytest.mark.timeout(120), pytest.mark.requires("postgres")]
 

@@ -8,8 +8,8 @@ import pytest
 from everbell import Everbell
 from everbell.config import published_key
 from everbell.config.secrets import Secrets, create_secrets
-from support.cli import everbell
-from support.clone import ROOT, git
+from support.callers.cli import everbell
+from support.machines.clone import ROOT, git
 
 KEY = "a stand-in for the published key"
 WARNING = "the secret key is public"

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from support.cli import everbell
-from support.rqlite_cluster import RqliteCluster
+from support.callers.cli import everbell
+from support.servers.rqlite_cluster import RqliteCluster
 
 pytestmark = [pytest.mark.requires("rqlite"), pytest.mark.timeout(120)]
 

@@ -9,9 +9,9 @@ from contextlib import closing
 
 import pytest
 
-from support.cli import everbell
-from support.postgres_server import programs
-from support.rqlite_cluster import RqliteCluster
+from support.callers.cli import everbell
+from support.servers.postgres_server import programs
+from support.servers.rqlite_cluster import RqliteCluster
 
 pytestmark = [pytest.mark.timeout(240)]
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from everbell.config.agent_file import FILE_NAME, AgentFile, write_agent_file
-from support import program
-from support.clone import git
+from support.machines.clone import git
+from support.processes import program
 
 pytestmark = pytest.mark.e2e
 

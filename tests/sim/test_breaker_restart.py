@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.receivers import SICK, call, with_receivers
+from support.virtual.receivers import SICK, call, with_receivers
 
 FAILURES = 3
 BREAKER = {"callbacks.breaker_failures": FAILURES}

@@ -13,10 +13,10 @@ from everbell.domain.run import Outcome
 from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from support.alert_receivers import MAIL, A, Receivers
 from support.effort import EFFORT
-from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.virtual.alert_receivers import MAIL, A, Receivers
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, FAILED, run_on_small_cluster
 
 NO_RESPONSE = Outcome(state="failed", error="connection refused")
 SEEDS = range(2 * EFFORT)

@@ -18,7 +18,7 @@ from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
 from everbell.web.shared.rows import run_row
 from support.contracts.making import claimed, node
-from support.receivers import HEALTHY, SICK, THREAD, call, with_receivers
+from support.virtual.receivers import HEALTHY, SICK, THREAD, call, with_receivers
 
 SLOT = "@at 2027-01-15T08:00:06Z"
 HANGS = call(SICK, "hangs")

@@ -9,8 +9,8 @@ from everbell.core.attempts.functions import describe
 from everbell.domain.job import NotifyAction
 from everbell.testing.kit import freeze
 from support.eventually import eventually
-from support.free_ports import free_port
-from support.receivers import HEALTHY, THREAD, call, with_receivers
+from support.processes.free_ports import free_port
+from support.virtual.receivers import HEALTHY, THREAD, call, with_receivers
 
 
 async def add_entry(world, app):

@@ -9,7 +9,7 @@ from everbell.ports.store import JobFilter, Page
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import job_pages
 from support.sim.agent_site import with_agent
-from support.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
 
 
 async def start_long_run(small):

@@ -18,14 +18,14 @@ from everbell.executors.queue import QueueExecutor
 from everbell.testing.virtual import SimClock
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import doctor, status
-from support import memory_queue
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.life.checker.record import Record
 from support.life.observer import noting_store
 from support.life.plan import YEAR_2027
 from support.life.targets import ALERT_URL
 from support.life.world import Agent, Loop, Node, World
-from support.scenarios import as_test
+from support.virtual import memory_queue
+from support.virtual.scenarios import as_test
 
 pytestmark = pytest.mark.slow
 

@@ -25,7 +25,7 @@ from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, R
 from everbell.usecases import holds, secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects, signing
-from support.receivers import HEALTHY, call, with_receivers
+from support.virtual.receivers import HEALTHY, call, with_receivers
 
 
 async def add_alert(world, name, path, project=None, **fields):

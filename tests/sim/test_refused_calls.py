@@ -10,10 +10,10 @@ from everbell.domain.runs.retry_pacing import PATIENCE_S, URLS_MAX, RetryPacer
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import limits, projects
 from everbell.usecases.runs import runs
-from support.engine_bench import make_run
 from support.eventually import eventually
-from support.rate_limits import AtATime, Bucket, Window
-from support.receivers import HEALTHY, SICK, call, with_receivers
+from support.virtual.engine_bench import make_run
+from support.virtual.rate_limits import AtATime, Bucket, Window
+from support.virtual.receivers import HEALTHY, SICK, call, with_receivers
 
 CALLS = 40
 

@@ -4,7 +4,7 @@ import pytest
 
 from everbell.core.pipelines.chains import read_parent
 from everbell.domain.job import Expect
-from support.receivers import SICK, call, with_receivers
+from support.virtual.receivers import SICK, call, with_receivers
 
 
 async def resent_run(world, *, batch=False, **fields):

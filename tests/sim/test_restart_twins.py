@@ -20,8 +20,8 @@ from everbell.usecases.health import status
 from everbell.usecases.ledger import explain_run
 from everbell.usecases.projects import limits
 from support.effort import EFFORT
-from support.engine_bench import BASE_US, passes
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.virtual.engine_bench import BASE_US, passes
+from support.virtual.small_cluster import DONE, FAILED, run_on_small_cluster
 
 POLICIES = ("skip", "queue", "replace", "allow")
 SEEDS = range(2 * EFFORT)

@@ -18,10 +18,10 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import explain_run, verify
 from everbell.usecases.ledger.run_lists import explained_runs
 from everbell.usecases.runs import stopping
-from support.engine_bench import passes
 from support.eventually import eventually
-from support.receivers import SICK, call, with_receivers
-from support.small_cluster import DONE, FAILED, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.receivers import SICK, call, with_receivers
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 LATER = Retry(max=1, delay_s=900, jitter=0)
 

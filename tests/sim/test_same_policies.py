@@ -20,8 +20,8 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
-from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 SOON = "@at 2027-01-15T08:00:05Z"
 

@@ -11,8 +11,8 @@ from everbell.domain.runs.shared_rates import Senders, SharedRate
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects
 from support.eventually import eventually
-from support.rate_limits import Bucket
-from support.receivers import BASE_US, HEALTHY, SICK, call, with_receivers
+from support.virtual.rate_limits import Bucket
+from support.virtual.receivers import BASE_US, HEALTHY, SICK, call, with_receivers
 
 CALLS = 40
 

@@ -15,9 +15,9 @@ from everbell.ports.store import NewJob
 from everbell.testing.virtual import VirtualLoop
 from support.contracts.making import project
 from support.memory_store import MemoryStore
-from support.scenarios import as_test
 from support.sim.cluster import Cluster
 from support.sim.history import Start
+from support.virtual.scenarios import as_test
 
 BASE_US = 1_790_000_000 * US
 JOBS = 60

@@ -19,9 +19,9 @@ from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import doctor, status
 from everbell.usecases.offload import InPlace
-from support.engine_bench import BASE_US
 from support.memory_store import MemoryStore
 from support.sim.agent_site import with_agent
+from support.virtual.engine_bench import BASE_US
 
 TASKS_OF_A_NODE = {
     "copies of jobs",

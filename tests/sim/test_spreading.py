@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.ports.store import RunFilter
 from support.effort import deep_except
-from support.small_cluster import DONE, run_on_small_cluster
+from support.virtual.small_cluster import DONE, run_on_small_cluster
 
 NODES = 3
 JOBS = 30

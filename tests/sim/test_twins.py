@@ -19,8 +19,8 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
-from support.engine_bench import BASE_US, passes
-from support.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.virtual.engine_bench import BASE_US, passes
+from support.virtual.small_cluster import DONE, FAILED, run_on_small_cluster
 
 DIFFERENCES = {
     # what happens | a one-time job | a run with `at`

@@ -15,7 +15,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import runs
 from support.contracts.making import new_run
-from support.receivers import HEALTHY, SICK, THREAD, call, with_receivers
+from support.virtual.receivers import HEALTHY, SICK, THREAD, call, with_receivers
 
 
 @pytest.mark.parametrize(

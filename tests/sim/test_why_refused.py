@@ -9,8 +9,8 @@ from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why, why_run
-from support.engine_bench import passes
-from support.small_cluster import FAILED, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import FAILED, on_small_cluster
 
 
 async def call_once(small, status, retries):

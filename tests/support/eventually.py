@@ -1,4 +1,4 @@
-"""Waits for a condition on an event loop. Tests without a loop use ``support.nodes.until``."""
+"""Waits for a condition on an event loop. Without a loop, use ``processes.nodes.until``."""
 
 import asyncio
 import inspect

@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from everbell.executors.python import after_exit
-from support.nodes import until
+from support.processes.nodes import until
 
 pytestmark = pytest.mark.slow
 SHELL_COUNT = 20

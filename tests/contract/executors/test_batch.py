@@ -15,7 +15,7 @@ from everbell.domain.run import RunKey
 from everbell.executors.http.batch import BATCH_KEEP
 from everbell.executors.http.executor import HttpExecutor
 from everbell.telemetry.clock import SystemClock
-from support.executor_contract import SECRET, SLOT_US, ListSink, assignment
+from support.contracts.executor_contract import SECRET, SLOT_US, ListSink, assignment
 
 
 @contextlib.asynccontextmanager

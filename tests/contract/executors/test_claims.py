@@ -13,9 +13,9 @@ from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.queue import QueueExecutor
 from everbell.ports.executor import LeaseInDoubt
 from everbell.telemetry.clock import SystemClock
+from support.contracts.executor_contract import Claim, ListSink, assignment, leased
 from support.eventually import eventually
-from support.executor_contract import Claim, ListSink, assignment, leased
-from support.queue_rigs import RedisRig
+from support.virtual.queue_rigs import RedisRig
 
 
 @pytest.fixture

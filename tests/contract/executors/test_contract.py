@@ -6,7 +6,7 @@ import pytest
 from everbell.config.schema import Callbacks
 from everbell.domain.job import CommandAction, HttpAction, ScriptAction
 from everbell.executors.http.executor import HttpExecutor
-from support.executor_contract import ExecutorContract
+from support.contracts.executor_contract import ExecutorContract
 
 PRINT = 'echo "$EVERBELL_RUN_ID $EVERBELL_SLOT $EVERBELL_ATTEMPT $EVERBELL_TOKEN"'
 HANG = "echo ready; exec sleep 60"

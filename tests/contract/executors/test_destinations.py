@@ -15,8 +15,8 @@ from everbell.domain.runs.shared_rates import Senders
 from everbell.engine.running.admission import new_admission
 from everbell.executors.http.executor import HttpExecutor
 from everbell.telemetry.clock import SystemClock
-from support.executor_contract import ListSink, assignment
-from support.free_ports import free_port
+from support.contracts.executor_contract import ListSink, assignment
+from support.processes.free_ports import free_port
 
 
 class HandClock(SystemClock):

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import HttpAction, Method
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 
 BODIES = {"rows": [b"row " * 25_000] * 30, "dots": [b"."] * 30_000}
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"

@@ -17,7 +17,7 @@ from everbell.domain.errors import ConfigError, RefusedError, ValidationError
 from everbell.domain.job import HttpAction
 from everbell.executors.http.connections import INTERIM_MAX
 from everbell.executors.http.executor import BODY_LIMIT, HttpExecutor
-from support.executor_contract import SECRET, ListSink, assignment
+from support.contracts.executor_contract import SECRET, ListSink, assignment
 
 ONLY_THE_SERVER = Callbacks(private_addresses="deny", allow=("127.0.0.1/32",))
 

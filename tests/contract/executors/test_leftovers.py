@@ -24,7 +24,7 @@ from everbell.executors.launcher import connection
 from everbell.executors.process.commands import CommandExecutor
 from everbell.executors.registry import build_executors
 from everbell.telemetry.clock import SystemClock
-from support.executor_contract import ListSink, assignment, settled
+from support.contracts.executor_contract import ListSink, assignment, settled
 from support.offline.loopback_only import python_path
 
 RUNNING_SHELL_TEXT = {
@@ -34,7 +34,7 @@ RUNNING_SHELL_TEXT = {
         function="subprocess:check_call", args=(["sh", "-c", text],), mode="subprocess"
     ),
 }
-# The processes in a container belong to its engine; tests/e2e/test_containers.py ends them.
+# The processes in a container belong to its engine; tests/e2e/actions/test_containers.py ends them.
 LAUNCHED = [kind for kind in KINDS if kind.needs_worker and kind.name != "container"]
 STEPS = [(kind.name, "action") for kind in LAUNCHED]
 STEPS += [(kind.name, "check") for kind in LAUNCHED if kind.can_check]

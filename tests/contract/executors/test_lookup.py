@@ -15,8 +15,8 @@ import pytest
 from everbell.config.schema import Execution
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors.process.commands import CommandExecutor
+from support.contracts.executor_contract import ListSink, assignment
 from support.effort import EFFORT
-from support.executor_contract import ListSink, assignment
 
 pytestmark = pytest.mark.system  # they check more as root
 
@@ -43,7 +43,7 @@ from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors.process.commands import CommandExecutor
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 
 async def main():
     executor = CommandExecutor(Execution())

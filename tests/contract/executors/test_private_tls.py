@@ -19,9 +19,9 @@ from everbell.domain.jobs.kinds import action_problems
 from everbell.domain.secrets.references import escaped, fill
 from everbell.executors.http import tls as contexts
 from everbell.executors.http.executor import HttpExecutor
-from support.certificates import make_certificates
-from support.executor_contract import ListSink, assignment
-from support.free_ports import free_port
+from support.contracts.executor_contract import ListSink, assignment
+from support.processes.free_ports import free_port
+from support.servers.certificates import make_certificates
 
 REFERENCES = Tls(ca="${secret.CA}", client="${secret.PEM}")
 

@@ -20,7 +20,7 @@ from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors.launcher import connection
 from everbell.executors.process import running as process
 from everbell.executors.process.commands import CommandExecutor
-from support.executor_contract import ListSink, assignment, leased, settled
+from support.contracts.executor_contract import ListSink, assignment, leased, settled
 from support.offline.loopback_only import python_path
 
 AS_ON_MACOS = """
@@ -162,7 +162,7 @@ from everbell.config.schema import Execution
 from everbell.domain.job import ScriptAction
 from everbell.executors.process.commands import CommandExecutor
 from everbell.executors.launcher import connection
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 connection.PROGRAM = sys.argv[2]
 work = assignment(ScriptAction(text=sys.argv[1], interpreter="bash"), timeout_s=900)
 asyncio.run(CommandExecutor(Execution()).run(work, asyncio.Event(), ListSink()))

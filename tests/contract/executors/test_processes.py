@@ -11,7 +11,7 @@ from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors.process.commands import CommandExecutor
-from support.executor_contract import ListSink, assignment, settled
+from support.contracts.executor_contract import ListSink, assignment, settled
 
 STUBBORN = """
 trap '' TERM

@@ -23,11 +23,11 @@ from everbell.domain.errors import ConfigError, RefusedError
 from everbell.domain.job import HttpAction
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.http.proxy import proxy_for
-from support.certificates import make_certificates
+from support.contracts.executor_contract import ListSink, assignment
 from support.eventually import eventually
-from support.executor_contract import ListSink, assignment
-from support.free_ports import free_port
-from support.nodes import until
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
+from support.servers.certificates import make_certificates
 
 
 @pytest.fixture(scope="module")

@@ -19,7 +19,7 @@ from everbell.domain.errors import ValidationError
 from everbell.domain.job import PythonAction
 from everbell.executors.python.executor import PythonExecutor
 from everbell.ports.executor import LeaseInDoubt
-from support.executor_contract import (
+from support.contracts.executor_contract import (
     Claim,
     ExecutorContract,
     ListSink,

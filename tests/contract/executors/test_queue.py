@@ -13,9 +13,9 @@ from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import QueueAction
 from everbell.executors.queue import QueueExecutor
 from everbell.telemetry.clock import SystemClock
+from support.contracts.executor_contract import ExecutorContract, ListSink, assignment
 from support.eventually import eventually
-from support.executor_contract import ExecutorContract, ListSink, assignment
-from support.queue_rigs import RedisRig
+from support.virtual.queue_rigs import RedisRig
 
 DRIVERS = ("good", "bad", "ready", "docker", "docker-arm64")
 

@@ -9,9 +9,9 @@ import subprocess
 import pytest
 
 from everbell.domain.job import HttpAction
-from support.executor_contract import ListSink, assignment
-from support.free_ports import free_port
-from support.nodes import until
+from support.contracts.executor_contract import ListSink, assignment
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
 from support.requirements import PROGRAM_PATH
 
 CALLS = 100

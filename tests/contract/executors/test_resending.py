@@ -10,7 +10,7 @@ from everbell.config.schema import Callbacks
 from everbell.domain.job import US, HttpAction
 from everbell.executors.http.executor import HttpExecutor
 from everbell.ports.executor import LeaseInDoubt
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 
 
 class Receiver:

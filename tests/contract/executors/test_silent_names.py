@@ -10,7 +10,7 @@ import pytest
 from everbell.config.schema import Callbacks
 from everbell.domain.job import HttpAction
 from everbell.executors.http.executor import HttpExecutor
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 
 
 class NameServer:

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from everbell.domain.job import CommandAction
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 
 MIB = 1 << 20
 PYTHON = f"{sys.executable} -I -S -c"

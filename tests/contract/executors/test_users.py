@@ -17,7 +17,7 @@ from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors.process import environment, users
 from everbell.executors.process.commands import CommandExecutor
 from everbell.executors.process.empty_directories import HINT
-from support.executor_contract import ListSink, assignment, settled
+from support.contracts.executor_contract import ListSink, assignment, settled
 
 pytestmark = pytest.mark.system  # they check more as root
 

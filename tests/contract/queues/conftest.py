@@ -1,6 +1,6 @@
 import pytest
 
-from support.queue_rigs import MemoryRig, RedisRig
+from support.virtual.queue_rigs import MemoryRig, RedisRig
 
 
 @pytest.fixture

@@ -19,9 +19,9 @@ from everbell.telemetry.clock import SystemClock
 from support.contracts.queue_hints import Counter, message
 from support.contracts.queue_offers import flat, gather, run_keys
 from support.eventually import eventually
-from support.free_ports import free_port
-from support.queue_rigs import RedisRig
-from support.redis_server import RedisServer
+from support.processes.free_ports import free_port
+from support.servers.redis_server import RedisServer
+from support.virtual.queue_rigs import RedisRig
 
 pytestmark = pytest.mark.requires("redis-server")
 

@@ -11,7 +11,7 @@ import pytest
 
 from everbell.stores.postgres.queries import cluster, days
 from support.contracts.making import NOW
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 
 @pytest.fixture

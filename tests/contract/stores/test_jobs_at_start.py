@@ -5,7 +5,7 @@ import pytest
 from everbell.core.lookup import all_jobs
 from everbell.ports.store import JobFilter
 from support.contracts.making import add_jobs, new_job
-from support.metered import MeteredPostgres, MeteredSqlite
+from support.costs.metered import MeteredPostgres, MeteredSqlite
 
 OTHER_JOBS = 1000
 SEARCHES = {

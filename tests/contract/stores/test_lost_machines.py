@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.machines.machines import directory_label
 from everbell.stores.postgres import PostgresStore
 from support.contracts.making import NOW, SEC, node
-from support.rqlite_cluster import RqliteCluster
+from support.servers.rqlite_cluster import RqliteCluster
 
 
 class Machines:

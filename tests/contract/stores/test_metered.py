@@ -4,7 +4,7 @@ import asyncio
 
 from everbell.stores.postgres import presence
 from support.contracts.making import NOW, node
-from support.metered import MeteredPostgres
+from support.costs.metered import MeteredPostgres
 
 REPORT_INTERVAL_S = 1.0
 """Unless it is forced, a session of PostgreSQL reports its work at most this often."""

@@ -17,7 +17,7 @@ from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.queries.days import AHEAD, DAY_US
 from support.contracts.history import chunk
 from support.contracts.making import NOW, add_job, claim, decision, end, new_run, unclaimed
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 TODAY = "SELECT floor(extract(epoch FROM now()) / 86400)::bigint"
 

@@ -11,8 +11,8 @@ from everbell.stores.postgres.hosts import hosts_of
 from everbell.stores.postgres.pool import Pool
 from everbell.stores.postgres.transaction import PostgresSql
 from support.contracts.making import node
-from support.pgbouncer import pgbouncer
-from support.postgres_server import PostgresServer
+from support.servers.pgbouncer import pgbouncer
+from support.servers.postgres_server import PostgresServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("postgres")]
 

@@ -19,7 +19,7 @@ from everbell.ports.store import Page, RunFilter
 from everbell.stores.postgres import PostgresStore, schema
 from everbell.stores.postgres.queries import days
 from everbell.stores.postgres.queries.days import DAY_US
-from support.cli import everbell
+from support.callers.cli import everbell
 from support.contracts.making import (
     NOW,
     SEC,
@@ -29,7 +29,7 @@ from support.contracts.making import (
     hold,
     new_job,
 )
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 Opener = Callable[[], Awaitable[PostgresStore]]
 JOBS = 40

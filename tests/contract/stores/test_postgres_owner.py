@@ -13,10 +13,10 @@ from everbell.domain.secrets.secrets import key_check
 from everbell.stores.postgres import PostgresStore, schema
 from everbell.stores.postgres.checkup import check_up
 from everbell.telemetry.clock import SystemClock
-from support import moving
-from support.cli import everbell
+from support.callers.cli import everbell
 from support.contracts.making import add_job, claimed
-from support.postgres_server import PostgresServer, programs
+from support.databases import moving
+from support.servers.postgres_server import PostgresServer, programs
 
 RELEASED = 30
 """The schema version of 1.3."""

@@ -12,7 +12,7 @@ from everbell.stores.postgres import pool_size
 from everbell.stores.postgres.connection import Target
 from everbell.stores.postgres.pool import Pool
 from everbell.stores.postgres.session import Session
-from support.limited_role import LimitedRole
+from support.servers.limited_role import LimitedRole
 
 SIZE = 8
 

@@ -22,7 +22,7 @@ from everbell.stores.postgres.presence import GRACE_S, key_of
 from support.contracts.making import NOW, SEC, add_job, claimed, node
 from support.contracts.processes import SPAWN, assign_together, beat_until_killed, race
 from support.eventually import eventually
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 pytestmark = pytest.mark.requires("postgres")
 

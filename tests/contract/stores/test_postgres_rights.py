@@ -12,7 +12,7 @@ from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.queries.days import DAY_US
 from everbell.stores.postgres.schema import _try_migration
 from support.contracts.making import NOW, add_job, claim, claimed, decision, end, new_run
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 GRANTS = (
     "GRANT USAGE ON SCHEMA everbell TO {}",

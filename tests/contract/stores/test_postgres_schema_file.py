@@ -8,7 +8,7 @@ import pytest
 
 from everbell.domain.records import Node
 from everbell.domain.run import FINAL, State, Trigger
-from support.postgres_schema import (
+from support.servers.postgres_schema import (
     FILE,
     OPERATIONS,
     USED_BY_TABLES,
@@ -19,8 +19,8 @@ from support.postgres_schema import (
     reached_from,
     read_comments,
 )
-from support.postgres_server import programs
-from support.releases import PREVIOUS, checkout
+from support.servers.postgres_server import programs
+from support.versions.releases import PREVIOUS, checkout
 
 
 def named_by_python(release):

@@ -35,7 +35,7 @@ from support.contracts.making import (
     unclaimed,
 )
 from support.contracts.processes import SPAWN, decide_together, work_until_killed
-from support.postgres_server import PostgresServer, free_port
+from support.servers.postgres_server import PostgresServer, free_port
 
 pytestmark = pytest.mark.requires("postgres")
 

@@ -14,7 +14,7 @@ import pytest
 from everbell.stores.postgres import PostgresStore
 from support.contracts.storm import DAY_US
 from support.contracts.storm_run import run_storm
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 SECONDS = float(os.environ.get("STORM_SECONDS", "6"))
 END_ONE = (

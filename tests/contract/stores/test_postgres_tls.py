@@ -14,8 +14,8 @@ from everbell.bootstrap.storage import open_store
 from everbell.config.loader import load_settings
 from everbell.domain.errors import ConfigError, StoreUnavailable
 from everbell.stores.postgres import PostgresStore, Tls
-from support.certificates import make_certificates
-from support.postgres_server import PostgresServer, server_user
+from support.servers.certificates import make_certificates
+from support.servers.postgres_server import PostgresServer, server_user
 
 pytestmark = pytest.mark.requires("postgres")
 

@@ -12,7 +12,7 @@ from everbell.stores.postgres.connection import Target, connect
 from everbell.stores.postgres.migration_session import MigrationSession
 from everbell.stores.postgres.url import for_driver
 from everbell.testing.virtual import SimClock
-from support.pgbouncer import pgbouncer
+from support.servers.pgbouncer import pgbouncer
 
 OPENERS = [PostgresStore.open, MigrationSession.open, lambda url: check_up(url, None, SimClock(0))]
 

@@ -4,7 +4,7 @@ from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores.sqlite.queries.job_cleanups import BATCH_ROWS
 from support.contracts.making import NOW, SEC, add_job
-from support.long_history import history_script
+from support.databases.long_history import history_script
 
 
 async def test_a_long_history_is_gone_when_the_call_returns(rqlite_cluster):

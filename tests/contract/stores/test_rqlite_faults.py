@@ -23,10 +23,10 @@ from everbell.stores.rqlite.statements import Result
 from everbell.stores.sqlite.connection import migrations
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from support.contracts.making import NOW, add_job, claimed, end, node
-from support.free_ports import free_port
-from support.nodes import until
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
 from support.proof.disk import Disk
-from support.rqlite_cluster import PROGRAM, RqliteCluster
+from support.servers.rqlite_cluster import PROGRAM, RqliteCluster
 
 pytestmark = pytest.mark.requires("rqlite")
 

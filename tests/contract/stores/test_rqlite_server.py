@@ -22,12 +22,12 @@ from everbell.stores.rqlite.disk import CHECK_S
 from everbell.stores.rqlite.replay import Replay
 from everbell.stores.rqlite.server import Server
 from everbell.telemetry.clock import SystemClock, SystemEntropy
-from support.certificates import make_certificates
 from support.contracts import making
 from support.contracts.making import NOW
-from support.free_ports import free_port
-from support.nodes import until
-from support.rqlite_cluster import PROGRAM
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
+from support.servers.certificates import make_certificates
+from support.servers.rqlite_cluster import PROGRAM
 
 pytestmark = [pytest.mark.requires("rqlite"), pytest.mark.slow, pytest.mark.timeout(240)]
 # A statement is sent again if the leader changes, so all of them can be repeated.

@@ -15,7 +15,7 @@ from everbell.stores.rqlite.statements import Result, Statement
 from everbell.stores.sqlite.connection import migrations
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from support import contracts
-from support.rqlite_cluster import RqliteCluster, statistics_script
+from support.servers.rqlite_cluster import RqliteCluster, statistics_script
 
 BATCH_STATEMENTS = {
     f"{module.__name__.rpartition('.')[2]}.{name}": text

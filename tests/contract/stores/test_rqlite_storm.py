@@ -18,8 +18,8 @@ from everbell.stores.rqlite import RqliteStore
 from support.contracts.making import NOW
 from support.contracts.storm import DAY_US
 from support.contracts.storm_run import run_storm
-from support.nodes import until
-from support.rqlite_cluster import RqliteCluster
+from support.processes.nodes import until
+from support.servers.rqlite_cluster import RqliteCluster
 
 pytestmark = pytest.mark.requires("rqlite")
 

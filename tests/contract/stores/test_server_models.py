@@ -15,8 +15,8 @@ from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
 from support.contracts.model import Model, OracleOfSqlite
 from support.effort import EFFORT
-from support.postgres_server import PostgresServer
-from support.rqlite_cluster import RqliteCluster
+from support.servers.postgres_server import PostgresServer
+from support.servers.rqlite_cluster import RqliteCluster
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ from support.contracts.making import (
 )
 from support.contracts.processes import open_store
 from support.effort import EFFORT
-from support.postgres_server import PostgresServer
+from support.servers.postgres_server import PostgresServer
 
 pytestmark = [pytest.mark.timeout(300)]
 

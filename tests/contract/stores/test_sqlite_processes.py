@@ -21,7 +21,7 @@ from support.contracts.processes import (
     race,
     work_until_killed,
 )
-from support.nodes import until
+from support.processes.nodes import until
 
 
 async def test_of_several_processes_one_wins_each_slot(tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.rqlite_cluster import RqliteCluster
+from support.servers.rqlite_cluster import RqliteCluster
 
 
 @pytest.fixture

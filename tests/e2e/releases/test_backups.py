@@ -7,11 +7,11 @@ import time
 
 import pytest
 
-from support import program
 from support.effort import deep_except
-from support.nodes import FAST_NODE, until
-from support.postgres_server import programs
-from support.releases import RELEASES, ReleasedNode
+from support.processes import program
+from support.processes.nodes import FAST_NODE, until
+from support.servers.postgres_server import programs
+from support.versions.releases import RELEASES, ReleasedNode
 
 DATABASES = ["sqlite", "postgres", "rqlite"]
 

@@ -14,7 +14,7 @@ from everbell.client.base import Record
 from everbell.compat.earlier.routes import FORM
 from everbell.domain import job
 from everbell.domain.cluster import formats
-from support.releases import RELEASES, ask, checkout
+from support.versions.releases import RELEASES, ask, checkout
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("interface of releases")]
 each_release = pytest.mark.parametrize("release", RELEASES, ids=str)

@@ -8,7 +8,7 @@ import ast
 
 import pytest
 
-from support.releases import PREVIOUS, checkout
+from support.versions.releases import PREVIOUS, checkout
 
 pytestmark = pytest.mark.e2e
 

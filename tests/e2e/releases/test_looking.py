@@ -17,8 +17,8 @@ from everbell.bootstrap.storage import check_server, open_store
 from everbell.cli.main import cli
 from everbell.config.loader import load_settings
 from everbell.domain.errors import DatabaseOutdated
-from support.cli import everbell
-from support.releases import PREVIOUS, RELEASES, ReleasedNode, environment
+from support.callers.cli import everbell
+from support.versions.releases import PREVIOUS, RELEASES, ReleasedNode, environment
 
 pytestmark = [pytest.mark.e2e]
 

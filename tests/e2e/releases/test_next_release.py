@@ -9,9 +9,9 @@ from datetime import datetime, timedelta
 import pytest
 
 from everbell.domain.cluster.formats import FORMAT, release_of
-from support.cli import everbell
-from support.next_release import NextRelease
-from support.nodes import STEADY_NODE, NodeProcess, until
+from support.callers.cli import everbell
+from support.processes.nodes import STEADY_NODE, NodeProcess, until
+from support.versions.next_release import NextRelease
 
 pytestmark = [
     pytest.mark.e2e,

@@ -5,9 +5,9 @@ import os
 
 import pytest
 
-from support.cli import everbell
-from support.nodes import free_port, until
-from support.releases import RELEASES, ReleasedNode, ask, checkout, oldest_and_newest
+from support.callers.cli import everbell
+from support.processes.nodes import free_port, until
+from support.versions.releases import RELEASES, ReleasedNode, ask, checkout, oldest_and_newest
 
 pytestmark = [pytest.mark.e2e]
 

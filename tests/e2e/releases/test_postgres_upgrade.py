@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import pytest
 
-from support.nodes import until
-from support.postgres_server import programs
-from support.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
+from support.processes.nodes import until
+from support.servers.postgres_server import programs
+from support.versions.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
 pytestmark = [pytest.mark.timeout(300)]
 VERSIONS = {"previous": PREVIOUS, "1.8": RELEASES[10], "1.4": RELEASES[6], "1.2": RELEASES[4]}

@@ -9,9 +9,9 @@ import pytest
 
 from everbell.domain.cluster.formats import FORMAT, fields_of
 from everbell.domain.job import NotifyAction
-from support.agents import AgentProcess, as_admin
-from support.nodes import NodeProcess, until
-from support.releases import RELEASES, ask, checkout, environment, oldest_and_newest
+from support.processes.agents import AgentProcess, as_admin
+from support.processes.nodes import NodeProcess, until
+from support.versions.releases import RELEASES, ask, checkout, environment, oldest_and_newest
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("programs of releases")]
 each_release = pytest.mark.parametrize("release", oldest_and_newest(RELEASES), ids=str)

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from support.agents import as_admin
-from support.nodes import NodeProcess, until
-from support.releases import RELEASES, ReleasedNode, checkout
-from support.restarts import Gate
+from support.processes.agents import as_admin
+from support.processes.nodes import NodeProcess, until
+from support.processes.restarts import Gate
+from support.versions.releases import RELEASES, ReleasedNode, checkout
 
 pytestmark = [pytest.mark.e2e]
 

@@ -27,10 +27,10 @@ import msgspec
 import pytest
 
 from everbell.domain.job import Definition
-from support.nodes import BUSY, until
-from support.releases import PREVIOUS, ReleasedNode, ask, checkout, environment
-from support.rqlite_cluster import RqliteCluster
-from support.stored_additions import (
+from support.processes.nodes import BUSY, until
+from support.servers.rqlite_cluster import RqliteCluster
+from support.versions.releases import PREVIOUS, ReleasedNode, ask, checkout, environment
+from support.versions.stored_additions import (
     APP_COMMAND,
     Tables,
     stored_fields,

@@ -9,10 +9,10 @@ import pytest
 
 from everbell.domain.schedule.ordinals import as_stored
 from everbell.domain.schedule.parse import added_syntax
-from support import schedule_grammar, schedule_times
 from support.effort import EFFORT, deep_except
-from support.releases import RELEASES, ROOT, environment
-from support.schedule_texts import random_text
+from support.schedules import schedule_grammar, schedule_times
+from support.schedules.schedule_texts import random_text
+from support.versions.releases import RELEASES, ROOT, environment
 
 pytestmark = pytest.mark.e2e
 

@@ -9,8 +9,8 @@ from functools import partial
 import psutil
 import pytest
 
-from support.nodes import NodeProcess, until
-from support.releases import PREVIOUS, RELEASES, ReleasedNode, ask, oldest_and_newest
+from support.processes.nodes import NodeProcess, until
+from support.versions.releases import PREVIOUS, RELEASES, ReleasedNode, ask, oldest_and_newest
 
 pytestmark = [pytest.mark.e2e]
 

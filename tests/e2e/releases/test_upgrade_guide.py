@@ -12,8 +12,8 @@ from subprocess import Popen
 import pytest
 
 from everbell import __version__
-from support.nodes import until
-from support.releases import PREVIOUS, ROOT, ReleasedNode, ask, environment
+from support.processes.nodes import until
+from support.versions.releases import PREVIOUS, ROOT, ReleasedNode, ask, environment
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900)]
 

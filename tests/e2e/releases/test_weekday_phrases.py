@@ -16,8 +16,8 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database.upgrade import correct_phrases
 from everbell.usecases.ledger.verify import VerifyRequest, verify
-from support import phrase_job
-from support.releases import RELEASES, ReleasedNode, environment
+from support.versions import phrase_job
+from support.versions.releases import RELEASES, ReleasedNode, environment
 
 pytestmark = pytest.mark.e2e
 

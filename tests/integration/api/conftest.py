@@ -10,7 +10,7 @@ from everbell.config.schema import Api, Callbacks, Execution, Settings
 from everbell.domain.errors import RefusedError
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.context import Services
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.memory_store import MemoryStore
 
 T0 = 1_770_000_000_000_000  # 2026-02-02T02:40:00Z

@@ -10,8 +10,8 @@ from everbell.domain.run import RunKey
 from everbell.domain.runs.run_rules import kill_scope
 from everbell.engine.agents.results import NOTE_BYTES
 from everbell.usecases.machines.machines import update_copies
-from support.agent_calls import DONE, TRUE, Caller, invited, joined, report, with_node
-from support.asgi import AsgiClient
+from support.callers.agent_calls import DONE, TRUE, Caller, invited, joined, report, with_node
+from support.callers.asgi import AsgiClient
 from support.contracts.making import node
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}

@@ -8,7 +8,7 @@ import pytest
 from everbell.api.app import create_app
 from everbell.config.schema import Server, Settings
 from everbell.serving.server import server_config
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 
 CLIENT = "203.0.113.9"
 

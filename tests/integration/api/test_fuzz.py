@@ -18,7 +18,7 @@ from everbell.config.schema import Api, Settings
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.effort import EFFORT
 from support.offline.loopback_only import python_path
 

@@ -12,7 +12,7 @@ from everbell.config.schema import Server as ServerSettings
 from everbell.config.schema import ServerTls, Settings
 from everbell.serving.server import Server, listen, serve_until, server_config
 from everbell.serving.tls import certificate_of
-from support.certificates import make_certificates
+from support.servers.certificates import make_certificates
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
 from everbell.serving.json_text import MAX_TOKENS
 from everbell.serving.limits import MAX_BUCKETS, RateLimited, RateLimiter, TokenBuckets
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 

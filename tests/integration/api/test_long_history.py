@@ -10,7 +10,7 @@ from everbell.domain.times import DAY_US
 from everbell.shapes.times import iso
 from everbell.stores import rows
 from everbell.usecases.ledger import verify
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.contracts.making import decision, unclaimed
 
 DAYS = 20

@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from everbell.web.jobs import job_fields
-from support.cpu import loop_s
+from support.costs.cpu import loop_s
 from support.effort import EFFORT
 from support.long_texts import api_inputs, judge, page_inputs, syntax
 from support.long_texts.site import MAX_BODY, Request, Site

@@ -6,7 +6,7 @@ import dataclasses
 from everbell.api.app import create_app
 from everbell.config.schema import Server, Settings
 from everbell.serving.limits import AT_ONCE, LARGE_AT_ONCE
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 
 
 async def test_a_page_of_large_jobs_is_short_and_the_next_one_follows(world, monkeypatch):

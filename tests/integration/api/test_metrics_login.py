@@ -5,7 +5,7 @@ import pytest
 from everbell.api.app import create_app
 from everbell.api.routes_metrics import IN_USE_S, metrics_route
 from everbell.domain.errors import StoreError
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 
 
 @pytest.mark.parametrize("is_outage_known", [True, False])

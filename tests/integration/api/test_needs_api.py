@@ -4,8 +4,8 @@ import pytest
 
 from everbell.domain.errors import StoreUnavailable
 from everbell.ports.store import RunFilter
+from support.callers.diamond import HOURLY, failed_diamond, job_body
 from support.contracts.making import end
-from support.diamond import HOURLY, failed_diamond, job_body
 
 
 def problem(answer):

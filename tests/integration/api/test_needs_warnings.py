@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.diamond import job_body
+from support.callers.diamond import job_body
 
 BERLIN, NEW_YORK = "Europe/Berlin", "America/New_York"
 

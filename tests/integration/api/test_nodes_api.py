@@ -4,7 +4,7 @@ import pytest
 
 from everbell.api.app import create_app
 from everbell.ports.store import ShardAssignment
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.contracts.making import node
 
 

@@ -11,7 +11,7 @@ from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.serving import bodies, json_text
 from everbell.usecases import offload
 from everbell.usecases.offload import RequestThreads
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 JOB = {"name": "j", "schedule": "*/5 * * * *", "exclude": ["sat,sun"], "action": HOOK}

@@ -7,8 +7,7 @@ from everbell.core.lookup import nodes_without_history_until_us
 from everbell.domain.job import US
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.rights import sessions
-from support.contracts import making
-from support.reach import (
+from support.callers.reach import (
     COMMAND,
     HOOK,
     OPERATOR,
@@ -18,6 +17,7 @@ from support.reach import (
     then,
     works,
 )
+from support.contracts import making
 
 PLAIN = {"kind": "http", "url": "http://example.com/other", "headers": {}}
 

@@ -7,7 +7,7 @@ from everbell.config.schema import Execution
 from everbell.domain.cluster.formats import new_for_agent
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import doctor
-from support.reach import (
+from support.callers.reach import (
     COMMAND,
     EXTERNAL,
     HOOK,

@@ -7,7 +7,7 @@ from everbell.ports.output import OutputChunk
 from everbell.ports.store import Finish
 from everbell.usecases.health import doctor
 from everbell.usecases.ledger import verify
-from support.round_trips import counted_store
+from support.costs.round_trips import counted_store
 
 MINUTE_US = 60_000_000
 

@@ -12,7 +12,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.machines import boot
 from everbell.usecases.machines.machines import update_copies
-from support.agent_calls import DONE, TRUE, joined, report, with_node
+from support.callers.agent_calls import DONE, TRUE, joined, report, with_node
 from support.contracts.making import node
 
 HOUR = 3600 * US

@@ -12,7 +12,7 @@ from everbell.domain.run import RunKey
 from everbell.ports.run_filter import RunFilter
 from everbell.ports.store import Finish, OutputChunk
 from everbell.usecases.jobs import job_warnings, jobs
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.contracts.making import node
 
 SECOND = 1_000_000

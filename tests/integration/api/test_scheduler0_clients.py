@@ -1,6 +1,6 @@
 """What Scheduler0's clients can't show: repeated requests, other tenants, and the examples' shapes.
 
-The published client itself: tests/e2e/test_scheduler0_client.py.
+The published client itself: tests/e2e/other_schedulers/test_scheduler0_client.py.
 """
 
 import dataclasses

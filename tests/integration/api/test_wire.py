@@ -9,7 +9,7 @@ from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.eventually import eventually
 from support.memory_store import MemoryStore
 

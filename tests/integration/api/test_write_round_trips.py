@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.job import Definition, PythonAction
 from everbell.integrations.sync import StoredJobs
 from everbell.shapes.job import Draft
-from support.round_trips import counted_store
+from support.costs.round_trips import counted_store
 
 FEW = 2
 MANY = 12

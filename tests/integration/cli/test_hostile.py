@@ -8,9 +8,9 @@ import sys
 
 import pytest
 
-from support import program
-from support.cli import everbell
-from support.free_ports import free_port
+from support.callers.cli import everbell
+from support.processes import program
+from support.processes.free_ports import free_port
 
 EVERBELL = shlex.join([sys.executable, "-m", "everbell"])
 

@@ -9,8 +9,8 @@ import time
 
 import pytest
 
-from support import program
-from support.nodes import until
+from support.processes import program
+from support.processes.nodes import until
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from everbell.client import AsyncClient, Client
-from support import nodes
+from support.processes import nodes
 
 
 class Face:

@@ -23,7 +23,7 @@ import pytest
 from everbell.client import errors, records
 from everbell.client.operations import OPERATIONS
 from everbell.client.records import Dst, HttpAction, JobIn, JobPatch
-from support.job_values import optional_settings
+from support.callers.job_values import optional_settings
 
 ROOT = Path(__file__).resolve().parents[3]
 SPEC = json.loads((ROOT / "docs/reference/openapi.json").read_text())

@@ -25,7 +25,7 @@ import pytest
 from everbell.client import AsyncClient, Client, ClientError, errors
 from everbell.client.operations import OPERATIONS
 from everbell.client.wire import Ask
-from support.lost_response_cases import (
+from support.callers.lost_response_cases import (
     CASES,
     KEYED_CHANGES,
     OTHER_CHANGES,
@@ -34,7 +34,7 @@ from support.lost_response_cases import (
     Case,
     Scene,
 )
-from support.nodes import NodeProcess
+from support.processes.nodes import NodeProcess
 
 pytestmark = pytest.mark.timeout(120)
 JAVASCRIPT_CLIENT = Path(__file__).resolve().parents[3] / "clients/javascript/everbell.js"

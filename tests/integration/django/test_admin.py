@@ -8,7 +8,7 @@ import pytest
 from django.core.management import call_command
 from django.test import override_settings
 
-from support.schedule_texts import ADDED
+from support.schedules.schedule_texts import ADDED
 from support.shop import shop_in
 
 HOME = "/admin/everbell/job/"

@@ -11,7 +11,7 @@ from django.core.management import CommandError, call_command
 from django.test import override_settings
 from msgspec.structs import replace
 
-from support.owing import OWES_EACH, record_slots
+from support.databases.owing import OWES_EACH, record_slots
 from support.shop import shop_in
 
 HOME = "/admin/everbell/job/"

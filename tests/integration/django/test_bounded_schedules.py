@@ -9,7 +9,7 @@ from django.core.management import call_command
 from django.db import transaction
 
 from everbell import cron, every
-from support import aged
+from support.databases import aged
 from support.shop import shop_in
 
 HOME = "/admin/everbell/job/"

@@ -15,8 +15,8 @@ from django.core.management import call_command
 from django.db import connection, connections
 from django.test import Client, override_settings
 
-from support.nodes import until
 from support.offline.loopback_only import python_path
+from support.processes.nodes import until
 from support.shop import shop_in
 
 pytestmark = pytest.mark.slow

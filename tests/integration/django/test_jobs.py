@@ -14,7 +14,7 @@ from django.test import override_settings
 
 from everbell.domain.errors import RefusedError
 from everbell.domain.secrets.secrets import unseal
-from support.nodes import until
+from support.processes.nodes import until
 from support.shop import shop_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]

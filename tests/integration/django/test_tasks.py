@@ -13,7 +13,7 @@ from django.test import override_settings
 from django.utils import timezone
 from msgspec.structs import replace
 
-from support.nodes import until
+from support.processes.nodes import until
 from support.shop import shop_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]

@@ -11,7 +11,7 @@ from everbell import Everbell, EverbellMiddleware
 from everbell.domain.errors import ConfigError, StoreError
 from everbell.usecases.context import LOCAL
 from everbell.usecases.rights import credentials
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 
 
 @pytest.fixture

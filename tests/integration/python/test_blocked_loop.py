@@ -7,7 +7,7 @@ import pytest
 
 from everbell import context
 from support.effort import EFFORT
-from support.nodes import until
+from support.processes.nodes import until
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ from everbell import Everbell
 from everbell.domain.errors import ConflictError
 from everbell.integrations.sync import StoredJobs
 from everbell.testing.kit import freeze
-from support import program
-from support.nodes import NodeProcess, until
+from support.processes import program
+from support.processes.nodes import NodeProcess, until
 
 START = "2026-03-01T00:00:00Z"
 DAILY = {"task": "shop.add", "schedule": timedelta(days=1)}

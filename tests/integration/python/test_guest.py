@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from everbell import Everbell
-from support.nodes import until
-from support.web_servers import WebServer
+from support.processes.nodes import until
+from support.processes.web_servers import WebServer
 
 pytestmark = pytest.mark.slow
 

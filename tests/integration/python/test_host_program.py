@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from support.nodes import until
-from support.web_servers import rows
+from support.processes.nodes import until
+from support.processes.web_servers import rows
 
 pytestmark = pytest.mark.slow
 

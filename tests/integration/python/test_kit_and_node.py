@@ -18,7 +18,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
-from support.nodes import until
+from support.processes.nodes import until
 
 
 class Seen(NamedTuple):

@@ -9,7 +9,7 @@ import pytest
 from everbell import Everbell
 from everbell.config.secrets import read_secrets_file
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreError
-from support.cli import everbell
+from support.callers.cli import everbell
 
 pytestmark = pytest.mark.slow
 

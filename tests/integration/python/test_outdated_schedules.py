@@ -4,7 +4,7 @@ import pytest
 
 from everbell import Everbell
 from everbell.domain.errors import ConflictError
-from support import aged
+from support.databases import aged
 from support.eventually import eventually
 
 

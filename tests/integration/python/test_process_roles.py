@@ -6,8 +6,8 @@ import sys
 import psutil
 import pytest
 
-from support.nodes import until
-from support.web_servers import WebServer, rows
+from support.processes.nodes import until
+from support.processes.web_servers import WebServer, rows
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,9 @@ from everbell import Everbell
 from everbell.domain.cluster.formats import FORMAT
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.health import unreadable
-from support import aged
-from support.cli import everbell
+from support.callers.cli import everbell
 from support.contracts.making import add_job, node
+from support.databases import aged
 
 
 def add_newer_field(path, job_id):

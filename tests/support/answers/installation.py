@@ -13,9 +13,9 @@ from everbell.django.client import connect
 from everbell.domain.cluster.formats import FORMAT
 from everbell.telemetry.clock import SystemClock
 from support.answers.week import NOW, microseconds
-from support.cli import everbell
+from support.callers.cli import everbell
+from support.callers.interfaces import Interfaces
 from support.contracts.making import node
-from support.interfaces import Interfaces
 from support.shop import shop_in
 
 MACHINES = {"main": (), "web1": ("role=web",), "web2": ("role=web",)}
@@ -92,7 +92,7 @@ class Installation(contextlib.ExitStack):
     def command_on_terminal(self, *words):
         """Do the same on a wide terminal, and return the text without its colours."""
         with (
-            patch("support.cli.io", SimpleNamespace(StringIO=Terminal)),
+            patch("support.callers.cli.io", SimpleNamespace(StringIO=Terminal)),
             patch.dict(os.environ, COLUMNS="250"),
         ):
             return click.unstyle(self.command(*words))

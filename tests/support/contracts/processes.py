@@ -22,8 +22,8 @@ from everbell.domain.ledger.decision import Decision
 from everbell.ports.store import ShardAssignment, Store
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
-from support import rqlite_cluster
 from support.contracts.making import NOW, SEC, claimed, decision, end, node
+from support.servers import rqlite_cluster
 
 SPAWN = multiprocessing.get_context("forkserver")
 """Starts processes that share nothing with the test, and have imported the stores already."""

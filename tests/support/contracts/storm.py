@@ -39,7 +39,7 @@ from everbell.ports.store import (
 )
 from everbell.stores.postgres import PostgresStore
 from support.contracts.making import hold, new_job
-from support.rqlite_cluster import open_store
+from support.servers.rqlite_cluster import open_store
 
 HOUR_US = 3_600_000_000
 DAY_US = 24 * HOUR_US

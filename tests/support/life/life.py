@@ -8,7 +8,7 @@ import random
 from typing import NamedTuple
 
 from everbell.bootstrap import node_start
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.life import alert_edits, faults, operations
 from support.life.checker import check
 from support.life.checker.calendar import calendar_of, occurrences

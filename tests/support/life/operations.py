@@ -6,13 +6,13 @@ import json
 import re
 from urllib.parse import urlencode
 
+from support.callers.visitor import Shown
 from support.life import tables
 from support.life.checker.history import DERIVED, WORK
 from support.life.checker.record import NEVER, UNFINISHED, History
 from support.life.fields import FIELDS, LIMIT, NAMES, ORDINARY, PROJECT, SECRET, iso, schedule
 from support.life.step import is_web, operation
 from support.life.users import ROLES, Client
-from support.visitor import Shown
 
 CHOICES = ("skip", "once", "each")
 ABSENCES = (20, 60)

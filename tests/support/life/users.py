@@ -6,7 +6,7 @@ import re
 from http.cookies import SimpleCookie
 from urllib.parse import urlencode, urljoin
 
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.life.checker.record import MARKER, Seen, User, Violation
 
 ROLES = {

@@ -33,7 +33,7 @@ from everbell.ports.agents import Hint, Orders, Sync
 from everbell.ports.executor import ProgramMail
 from everbell.testing.virtual import OWNER, SimClock, SimEntropy, SimLoad, VirtualLoop
 from everbell.usecases.offload import InPlace
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.life.checker.record import NEVER, Process, Violation
 from support.life.targets import Target
 from support.sim.world import Faults, FaultyStore, Shared

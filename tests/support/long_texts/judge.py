@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from support.cpu import loop_s
+from support.costs.cpu import loop_s
 from support.long_texts.site import MAX_BODY, Cost, Hangs, Request, Site
 from support.long_texts.syntax import Filling
 
@@ -15,7 +15,7 @@ NOTICEABLE_S = 0.05
 MAX_GROWTH = 20
 """How many times the CPU time ten times the input may cost."""
 MAX_EVENT_LOOP = 50
-"""How long a request may occupy the event loop, in loops of ``support.cpu``: about 150 ms."""
+"""How long a request may occupy the event loop, in loops of ``support.costs.cpu``: about 150 ms."""
 HUGE = 1_000_000
 """A longer text may occupy the event loop twice as long. Scanning 8 MB for secrets takes 40 loops
 on an idle machine, which would leave no margin on a busy one."""

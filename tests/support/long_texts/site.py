@@ -25,8 +25,8 @@ from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
 from everbell.usecases.offload import RequestThreads
 from everbell.web.app import routes
-from support.asgi import AsgiClient
-from support.visitor import Visitor
+from support.callers.asgi import AsgiClient
+from support.callers.visitor import Visitor
 
 SETTINGS = Settings(api=Api(rate_limit=0, max_failures=0), python=Python(allow=("shop",)))
 MAX_BODY = SETTINGS.api.max_body

@@ -34,9 +34,9 @@ from everbell.engine.running.change_watcher import ChangeWatcher
 from everbell.executors.registry import build_executors
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
 from everbell.usecases.offload import InPlace
-from support.asgi import AsgiClient
+from support.callers.asgi import AsgiClient
 from support.outages.story import HOSTS, MINUTES
-from support.virtual_network import NetworkLoop
+from support.virtual.virtual_network import NetworkLoop
 
 PORT = 8000
 RECEIVER = f"http://127.0.0.1:{PORT}"

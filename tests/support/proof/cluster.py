@@ -20,9 +20,9 @@ from typing import Any
 from everbell.domain.job import US
 from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
-from support import program
-from support.free_ports import free_port
-from support.nodes import until
+from support.processes import program
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
 from support.proof.checker import Bounds, Ledger, Verdict, Window, check, silent
 from support.proof.ledger import read_ledger
 from support.proof.machine import Machine

@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Literal, cast
 
-from support.postgres_server import PostgresServer
 from support.proof.cluster import LEASE_S, Proof
 from support.proof.network import Mode, SilentProxy
-from support.redis_server import RedisServer
+from support.servers.postgres_server import PostgresServer
+from support.servers.redis_server import RedisServer
 
 DAY_S = 86_400
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from everbell.domain.records import LIVING
-from support.nodes import until
+from support.processes.nodes import until
 from support.proof.cluster import BUSY_S, Member
 from support.proof.disk import Disk
 from support.proof.machines import LEASE_S, Machines

@@ -14,13 +14,13 @@ from everbell.bootstrap.storage import open_store, rqlite_client
 from everbell.config.loader import load_settings
 from everbell.config.schema import Settings
 from everbell.ports.store import RunFilter, Store
-from support.free_ports import free_port
-from support.nodes import until
+from support.processes.free_ports import free_port
+from support.processes.nodes import until
 from support.proof.cluster import BUSY_S, Member, Proof
 from support.proof.network import SilentProxy
 from support.proof.record import now_us
 from support.requirements import require
-from support.rqlite_cluster import PROGRAM, election_options
+from support.servers.rqlite_cluster import PROGRAM, election_options
 
 LEASE_S = 5.0
 """No busy machine lets this run out, although each one also stores everything."""

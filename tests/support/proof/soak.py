@@ -20,7 +20,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from support.postgres_server import PostgresServer
 from support.proof.checker import Bounds
 from support.proof.cluster import Proof
 from support.proof.disk import Disk
@@ -28,7 +27,8 @@ from support.proof.faults import Breaker, set_clocks_wrong
 from support.proof.machine_faults import MachineBreaker
 from support.proof.machines import Machines
 from support.proof.network import SilentProxy
-from support.redis_server import RedisServer
+from support.servers.postgres_server import PostgresServer
+from support.servers.redis_server import RedisServer
 
 SHIM = Path("scripts/shifted_clock.c")
 ROLES: Sequence[str] = ("scheduler,worker,api", "scheduler,api", "worker,api")

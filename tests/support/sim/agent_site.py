@@ -13,9 +13,9 @@ from everbell.usecases.alerts import alerts
 from everbell.usecases.context import Services
 from support.contracts.making import NOW, add_job, new_run
 from support.memory_store import MemoryStore
-from support.scenarios import as_test
 from support.sim.agents import AgentLife, Fleet
 from support.sim.cluster import SECRET, Cluster
+from support.virtual.scenarios import as_test
 
 
 class AgentSite:

@@ -9,7 +9,7 @@ from everbell.config.schema import Server, ServerTls
 from everbell.domain.errors import ConfigError
 from everbell.serving.server import unencrypted
 from everbell.serving.tls import Certificate
-from support.certificates import make_certificates
+from support.servers.certificates import make_certificates
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,7 @@ import shutil
 import pytest
 
 from everbell.cli.main import run
-from support.cli import everbell
+from support.callers.cli import everbell
 
 
 class Cli:

@@ -12,7 +12,7 @@ import pytest
 from everbell.cli.api import Api
 from everbell.client.errors import AnswerUnreadable, Conflict
 from everbell.client.sync.transport import Transport
-from support.certificates import make_certificates
+from support.servers.certificates import make_certificates
 
 RUN = {
     "id": "1-2", "job_id": 1, "job_uuid": "u", "job": "j", "project_id": 1, "timezone": "UTC",

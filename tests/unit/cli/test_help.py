@@ -9,7 +9,7 @@ import pytest
 
 from everbell.cli.base import FIRST_EXAMPLES, CommonOption
 from everbell.cli.main import cli as root
-from support.pages import ROOT
+from support.manual.pages import ROOT
 
 COLUMNS, LINES = 80, 24
 

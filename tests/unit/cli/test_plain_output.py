@@ -8,8 +8,8 @@ import pytest
 
 from everbell.cli.health.status import failing_lines
 from everbell.domain.projects.hints import project_flag
-from support.failing import end_queued
-from support.interfaces import Interfaces
+from support.callers.interfaces import Interfaces
+from support.databases.failing import end_queued
 
 
 def problem(cause, last_line=""):

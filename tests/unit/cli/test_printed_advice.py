@@ -8,7 +8,7 @@ import pytest
 
 from everbell.cli.advice import LOCAL_COMMANDS
 from everbell.domain.times import DAY_US
-from support.pages import ROOT
+from support.manual.pages import ROOT
 
 USERS_TEXT = "everbell job list"
 CONFIG = ("--config", "everbell.toml")

@@ -9,8 +9,8 @@ from everbell.bootstrap.node_start import needs_isolation
 from everbell.cli.health.doctor_checks import processes
 from everbell.config.schema import Settings
 from everbell.domain.machines.machines import USER_LABEL
+from support.callers.interfaces import Interfaces
 from support.contracts import making
-from support.interfaces import Interfaces
 
 pytestmark = pytest.mark.slow
 

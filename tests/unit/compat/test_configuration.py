@@ -9,7 +9,7 @@ from everbell.config.files import find_file
 from everbell.config.loader import load_settings
 from everbell.config.template import write_config
 from everbell.domain.errors import ConfigError
-from support.scheduler0 import SCHEDULER0
+from support.callers.scheduler0 import SCHEDULER0
 
 DJINN = """\
 # The scheduler of djinn.

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from everbell.domain.job import US, Retry
 from everbell.usecases.health.doctor import check_nodes, check_work
-from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 
 @on_small_cluster()

@@ -4,8 +4,8 @@ import pytest
 
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US
-from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import BASE_US, DONE, on_small_cluster
 
 JOBS = 5
 

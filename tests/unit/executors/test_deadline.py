@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from everbell.executors.deadline import ARM_DELAY_S, Deadline, SharedTimer
-from support.engine_bench import passes, virtually
+from support.virtual.engine_bench import passes, virtually
 
 
 async def attempt(shared_timer, *, after_s=0.0, timeout_s=60.0, cancel_s=600.0, takes_s=600.0):

@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.errors import ValidationError
 from everbell.domain.run_input import RunInput, input_problems
 from everbell.shapes.job import Fallbacks, patched, to_draft
-from support.job_values import REQUIRED, smallest_job
+from support.callers.job_values import REQUIRED, smallest_job
 
 FALLBACKS = Fallbacks(zone="UTC", retry_max=3)
 

@@ -15,8 +15,8 @@ from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.errors import ConflictError
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.compact import compact, spare_bytes
+from support.callers.job_values import STORED_DEFAULTS
 from support.contracts.making import NOW, add_job, add_jobs, definition, new_job
-from support.job_values import STORED_DEFAULTS
 
 
 @pytest.mark.parametrize("kind", list(dict.fromkeys([*STORED_DEFAULTS, *get_args(job.Action)])))

@@ -21,7 +21,7 @@ from everbell.telemetry.metrics import (
     Reading,
     destination_class,
 )
-from support.cpu import cpu_cost
+from support.costs.cpu import cpu_cost
 
 SLOT = 1_800_000_000 * US
 STORED, STALE = Finished(outcome="stored"), Finished(outcome="stale")

@@ -12,7 +12,8 @@ from everbell.domain.run import Outcome
 from everbell.executors.http import callback
 from everbell.executors.process.environment import environment
 from everbell.telemetry.traces import Traces
-from support.engine_bench import (
+from support.contracts.executor_contract import assignment
+from support.virtual.engine_bench import (
     BASE_US,
     Bench,
     FakeExecutor,
@@ -22,7 +23,6 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.executor_contract import assignment
 
 
 class Listening(FakeExecutor):

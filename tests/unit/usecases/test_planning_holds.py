@@ -9,8 +9,8 @@ from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database import restoring
 from everbell.usecases.ledger import hold_warnings
-from support.engine_bench import BASE_US, passes
-from support.small_cluster import on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import BASE_US, passes
+from support.virtual.small_cluster import on_small_cluster, run_on_small_cluster
 
 
 async def plan(small, start_s=10, end_s=20):

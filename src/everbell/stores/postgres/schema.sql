@@ -5,7 +5,8 @@
 -- To see how a slot is claimed, search for decide_slots.
 --
 -- A column named `..._us` is a time in microseconds since the epoch. `sealed` is encrypted with the
--- key `key_id`. To change the comments of a table, edit tests/support/postgres_comments.toml.
+-- key `key_id`. To change the comments of a table, edit
+-- tests/support/servers/postgres_comments.toml.
 
 CREATE SCHEMA everbell;
 SET search_path = everbell;

@@ -4,7 +4,7 @@ import pytest
 
 from everbell.api.app import create_app
 from everbell.web.app import routes
-from support.visitor import Visitor
+from support.callers.visitor import Visitor
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from everbell.config.schema import Settings
 from everbell.web.app import routes
 from everbell.web.shared import forms
 from everbell.web.table import ROUTES
-from support.visitor import Visitor
+from support.callers.visitor import Visitor
 
 POSTED = [route for route in ROUTES if "POST" in route.methods and not route.is_public]
 FOR_READERS = {"display", "jobs", "jobs/preview", "password", "sessions/{id}/revoke", "sign-out"}

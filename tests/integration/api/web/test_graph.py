@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.pipelines.needs import Need
 from everbell.usecases.pipelines.slot_graph import Graph, Step
 from everbell.web.shared.graph import draw
-from support.diamond import failed_diamond, job_body
+from support.callers.diamond import failed_diamond, job_body
 
 
 def graph(**needs):

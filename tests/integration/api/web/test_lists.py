@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.ports.store import NewJob
 from everbell.shapes import input_previews
 from everbell.web.runs import runs as runs_page
-from support.failing import end_queued
+from support.databases.failing import end_queued
 
 
 async def fail(world, name, *inputs, **fields):

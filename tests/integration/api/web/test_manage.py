@@ -12,8 +12,8 @@ from everbell.domain.agents.agents import Token
 from everbell.domain.records import AGENT_ROLES
 from everbell.usecases import agents
 from everbell.web.app import routes
+from support.callers.visitor import Visitor
 from support.contracts.making import node
-from support.visitor import Visitor
 
 HOOK = "https://example.com/hook?token=swordfish"
 CRONTAB = "# Backs up\r\n30 2 * * * /bin/backup '<b>'\r\n61 * * * * /bin/never\r\n@hourly /bin/poll"

@@ -14,10 +14,10 @@ from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.shapes.job import JobIn, as_body, to_draft
 from everbell.usecases.machines import machines
 from everbell.web.jobs.job_fields import FIELDS, texts_of
+from support.callers.job_values import optional_settings, smallest_job
+from support.callers.visitor import Visitor
 from support.contracts import making
 from support.effort import deep_except
-from support.job_values import optional_settings, smallest_job
-from support.visitor import Visitor
 
 HOUR_US = 3_600_000_000
 DAY_US = 24 * HOUR_US

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from everbell.telemetry.clock import SystemClock
-from support.free_ports import free_port
+from support.processes.free_ports import free_port
 
 pytestmark = pytest.mark.slow
 

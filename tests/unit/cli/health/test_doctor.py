@@ -23,10 +23,10 @@ from everbell.executors.launcher import connection
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.health.doctor import check_nodes
-from support.certificates import make_certificates
+from support.callers.interfaces import Interfaces
 from support.contracts import making
-from support.interfaces import Interfaces
-from support.redis_server import RedisServer
+from support.servers.certificates import make_certificates
+from support.servers.redis_server import RedisServer
 
 pytestmark = pytest.mark.slow
 

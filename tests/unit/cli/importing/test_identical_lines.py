@@ -14,9 +14,9 @@ from everbell.cli.importing import import_machine
 from everbell.cli.importing.moving import locations, record
 from everbell.cli.server import service_uninstall_plan, service_unit
 from everbell.compat.crontab.moved import MARK
-from support import releases
 from support.effort import EFFORT
-from support.fake_machine import MOVE, SPOOL, fake_machine
+from support.machines.fake_machine import MOVE, SPOOL, fake_machine
+from support.versions import releases
 
 pytestmark = pytest.mark.requires("root")
 PURGE = "0 1 * * * echo purge\n"

@@ -13,7 +13,7 @@ from everbell.compat.crontab import Source, parse_crontab
 from everbell.compat.crontab.files import decoded
 from everbell.domain.schedule import parse_schedule
 from everbell.executors.notify import mail
-from support.fake_machine import PROGRAMS
+from support.machines.fake_machine import PROGRAMS
 
 pytestmark = pytest.mark.slow
 

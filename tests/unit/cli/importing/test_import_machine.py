@@ -14,7 +14,7 @@ from everbell.cli.importing.moving import originals, record
 from everbell.compat.crontab import daemons
 from everbell.compat.crontab.moved import MARK
 from everbell.telemetry.clock import SystemClock
-from support.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
+from support.machines.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
 
 pytestmark = pytest.mark.requires("root")
 

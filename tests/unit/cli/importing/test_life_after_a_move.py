@@ -13,7 +13,7 @@ from everbell.cli.importing.moving import record
 from everbell.cli.server import service_uninstall_plan, service_unit
 from everbell.cli.server.service_host import Step, StepKind
 from support.effort import EFFORT
-from support.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
+from support.machines.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
 
 pytestmark = pytest.mark.requires("root")
 FILES = {"alpha": f"{SPOOL}/daemon", "beta": f"{SPOOL}/daemon", "gamma": "etc/cron.d/shop"}

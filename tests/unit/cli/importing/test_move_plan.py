@@ -6,7 +6,7 @@ import pytest
 
 from everbell.compat.crontab.daemons import MAX_COMMENTS, unread_lines
 from everbell.compat.crontab.moved import MARK
-from support.fake_machine import MOVE, SPOOL, fake_machine
+from support.machines.fake_machine import MOVE, SPOOL, fake_machine
 
 pytestmark = pytest.mark.requires("root")
 PLAN = ("import", "machine", "--dry-run")

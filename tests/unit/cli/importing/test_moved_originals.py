@@ -11,8 +11,8 @@ from everbell.cli.importing.moving import originals, record
 from everbell.cli.server import service_unit
 from everbell.compat.crontab.moved import MARK
 from everbell.usecases.jobs import jobs
-from support.fake_machine import MOVE, SPOOL, UNITS, fake_machine
-from support.flushes import Flushes
+from support.machines.fake_machine import MOVE, SPOOL, UNITS, fake_machine
+from support.processes.flushes import Flushes
 
 pytestmark = pytest.mark.requires("root")
 CHECK, PLAN = ("doctor", "--moved"), ("import", "machine", "--dry-run")

@@ -17,8 +17,8 @@ import pytest
 from everbell.shapes.job import as_body
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.importing import crontabs
-from support.interfaces import Interfaces, plain, warnings_in
-from support.visitor import Visitor
+from support.callers.interfaces import Interfaces, plain, warnings_in
+from support.callers.visitor import Visitor
 
 pytestmark = pytest.mark.slow
 ME = pwd.getpwuid(os.getuid())

@@ -5,8 +5,8 @@ import pytest
 from everbell.cli.jobs import default_zone
 from everbell.compat.crontab.export import refusal
 from everbell.domain.cluster.formats import VERSIONS
-from support.interfaces import Interfaces
-from support.schedule_texts import ADDED
+from support.callers.interfaces import Interfaces
+from support.schedules.schedule_texts import ADDED
 
 OPTIONS = ("--start-at", "2020-01-01", "--", "true")
 

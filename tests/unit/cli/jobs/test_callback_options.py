@@ -4,8 +4,8 @@ import pytest
 
 from everbell.domain.cluster.formats import VERSIONS
 from everbell.domain.job import HttpAction, Tls
-from support.interfaces import Interfaces
-from support.job_values import SECRETS, TLS, URL
+from support.callers.interfaces import Interfaces
+from support.callers.job_values import SECRETS, TLS, URL
 
 ALL_OPTIONS = ("--template", "--tls-ca", TLS["ca"], "--tls-client", TLS["client"])
 

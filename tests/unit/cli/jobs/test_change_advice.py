@@ -15,9 +15,9 @@ from everbell.telemetry.clock import SystemClock
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import patches
 from everbell.web.shared import cookies
-from support import job_values
+from support.callers import job_values
+from support.callers.interfaces import Interfaces
 from support.contracts.making import decision
-from support.interfaces import Interfaces
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from support.interfaces import Interfaces
+from support.callers.interfaces import Interfaces
 
 DAYS = "every 3 days at 03:00"
 WEEKS = "every 2 weeks on Monday at 09:00"

@@ -12,7 +12,7 @@ from everbell.cli.files import apply_parts
 from everbell.cli.files.job_file import parts
 from everbell.client.errors import AnswerLost, Conflict, Problem
 from everbell.stores.sqlite.queries import job_cleanups
-from support.long_history import history_script
+from support.databases.long_history import history_script
 
 OLD_NAMES = ("a", "b", "c")
 ENABLED_OLD_JOBS = "SELECT count(*) FROM jobs WHERE id <= 3 AND enabled"

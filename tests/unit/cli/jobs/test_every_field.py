@@ -1,10 +1,10 @@
-"""Each field of a job has values in ``support.job_values``, and `job get` shows it."""
+"""Each field of a job has values in ``support.callers.job_values``, and `job get` shows it."""
 
 import json
 from pathlib import Path
 
-from support import job_values
-from support.job_values import EXAMPLES, OTHER_JOBS, REQUIRED, VALUES, Change, smallest_job
+from support.callers import job_values
+from support.callers.job_values import EXAMPLES, OTHER_JOBS, REQUIRED, VALUES, Change, smallest_job
 from support.life import tables
 
 NOT_SHOWN = {
@@ -34,7 +34,7 @@ INCIDENTAL_ROWS = ("ID ", "NAME ", "UUID ", "CREATED ", "UPDATED ", "NEXT ", "RE
 def test_each_field_has_values_or_a_reason():
     excused = {name for names in job_values.EXCUSES.values() for name in names.split()}
 
-    assert tables.fields() - VALUES.keys() == excused, "see tests/support/job_values.py"
+    assert tables.fields() - VALUES.keys() == excused, "see tests/support/callers/job_values.py"
 
 
 def job_without(field):

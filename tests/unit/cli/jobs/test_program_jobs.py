@@ -13,7 +13,7 @@ from everbell import Everbell, EverbellError, every
 from everbell.domain.job import OUTPUT_TAG, Definition, PythonAction
 from everbell.domain.jobs.holidays import running_out
 from everbell.testing.kit import freeze
-from support.interfaces import Interfaces
+from support.callers.interfaces import Interfaces
 
 TRIAL = "daily at 08:00 starting 2090-01-05 until 2090-01-06"
 DAYS = ["2090-01-05", "2090-01-06"]

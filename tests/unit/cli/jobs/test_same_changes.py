@@ -1,6 +1,6 @@
 """A change means the same through the API, a file, the command line and a form.
 
-A new field of a job needs values in ``support.job_values``.
+A new field of a job needs values in ``support.callers.job_values``.
 """
 
 import json
@@ -19,11 +19,9 @@ from everbell.cli.jobs.job_body import _FIELDS
 from everbell.shapes.job import as_body
 from everbell.telemetry.clock import SystemClock
 from everbell.web.jobs.job_fields import FIELDS
-from support import job_values
-from support.contracts.making import decision
-from support.effort import EFFORT, deep_except
-from support.interfaces import Interfaces, plain
-from support.job_values import (
+from support.callers import job_values
+from support.callers.interfaces import Interfaces, plain
+from support.callers.job_values import (
     COMMON_FIELDS,
     INVALID,
     OTHER_JOBS,
@@ -33,6 +31,8 @@ from support.job_values import (
     fields_of,
     smallest_job,
 )
+from support.contracts.making import decision
+from support.effort import EFFORT, deep_except
 
 pytestmark = pytest.mark.slow
 ENTRANCES = ("api", "file", "command", "form")

@@ -1,8 +1,8 @@
 """`job create`, `apply`, the API and the form give the same jobs, errors and warnings.
 
-A new field of a job is tried with its example from ``support.job_values``, if that is a string or a
-number, and the option and the input are named like the field. Any other field needs a case in
-``GOOD``, or a reason in ``LACKING``.
+A new field of a job is tried with its example from ``support.callers.job_values``, if that is a
+string or a number, and the option and the input are named like the field. Any other field needs a
+case in ``GOOD``, or a reason in ``LACKING``.
 """
 
 import json
@@ -15,8 +15,8 @@ import pytest
 
 from everbell.domain.run_input import RunInput, input_problems
 from everbell.shapes.job import JobIn, as_body
-from support.interfaces import Interfaces, plain, warnings_in
-from support.job_values import optional_settings
+from support.callers.interfaces import Interfaces, plain, warnings_in
+from support.callers.job_values import optional_settings
 
 pytestmark = pytest.mark.slow
 TRUE = {"kind": "command", "argv": ["true"]}

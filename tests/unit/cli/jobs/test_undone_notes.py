@@ -6,8 +6,8 @@ import shlex
 import pytest
 from msgspec.structs import replace
 
-from support.interfaces import Interfaces
-from support.owing import OWES_EACH, record_slots, run_queued
+from support.callers.interfaces import Interfaces
+from support.databases.owing import OWES_EACH, record_slots, run_queued
 
 
 @pytest.mark.parametrize(

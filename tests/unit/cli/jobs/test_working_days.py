@@ -9,7 +9,7 @@ import pytest
 from everbell.domain.schedule.base import to_us
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.machines import machines
-from support.interfaces import Interfaces
+from support.callers.interfaces import Interfaces
 
 TRUE = {"kind": "command", "argv": ["true"]}
 PAYDAY = ("--cron", "0 9 25 * *", "--exclude=--12-25", "--on-day-off", "previous")

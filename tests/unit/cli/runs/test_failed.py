@@ -5,8 +5,8 @@ import json
 import pytest
 
 from everbell.usecases.runs import failed_work
-from support.failing import end_queued
-from support.interfaces import Interfaces
+from support.callers.interfaces import Interfaces
+from support.databases.failing import end_queued
 
 
 def test_failed_work_is_shown_and_only_changed_after_a_confirmation(cli, monkeypatch):

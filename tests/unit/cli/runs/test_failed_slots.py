@@ -18,8 +18,8 @@ from everbell.usecases.runs import scheduled_work
 from everbell.usecases.runs.owed import earlier as earlier_slots
 from everbell.usecases.runs.owed import pages
 from everbell.usecases.server.samples import earlier
-from support.interfaces import Interfaces
-from support.owing import OWES_EACH, record_slots, run_queued
+from support.callers.interfaces import Interfaces
+from support.databases.owing import OWES_EACH, record_slots, run_queued
 
 SCHEDULED = ("--include", "scheduled")
 

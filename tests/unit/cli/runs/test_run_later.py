@@ -7,8 +7,8 @@ from typing import NamedTuple
 import pytest
 
 from everbell.cli.messages import EXIT_OK, EXIT_USAGE
-from support.asgi import AsgiClient
-from support.interfaces import Interfaces
+from support.callers.asgi import AsgiClient
+from support.callers.interfaces import Interfaces
 
 
 class Reminders(NamedTuple):

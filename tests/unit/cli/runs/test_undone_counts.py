@@ -10,8 +10,8 @@ import pytest
 from everbell.cli.api import Api
 from everbell.usecases.health import status
 from everbell.usecases.runs.owed import counts
-from support.interfaces import Interfaces
-from support.owing import OWES_EACH, record_slots
+from support.callers.interfaces import Interfaces
+from support.databases.owing import OWES_EACH, record_slots
 
 SCHEDULED = ("--include", "scheduled")
 

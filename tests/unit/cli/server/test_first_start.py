@@ -7,7 +7,7 @@ import json
 import pytest
 
 from everbell.usecases.rights import credentials
-from support.cli import everbell
+from support.callers.cli import everbell
 
 KEY = "a-secret-key-from-the-environment"
 

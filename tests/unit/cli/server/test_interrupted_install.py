@@ -8,7 +8,7 @@ import pytest
 from everbell.cli.server import service_host, service_install_plan, service_unit
 from everbell.config.agent_file import FILE_NAME, AgentFile, read_agent_file, write_agent_file
 from everbell.domain.agents.agents import Token
-from support.fake_machine import Killed
+from support.machines.fake_machine import Killed
 
 pytestmark = pytest.mark.requires("root")
 INSTALL = ("service", "install", "--yes")

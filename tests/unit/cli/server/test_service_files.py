@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.cli.server import service_host, service_install_plan, service_unit
-from support.flushes import Flushes
+from support.processes.flushes import Flushes
 
 pytestmark = pytest.mark.requires("root")
 INSTALL = ("service", "install", "--yes")

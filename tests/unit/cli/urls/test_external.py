@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from everbell.cli.urls import ping, ping_command
-from support import program
+from support.processes import program
 
 
 def test_a_job_that_runs_elsewhere_shows_how_to_report(bare_cli):

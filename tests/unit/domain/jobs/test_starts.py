@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.domain.jobs.starts import next_start, start_at
 from everbell.domain.records import Hold
-from support.engine_bench import BASE_US, make_job, make_run
+from support.virtual.engine_bench import BASE_US, make_job, make_run
 
 NOW_US = BASE_US
 HOUR_US = 3600 * US

@@ -16,7 +16,7 @@ from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.ledger.planner import PlannerOptions, SlotPlan, due_slots, plan, skipped_slots
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import parse_schedule
-from support.cpu import cpu_cost
+from support.costs.cpu import cpu_cost
 
 T0 = 1_800_000_000 * US
 LIMITS = PlannerOptions(look_ahead_us=500_000, grace_us=1_000_000)

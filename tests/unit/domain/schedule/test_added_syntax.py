@@ -15,7 +15,7 @@ from dateutil import rrule
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.base import to_us
 from support.effort import EFFORT
-from support.schedule_reference import NIGHTS, brute_force, random_expression
+from support.schedules.schedule_reference import NIGHTS, brute_force, random_expression
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 each_night = pytest.mark.parametrize(("zone", "day"), NIGHTS)

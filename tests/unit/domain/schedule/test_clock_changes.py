@@ -9,8 +9,8 @@ import pytest
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
-from support import schedule_reference as reference
 from support.effort import EFFORT
+from support.schedules import schedule_reference as reference
 
 STO, HOWE = "Europe/Stockholm", "Australia/Lord_Howe"
 CHA, APIA = "Pacific/Chatham", "Pacific/Apia"

@@ -9,7 +9,7 @@ import pytest
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
-from support.cpu import cpu_cost
+from support.costs.cpu import cpu_cost
 
 MOST = 15
 """How many times as long as a fixed loop a text may take: 50 ms on a fast machine."""

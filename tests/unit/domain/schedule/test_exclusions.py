@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.exclude import ExclusionError
-from support.cpu import cpu_cost
+from support.costs.cpu import cpu_cost
 from support.effort import EFFORT
-from support.schedule_texts import ADDED
+from support.schedules.schedule_texts import ADDED
 
 STO = "Europe/Stockholm"
 US = 1_000_000

@@ -20,8 +20,8 @@ from packaging.version import Version
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
-from support import schedule_reference as reference
 from support.effort import EFFORT
+from support.schedules import schedule_reference as reference
 
 ZONES = sorted({tz for tz, _ in reference.NIGHTS} | {"Asia/Kolkata", "Asia/Kathmandu"})
 COUNT = 12

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
 from support.effort import EFFORT
-from support.schedule_texts import ADDED
+from support.schedules.schedule_texts import ADDED
 
 pytestmark = pytest.mark.slow
 

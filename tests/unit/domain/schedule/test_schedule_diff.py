@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.diff import SHOWN_MAX, SLOTS_MAX, TOTAL_MAX, loads, moves
 from everbell.domain.schedule.edit_gap import Edit
-from support.schedule_texts import ADDED
+from support.schedules.schedule_texts import ADDED
 
 pytestmark = pytest.mark.slow
 

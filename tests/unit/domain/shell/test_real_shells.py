@@ -11,9 +11,9 @@ import pytest
 from everbell.compat.crontab.export import command_of
 from everbell.domain.jobs.shell_arguments import deliver
 from everbell.domain.shell.lines import read_line, shell_syntax
-from support import releases
 from support.effort import EFFORT
-from support.real_shells import Shells
+from support.machines.real_shells import Shells
+from support.versions import releases
 
 pytestmark = pytest.mark.requires("dash")
 

@@ -11,8 +11,8 @@ from everbell.domain.run import Run, RunKey
 from everbell.engine.base import loads as module
 from everbell.engine.base.loads import INACTIVE_S, Loads
 from everbell.ports.store import Finish
-from support.hand_clock import BASE_US as BASE
-from support.hand_clock import HandClock
+from support.virtual.hand_clock import BASE_US as BASE
+from support.virtual.hand_clock import HandClock
 
 
 def decision(job_id: int, period_s: float, slot_us: int = BASE) -> Decision:

@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.job import US
 from everbell.engine.base.node_clock import DatabaseClock, NodeClock
-from support.hand_clock import HandClock
+from support.virtual.hand_clock import HandClock
 
 HOUR, DAY = 3600 * US, 86_400 * US
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from everbell.domain.errors import StoreUnavailable
 from everbell.engine.base.service import Service
-from support.engine_bench import BASE_US, SimClock, passes, virtually
+from support.virtual.engine_bench import BASE_US, SimClock, passes, virtually
 
 
 class Steps(Service):

@@ -10,10 +10,11 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.engine.cluster.clock_correction import ClockCorrection
-from support import small_cluster
 from support.contracts.making import NOW, SEC, add_job, claim, decision, new_run, node
 from support.contracts.rewind import undo
-from support.engine_bench import (
+from support.memory_store import MemoryStore
+from support.virtual import small_cluster
+from support.virtual.engine_bench import (
     BASE_US,
     Bench,
     FakeExecutor,
@@ -23,7 +24,6 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.memory_store import MemoryStore
 
 LATER = NOW + 3600 * SEC
 RIGHT = NOW + 1800 * SEC

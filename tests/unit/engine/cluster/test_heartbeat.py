@@ -9,7 +9,7 @@ from everbell.domain.job import US
 from everbell.domain.records import Node
 from everbell.engine.cluster.heartbeat import Heartbeat, Identity
 from everbell.ports.cluster import UNSEEN_MAX_S, HeartbeatReply
-from support.engine_bench import (
+from support.virtual.engine_bench import (
     BASE_US,
     FakeStore,
     SimClock,
@@ -17,8 +17,8 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.hand_clock import BASE_US as BASE
-from support.hand_clock import HandClock
+from support.virtual.hand_clock import BASE_US as BASE
+from support.virtual.hand_clock import HandClock
 
 IDENTITY = Identity(name="n", host="h", pid=1, version="0", workers=1)
 

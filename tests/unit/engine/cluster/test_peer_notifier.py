@@ -6,7 +6,7 @@ from everbell.engine.base.dependencies import Transports
 from everbell.engine.cluster.peer_notifier import OFFERS_MAX, PeerNotifier
 from everbell.engine.running.intake import Intake
 from everbell.ports.queue import Offer
-from support.engine_bench import BASE_US, SimClock, passes, virtually
+from support.virtual.engine_bench import BASE_US, SimClock, passes, virtually
 
 KEYS = [RunKey(BASE_US + number, 1) for number in range(4)]
 

@@ -19,10 +19,10 @@ from everbell.engine.cluster.assigner import REPORT_S, STEADY_S
 from everbell.engine.cluster.placement import Placement
 from everbell.ports.cluster import OwnShards, ShardAssignment
 from everbell.ports.store import Finish
-from support import small_cluster
-from support.engine_bench import passes
-from support.hand_clock import BASE_US, HandClock
 from support.memory_store import MemoryStore
+from support.virtual import small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.hand_clock import BASE_US, HandClock
 
 LEASE_US = 6_000_000
 

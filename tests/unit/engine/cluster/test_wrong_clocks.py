@@ -11,9 +11,9 @@ from everbell.testing.virtual import SimClock
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
-from support.engine_bench import BASE_US, passes, virtually
-from support.receivers import HEALTHY, SICK, call, run_with_receivers
-from support.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import BASE_US, passes, virtually
+from support.virtual.receivers import HEALTHY, SICK, call, run_with_receivers
+from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
 
 
 def with_clock(small, off_s: float):

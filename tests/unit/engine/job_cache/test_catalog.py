@@ -13,9 +13,9 @@ from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.job_cache.catalog_cleanup import CatalogCleanup
 from everbell.engine.job_cache.entry_size import entry_bytes
 from support.contracts.making import add_job, add_jobs, new_job, project
-from support.engine_bench import BASE_US, SimClock, passes
 from support.memory_store import MemoryStore
-from support.small_cluster import run_on_small_cluster
+from support.virtual.engine_bench import BASE_US, SimClock, passes
+from support.virtual.small_cluster import run_on_small_cluster
 
 DATA = "x" * 50_000
 

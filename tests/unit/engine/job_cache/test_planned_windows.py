@@ -9,10 +9,10 @@ from everbell.engine.base.dependencies import Transports
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from support.contracts.making import add_job, new_run
-from support.engine_bench import BASE_US, passes
 from support.sim.agent_site import with_agent
 from support.sim.cluster import SPLIT
-from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import BASE_US, passes
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 START_S = 10
 END_S = 20

@@ -5,8 +5,8 @@ import pytest
 from everbell.engine.job_cache import catalog as catalog_module
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from support.engine_bench import passes
-from support.small_cluster import on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import on_small_cluster, run_on_small_cluster
 
 COUNT = 5
 

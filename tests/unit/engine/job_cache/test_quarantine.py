@@ -16,10 +16,10 @@ from everbell.executors.notify.report import Report
 from everbell.ports.store import Decision, NewJob, RunFilter
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.verify import VerifyRequest, verify
-from support.engine_bench import passes
 from support.memory_store import MemoryStore
 from support.sim.cluster import OWNER
-from support.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
 
 ZONE = "America/Coyhaique"
 

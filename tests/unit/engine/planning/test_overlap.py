@@ -10,8 +10,8 @@ from everbell.domain.job import US
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs.skipping import SkipRequest, skip
-from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import BASE_US, DONE, on_small_cluster, run_on_small_cluster
 
 
 def slow_down(small, *, finish_s, reply_s=0.0):
@@ -120,7 +120,7 @@ def test_a_small_batch_size_does_not_limit_what_is_replaced(monkeypatch):
         await passes(12)
         assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
 
-    monkeypatch.setattr("support.small_cluster.Engine", partial(Engine, batch_size=1))
+    monkeypatch.setattr("support.virtual.small_cluster.Engine", partial(Engine, batch_size=1))
     run_on_small_cluster(tell)
 
 

@@ -15,8 +15,8 @@ from everbell.usecases.ledger import totals, verify
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
-from support.engine_bench import passes
-from support.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
 
 INTERVAL_S = 60
 

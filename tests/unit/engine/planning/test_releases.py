@@ -12,8 +12,8 @@ import pytest
 from everbell.domain.job import US, Misfire
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from support.engine_bench import passes
-from support.small_cluster import DONE, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 
 class Slots(NamedTuple):

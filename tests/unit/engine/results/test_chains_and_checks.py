@@ -16,7 +16,8 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import limits, projects
 from everbell.usecases.runs import runs
-from support.engine_bench import (
+from support.sim.history import Fault
+from support.virtual.engine_bench import (
     BASE_US,
     Bench,
     FakeExecutor,
@@ -26,8 +27,7 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.sim.history import Fault
-from support.small_cluster import CHECK, DONE, FAILED, WORK, on_small_cluster
+from support.virtual.small_cluster import CHECK, DONE, FAILED, WORK, on_small_cluster
 
 # --- check ---------------------------------------------------------------------------------------
 

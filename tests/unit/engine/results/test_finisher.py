@@ -14,8 +14,8 @@ from everbell.engine.results.finisher import Finisher
 from everbell.ports.store import Finish, OutputChunk, Verdict
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from support.engine_bench import BASE_US, FakeStore, SimClock, make_run, passes, virtually
-from support.small_cluster import DONE, run_on_small_cluster
+from support.virtual.engine_bench import BASE_US, FakeStore, SimClock, make_run, passes, virtually
+from support.virtual.small_cluster import DONE, run_on_small_cluster
 
 
 def end(number: int) -> Finish:

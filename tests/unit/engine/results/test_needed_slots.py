@@ -16,8 +16,8 @@ from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.machines import machines
 from everbell.usecases.runs import runs
-from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 
 DAILY = "2 0 8 * * *"
 SLOT = BASE_US + 2 * US

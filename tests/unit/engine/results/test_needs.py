@@ -20,9 +20,9 @@ from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.machines import machines
 from everbell.usecases.runs import runs, skipping
-from support.engine_bench import passes
 from support.sim.cluster import SPLIT
-from support.small_cluster import (
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import (
     BASE_US,
     CHECK,
     DONE,

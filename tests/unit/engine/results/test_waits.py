@@ -12,8 +12,14 @@ from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
-from support.engine_bench import passes
-from support.small_cluster import BASE_US, DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import (
+    BASE_US,
+    DONE,
+    FAILED,
+    on_small_cluster,
+    run_on_small_cluster,
+)
 
 DAILY = "2 0 8 * * *"
 SLOT = BASE_US + 2 * US

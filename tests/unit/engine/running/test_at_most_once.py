@@ -13,9 +13,9 @@ from everbell.telemetry.metrics import Metrics
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from support.engine_bench import passes
-from support.receivers import SICK, call, run_with_receivers
-from support.small_cluster import CHECK, DONE, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.receivers import SICK, call, run_with_receivers
+from support.virtual.small_cluster import CHECK, DONE, on_small_cluster
 
 
 @pytest.mark.parametrize("point", ["ahead of its time", "before:mark_running"])
@@ -200,6 +200,6 @@ def test_the_metrics_count_a_lost_run(monkeypatch):
 
     metrics = Metrics()
     with_metrics = partial(NodeDependencies, observer=metrics)
-    monkeypatch.setattr("support.receivers.NodeDependencies", with_metrics)
+    monkeypatch.setattr("support.virtual.receivers.NodeDependencies", with_metrics)
     run_with_receivers(tell)
     assert metrics.runs == {("lost", "manual"): 1}

@@ -12,13 +12,13 @@ from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.job_cache.planned_holds import PlannedHolds
 from everbell.engine.running.change_watcher import ChangeWatcher
 from support.contracts.making import project
-from support.engine_bench import (
+from support.memory_store import MemoryStore
+from support.virtual.engine_bench import (
     BASE_US,
     SimClock,
     passes,
     virtually,
 )
-from support.memory_store import MemoryStore
 
 
 def watcher(store, catalog=None) -> ChangeWatcher:

@@ -19,8 +19,8 @@ from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run
-from support import small_cluster
-from support.engine_bench import (
+from support.virtual import small_cluster
+from support.virtual.engine_bench import (
     BASE_US,
     Bench,
     FakeExecutor,

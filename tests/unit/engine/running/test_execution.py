@@ -11,7 +11,7 @@ from everbell.domain.run import Outcome
 from everbell.engine.running.attempt import OVERRUN_GRACE_S
 from everbell.engine.running.reporter import Reporter
 from everbell.ports.store import Finished
-from support.engine_bench import (
+from support.virtual.engine_bench import (
     Bench,
     FakeExecutor,
     FakeStore,

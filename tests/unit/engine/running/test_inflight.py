@@ -17,14 +17,14 @@ from everbell.domain.runs.run_rules import Moment, is_claim_certain
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.running.inflight import BURST, InFlight
 from everbell.engine.running.lanes import LONG_US, STUCK_US, LocalRun, WorkerQueue
-from support.engine_bench import (
+from support.virtual.engine_bench import (
     BASE_US,
     SimClock,
     make_run,
     passes,
     virtually,
 )
-from support.hand_clock import HandClock
+from support.virtual.hand_clock import HandClock
 
 A, B, A_CALLS = Lane(1, True, 0), Lane(2, True, 0), Lane(1, False, 0)
 

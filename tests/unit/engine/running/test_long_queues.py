@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from everbell.engine.running.queued_runs import SCAN_PAUSE_FACTOR
-from support.engine_bench import passes
-from support.small_cluster import on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import on_small_cluster, run_on_small_cluster
 
 CALLS_IN_SCAN = 50
 CALL_S = 0.005

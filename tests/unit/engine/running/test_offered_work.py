@@ -11,7 +11,7 @@ from everbell.domain.job import US, Retry, Then
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import limits
-from support.engine_bench import (
+from support.virtual.engine_bench import (
     BASE_US,
     Bench,
     FakeExecutor,
@@ -21,7 +21,7 @@ from support.engine_bench import (
     passes,
     virtually,
 )
-from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 BOTH = (("scheduler", "worker"),) * 2
 SPLIT = (("scheduler",), ("worker",))

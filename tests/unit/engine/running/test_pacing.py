@@ -10,7 +10,7 @@ from everbell.engine.running.pacing import (
     YIELDED_ITERATIONS,
     Pacer,
 )
-from support.hand_clock import HandClock
+from support.virtual.hand_clock import HandClock
 
 
 async def test_groups_are_small_at_the_start_of_a_burst_and_after_slow_turns():

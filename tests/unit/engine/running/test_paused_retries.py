@@ -7,8 +7,8 @@ import pytest
 from everbell.domain.job import Retry
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 
 @pytest.mark.parametrize(("scope", "target"), [("job", "a"), ("project", "default"), ("all", None)])

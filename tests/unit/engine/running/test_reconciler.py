@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from everbell.domain.job import Retry
 from everbell.engine.running import lost_claims
-from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
 
 
 def go_back(small, run):

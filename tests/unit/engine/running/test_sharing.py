@@ -14,8 +14,8 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
-from support.engine_bench import passes
-from support.small_cluster import DONE, WORK, on_small_cluster, run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, WORK, on_small_cluster, run_on_small_cluster
 
 CALL = HttpAction(url="http://x/")
 

@@ -7,9 +7,9 @@ import pytest
 from everbell.domain.run import Outcome
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs.stopping import stop_runs
-from support.engine_bench import passes
 from support.sim.world import Faults, FaultyStore
-from support.small_cluster import run_on_small_cluster
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import run_on_small_cluster
 
 
 class Nothing:

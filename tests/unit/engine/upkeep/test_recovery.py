@@ -14,7 +14,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.upkeep.recovery import DEAD_POLL_S, Recovery
 from everbell.ports.store import Verdict
-from support.hand_clock import BASE_US, HandClock
+from support.virtual.hand_clock import BASE_US, HandClock
 
 
 class Graves:

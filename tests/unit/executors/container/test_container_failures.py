@@ -13,7 +13,7 @@ from everbell.domain.job import ContainerAction
 from everbell.domain.machines.containers import EngineError
 from everbell.executors.container.executor import ContainerExecutor
 from everbell.executors.container.finding import Finder
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 
 ACTION = ContainerAction(container="db", argv=("dump",))
 RUNNING, ENDED = (200, {"Running": True, "ExitCode": 0}), (200, {"Running": False, "ExitCode": 5})

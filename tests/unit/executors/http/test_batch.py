@@ -9,7 +9,7 @@ from yarl import URL
 from everbell.domain.job import HttpAction
 from everbell.domain.run import Outcome
 from everbell.executors.http.batch import BatchedRun, Chunk, Shared
-from support.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment
 
 
 async def test_a_run_that_is_interrupted_as_the_response_arrives_does_not_affect_the_others():

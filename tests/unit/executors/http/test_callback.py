@@ -6,7 +6,7 @@ import msgspec
 
 from everbell.domain.job import HttpAction
 from everbell.executors.http import callback
-from support.executor_contract import SECRET, SLOT_US, assignment
+from support.contracts.executor_contract import SECRET, SLOT_US, assignment
 
 WORK = assignment(HttpAction(url="http://x/"), data={"b": [1, None, "é"], "a": 2})
 

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from everbell.executors.notify import mail
-from support.free_ports import free_port
-from support.mail_server import serve
+from support.processes.free_ports import free_port
+from support.servers.mail_server import serve
 
 MESSAGE = mail.compose("a@example.com", ["root@localhost"], "Hi", ("out", "out"), ("1", 0))
 

@@ -13,7 +13,7 @@ from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, NewRun, Page, RunFilter
 from everbell.stores.sqlite import SqliteStore, backup
-from support import cli
+from support.callers import cli
 from support.contracts import making
 
 pytestmark = pytest.mark.slow

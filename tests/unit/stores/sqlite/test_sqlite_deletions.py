@@ -16,7 +16,7 @@ from everbell.stores.sqlite.store import SqliteStore
 from everbell.stores.sqlite.worker import Inline, Transaction
 from everbell.usecases.jobs import histories
 from support.contracts.making import NOW, add_job, claimed, new_run
-from support.long_history import history_script
+from support.databases.long_history import history_script
 
 STEPS = 100
 

@@ -11,7 +11,7 @@ from everbell.stores.sqlite.queries.job_cleanups import BATCH_ROWS
 from everbell.stores.sqlite.store import SqliteStore
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from support.long_history import history_script
+from support.databases.long_history import history_script
 
 LISTS = "runs runs?state=failed failed-work verify status report totals ledger slots audit"
 PAGES = ("", "runs", "runs?state=failed", "jobs", "audit")

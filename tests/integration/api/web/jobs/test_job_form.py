@@ -9,7 +9,7 @@ import pytest
 from everbell.domain.job import Action, Dst, Expect, Misfire, Needs, NotifyAction, OnFailure, Retry
 from everbell.shapes.job import Fallbacks, JobIn, as_body, patched, to_draft
 from everbell.web.jobs.job_fields import FIELDS, patch_of, texts_of
-from support.schedule_texts import ADDED
+from support.schedules.schedule_texts import ADDED
 
 COMMAND = {"kind": "command", "argv": ["true"]}
 HTTP = {"kind": "http", "url": "https://a.example/"}

@@ -5,8 +5,8 @@ import pytest
 from everbell.usecases.context import LOCAL
 from everbell.usecases.rights import sessions
 from everbell.web.table import ROUTES
-from support.asgi import AsgiClient
-from support.visitor import Visitor
+from support.callers.asgi import AsgiClient
+from support.callers.visitor import Visitor
 
 HOUR = 3_600_000_000
 PRIVATE = [route for route in ROUTES if not route.is_public]

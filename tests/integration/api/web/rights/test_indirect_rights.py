@@ -11,8 +11,8 @@ from everbell.domain.rights.access import Person
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.projects import projects
 from everbell.usecases.rights import credentials, sessions
-from support.asgi import AsgiClient
-from support.visitor import Visitor
+from support.callers.asgi import AsgiClient
+from support.callers.visitor import Visitor
 
 OPERATOR = Actor(name="ops", scopes=("read", "run", "write"))
 

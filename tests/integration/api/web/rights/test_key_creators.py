@@ -2,8 +2,8 @@
 
 from urllib.parse import unquote
 
+from support.callers.visitor import Visitor
 from support.contracts.making import credential
-from support.visitor import Visitor
 
 WORDS = "correct horse, battery staple"
 

@@ -14,8 +14,8 @@ from everbell.bootstrap.identity import identity_provider
 from everbell.config.schema import Oidc, Server, SignIn, SignInProxy
 from everbell.domain.rights.access import ROLES
 from everbell.web.app import routes
-from support.free_ports import free_port
-from support.visitor import Visitor
+from support.callers.visitor import Visitor
+from support.processes.free_ports import free_port
 
 SECRET = "0123456789abcdef0123456789abcdef"
 ACCESS = (

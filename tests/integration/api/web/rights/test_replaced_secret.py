@@ -6,8 +6,8 @@ from everbell.domain.errors import AuthenticationError
 from everbell.domain.job import US
 from everbell.usecases.context import Actor
 from everbell.usecases.rights import credentials, sessions
-from support.asgi import AsgiClient
-from support.visitor import Visitor
+from support.callers.asgi import AsgiClient
+from support.callers.visitor import Visitor
 
 GRACE_S = 60
 VISITOR = Actor(name="", scopes=())

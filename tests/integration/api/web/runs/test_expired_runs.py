@@ -4,8 +4,8 @@ import pytest
 
 from everbell.domain.times import DAY_US
 from everbell.engine.upkeep.retention import Retention
+from support.callers.diamond import job_body
 from support.contracts.making import decision, end
-from support.diamond import job_body
 
 
 async def add_yearly_job(world):

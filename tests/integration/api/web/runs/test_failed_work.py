@@ -6,7 +6,7 @@ from everbell.domain.run import NewRun
 from everbell.domain.runs.keys import retry_key
 from everbell.usecases.runs import failed_work
 from everbell.web.runs import failed_work as pages
-from support.failing import end_queued
+from support.databases.failing import end_queued
 
 RETRY, DISMISS = "/failed-work/retry", "/failed-work/dismiss"
 

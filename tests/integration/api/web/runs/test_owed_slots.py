@@ -6,7 +6,7 @@ from everbell.usecases.runs import scheduled_work
 from everbell.usecases.runs.owed import pages
 from everbell.web.runs import failed_work, work_questions
 from support.contracts.making import claim, decision, end
-from support.owing import OWES_EACH, OWES_LATEST, STEP_US, record_slots, run_queued
+from support.databases.owing import OWES_EACH, OWES_LATEST, STEP_US, record_slots, run_queued
 
 
 async def add_job(world, name, *states, fields=OWES_EACH):

@@ -1,0 +1,171 @@
+"""Real programs beside `sh -c`: each difference is announced, and its advice removes it.
+
+Unlike a shell, a job starts in an empty directory, and what it leaves running is stopped.
+"""
+
+import contextlib
+import os
+import re
+import shlex
+import subprocess
+import tarfile
+
+import psutil
+import pytest
+
+from support.callers.cli import everbell
+from support.processes.nodes import NodeProcess, until
+
+pytestmark = [pytest.mark.e2e, pytest.mark.requires("rsync", "start-stop-daemon")]
+
+GIT = "git -c user.name=test -c user.email=test@example.com"
+WORK = {
+    "rsync": "rsync -a --delete ./ {out}/",
+    "tar": "tar czf {out}/pages.tgz .",
+    "pattern": "sh -c 'cp *.html {out} 2>/dev/null; true'",
+    "git": f"sh -c 'git init -q {{out}} && {GIT} --git-dir {{out}}/.git --work-tree . add .'",
+}
+DAEMON = "start-stop-daemon --start -b --make-pidfile --pidfile {} --startas /bin/sleep -- 300"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with contextlib.closing(NodeProcess(tmp_path_factory.mktemp("shell") / "node")) as started:
+        started.start()
+        yield started
+
+
+@pytest.fixture
+def site(tmp_path):
+    folder = tmp_path / "site"
+    folder.mkdir()
+    (folder / "index.html").write_text("home")
+    return folder
+
+
+def type_in(folder, node, *words):
+    """Return all that a command prints, whatever its exit code: some runs are meant to fail."""
+    done = everbell(folder, os.environ, "--config", str(node.directory / "everbell.toml"), *words)
+    return done.stdout + done.stderr
+
+
+def why(folder, node, job):
+    """Return what `everbell why` prints, as one line."""
+    return " ".join(type_in(folder, node, "why", job).split())
+
+
+def results(out):
+    """Return the names of the files that a program has stored."""
+    if (out / "pages.tgz").exists():
+        with tarfile.open(out / "pages.tgz") as archive:
+            return sorted(archive.getnames())
+    if (out / ".git").exists():
+        return subprocess.check_output(["git", "ls-files"], cwd=out, text=True).split()
+    return sorted(path.name for path in out.iterdir())
+
+
+@pytest.mark.parametrize("name", WORK)
+def test_the_advice_gives_a_job_the_files_that_a_shell_has(node, site, tmp_path, name):
+    # A shell runs the program in the site's folder.
+    of_shell = tmp_path / "of-shell"
+    of_job = tmp_path / "of-job"
+    for out in (of_shell, of_job):
+        out.mkdir()
+    subprocess.run(["sh", "-c", WORK[name].format(out=of_shell)], cwd=site, check=True)
+
+    # A job that is created in the same folder stores other files.
+    command = shlex.split(WORK[name].format(out=of_job))
+    created = type_in(site, node, "job", "create", name, "--", *command)
+    type_in(site, node, "job", "run", name, "--wait")
+    assert results(of_job) != results(of_shell)
+
+    # With the `--cwd` that the warning advised, it stores the same files.
+    [directory] = re.findall(r"warning: .* empty directory.* --cwd (\S+)`", created)
+    edited = type_in(site, node, "job", "edit", name, "--cwd", directory.replace("DIR", str(site)))
+    type_in(site, node, "job", "run", name, "--wait")
+    assert "warning" not in edited
+    assert results(of_job) == results(of_shell)
+
+
+def test_why_mentions_the_directory_after_a_missing_file(node, site):
+    type_in(site, node, "job", "create", "count", "--", "wc", "pages.txt")
+    type_in(site, node, "job", "run", "count", "--wait")
+
+    assert "empty directory" in why(site, node, "count")
+    assert "job run count" in type_in(site, node, "failed", "retry", "--job", "count")
+
+
+@pytest.fixture
+def pid_file(tmp_path):
+    path = tmp_path / "daemon.pid"
+    yield path
+    if is_running(path):
+        psutil.Process(int(path.read_text())).kill()
+
+
+def is_running(pid_file):
+    try:
+        return psutil.Process(int(pid_file.read_text())).status() != psutil.STATUS_ZOMBIE
+    except (psutil.Error, OSError, ValueError):
+        return False
+
+
+def test_the_advice_keeps_a_daemon_as_a_shell_does(node, site, pid_file):
+    # A shell leaves the daemon running.
+    subprocess.run(["sh", "-c", DAEMON.format(pid_file)], check=True)
+    until(lambda: is_running(pid_file), 20, "the shell's daemon is running")
+    psutil.Process(int(pid_file.read_text())).kill()
+    pid_file.unlink()
+
+    # A job stops it after each of two runs, and says so; the node's log says so only once.
+    type_in(site, node, "job", "create", "restart", "--", *DAEMON.format(pid_file).split())
+    for _ in range(2):
+        output = type_in(site, node, "job", "run", "restart", "--wait")
+        assert not is_running(pid_file)
+        pid_file.unlink()
+    assert re.search("detached.*sleep.*--keep-background", output)
+    assert node.log().count("job restart had left running") == 1
+
+    # After the command that `why` advises, the daemon stays, and the advice is gone.
+    explanation = why(site, node, "restart")
+    [advice] = re.findall(r"stopped sleep.*`everbell (.*--keep-background)`", explanation)
+    everbell(site, os.environ, *shlex.split(advice))
+    type_in(site, node, "job", "run", "restart", "--wait")
+    assert is_running(pid_file)
+    assert "left running" not in why(site, node, "restart")
+
+
+def test_why_and_the_log_name_a_background_process_beside_a_daemon(node, site, pid_file):
+    line = f"{DAEMON.format(pid_file)}; nohup tail -f /dev/null >/dev/null 2>&1 &"
+    type_in(site, node, "job", "create", "watchdog", "--", "sh", "-c", line)
+
+    type_in(site, node, "job", "run", "watchdog", "--wait")
+
+    explanation = why(site, node, "watchdog")
+    assert re.search("stopped tail, sleep, .* if it is a server that should stay", explanation)
+    assert re.search("stopped .*tail.* job watchdog had left running", node.log())
+
+
+def test_why_says_how_to_keep_the_file_of_a_successful_run(node, site):
+    # A run succeeds, but writes its file into a directory that isn't kept.
+    type_in(site, node, "job", "create", "dump", "--", "sh", "-c", "touch dump.sql; true")
+    type_in(site, node, "job", "run", "dump", "--wait")
+
+    # After the command that `why` advises, the advice is gone.
+    [advice] = re.findall(r"can't keep files.*`everbell (.*--cwd) DIR`", why(site, node, "dump"))
+    everbell(site, os.environ, *shlex.split(advice), str(site))
+    assert "can't keep files" not in why(site, node, "dump")
+
+    # The file of the next run stays.
+    type_in(site, node, "job", "run", "dump", "--wait")
+    assert (site / "dump.sql").exists()
+
+
+def test_a_timeout_names_the_daemon_without_advice(node, site, pid_file):
+    line = f"{DAEMON.format(pid_file)}; tail -f /dev/null"
+    type_in(site, node, "job", "create", "slow", "--timeout", "3s", "--", "sh", "-c", line)
+
+    output = type_in(site, node, "job", "run", "slow", "--wait")
+
+    assert "detached from the program: sleep\n" in output
+    assert "--keep-background" not in output

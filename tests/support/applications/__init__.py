@@ -1,0 +1,1 @@
+"""Applications and functions that tests run with Everbell inside."""

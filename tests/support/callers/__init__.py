@@ -1,0 +1,1 @@
+"""Callers of the command line, the API and the dashboard, and what they send."""

@@ -1,0 +1,1 @@
+"""Counts work instead of timing it: CPU, steps, rows and round trips."""

@@ -1,0 +1,1 @@
+"""Gives a database a past: history, failures and missed slots."""

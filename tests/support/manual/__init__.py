@@ -1,0 +1,1 @@
+"""Reads the documentation, and runs its examples."""

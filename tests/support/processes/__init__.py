@@ -1,0 +1,1 @@
+"""Real nodes, agents and commands in their own processes."""

@@ -1,0 +1,1 @@
+"""Texts of schedules, and a slow reference for their slots."""

@@ -1,0 +1,1 @@
+"""Private servers on loopback, such as databases and proxies, and a browser."""

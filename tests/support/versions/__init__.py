@@ -1,0 +1,1 @@
+"""Earlier and later releases of Everbell, and scripts that run inside them."""

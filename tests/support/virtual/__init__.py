@@ -1,0 +1,1 @@
+"""Nodes and their parts in virtual time, inside the process of the test."""

@@ -1,0 +1,256 @@
+"""Whole nodes on virtual time: the slot and the period that an action receives."""
+
+from __future__ import annotations
+
+import random
+from datetime import date, datetime
+from itertools import pairwise
+from urllib.parse import parse_qs, urlsplit
+from zoneinfo import ZoneInfo
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.domain.errors import ValidationError
+from everbell.domain.job import US, Definition, HttpAction, Misfire, Retry, Then, compile_schedule
+from everbell.domain.jobs.run_values import template_problems, with_run_values
+from everbell.domain.jobs.template_notes import template_notes
+from everbell.domain.times import DAY_US, iso
+from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.runs import runs
+from everbell.usecases.runs.skipping import SkipRequest, skip
+from support.effort import EFFORT
+from support.schedules.schedule_texts import ADDED
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
+
+URL = "https://shop.example/export?from=${run.previous_slot}&to=${run.slot}"
+EXPORT = HttpAction(url=URL, template=True)
+ZONES = ("UTC", "Europe/Berlin", "America/Santiago", "Australia/Lord_Howe")
+
+
+async def create(small, action=EXPORT, **fields):
+    draft = Draft(definition=Definition(name="export", action=action, **fields))
+    return (await jobs.create(small.services, LOCAL, [draft]))[0]
+
+
+async def edit(small, job, **fields):
+    draft = Draft(definition=replace(job.definition, **fields))
+    return await jobs.change(small.services, LOCAL, job.id, lambda _: draft)
+
+
+async def move_next_run(small, job):
+    current = await small.store.get_job(job.id)
+    return (await skip(small.services, LOCAL, current, SkipRequest(instead=True))).run
+
+
+def period(action):
+    query = parse_qs(urlsplit(action.url).query)
+    return datetime.fromisoformat(query["from"][0]), datetime.fromisoformat(query["to"][0])
+
+
+def assert_adjoin(periods):
+    assert all(start < end for start, end in periods)
+    assert all(first[1] == second[0] for first, second in pairwise(sorted(set(periods))))
+
+
+@pytest.mark.parametrize("seed", range(6 * EFFORT))
+@on_small_cluster()
+async def test_the_periods_of_all_kinds_of_run_adjoin(small, seed):
+    chance = random.Random(seed)
+    small.script["export", "check"] = [(0, FAILED), (0, DONE)]
+    job = await create(
+        small,
+        schedule=chance.choice(["@every 17s", "*/20 * * * * *", "5,15,50 * * * * *"]),
+        timezone=chance.choice(ZONES),
+        jitter_s=chance.choice([0.0, 4.0]),
+        misfire=Misfire(policy="latest"),
+        overlap="queue",
+        retry=Retry(max=1),
+    )
+    await passes(45)
+    small.cluster.crash(small.cluster.lives[0], "test")
+    await passes(100)
+    small.boot()
+    await passes(30)
+    moved = await move_next_run(small, job)
+    await passes(3)
+    await runs.retry(small.services, LOCAL, moved.id)
+    await passes(80)
+    request = BackfillRequest(from_us=job.created_us, to_us=small.clock.now_us() - 5 * US)
+    await backfill(small.services, LOCAL, await small.store.get_job(job.id), request)
+    await passes(10)
+
+    assert {work.run.trigger for work in small.given} >= {"schedule", "backfill", "retry"}
+    periods = [period(work.action) for work in small.given]
+    assert_adjoin(periods)
+    assert len(periods) == len(set(periods)) + 2  # the automatic and the manual retry
+
+    period_by_slot = {work.slot_us: period(work.action) for work in small.given}
+    earlier_runs = [work.run for work in small.given]
+    for schedule in chance.sample(["@every 7s", "*/5 * * * * *", "0 5 1 * *"], 2):
+        await edit(small, job, schedule=schedule, timezone=chance.choice(ZONES))
+        small.given.clear()
+        for run in earlier_runs:
+            await runs.retry(small.services, LOCAL, run.id)
+        await passes(20)
+
+        retries = [work for work in small.given if work.run.trigger == "retry"]
+        assert {work.slot_us: period(work.action) for work in retries} == period_by_slot
+
+
+@on_small_cluster()
+async def test_a_backfill_from_before_the_job_follows_the_edited_schedule(small):
+    job = await edit(small, await create(small, schedule="0 * * * *"), schedule="0 2 * * *")
+    request = BackfillRequest(from_us=job.created_us - DAY_US, to_us=job.created_us)
+
+    await backfill(small.services, LOCAL, job, request)
+    await passes(5)
+
+    [(start, end)] = [period(work.action) for work in small.given]
+    assert (end - start).days == 1
+
+
+@on_small_cluster()
+async def test_an_automatic_retry_after_an_edit_keeps_its_period(small):
+    small.script["export", "check"] = [(0, FAILED), (0, DONE)]
+    job = await create(small, schedule="@every 100s", retry=Retry(max=1, delay_s=60.0))
+    await passes(105)
+
+    await edit(small, job, schedule="0 5 1 * *")
+    await passes(90)
+
+    first, second = small.given
+    assert period(first.action) == period(second.action)
+
+
+@on_small_cluster()
+async def test_a_retry_whose_schedule_is_gone_sends_nothing(small):
+    job = await create(small, schedule="@every 20s")
+    await passes(25)
+    await edit(small, job, schedule="0 5 1 * *")
+    del small.store._data.versions[job.id][0]
+
+    retry = await runs.retry(small.services, LOCAL, small.given[0].run.id)
+    await passes(5)
+
+    assert len(small.given) == 1
+    assert "period is unknown" in (await small.store.get_run(retry.key)).error
+
+
+@pytest.mark.parametrize("seed", range(3 * EFFORT))
+@pytest.mark.parametrize(
+    "text",
+    [
+        "30 2 * * *",
+        "0 9,17 * * 1-5",
+        "0 0 L * *",
+        "@every 31h",
+        "every 2 weeks on monday at 09:00",
+        *ADDED,
+    ],
+)
+@on_small_cluster()
+async def test_periods_adjoin_from_the_first_slot_across_clock_changes_and_holidays(
+    small, text, seed
+):
+    chance = random.Random(f"{text} {seed}")
+    start_us = small.clock.now_us() + chance.randrange(300 * DAY_US)
+    job = await create(
+        small,
+        replace(EXPORT, body="${run.slot:date} ${run.slot:unix} ${run.slot:day_before}"),
+        schedule=text,
+        timezone=chance.choice(ZONES),
+        jitter_s=chance.choice([0.0, 600.0]),
+        start_us=start_us,
+        exclude=tuple(iso(start_us + day * DAY_US)[:10] for day in chance.sample(range(90), 20)),
+    )
+    slots_us = compile_schedule(job.definition, job.uuid, job.created_us).slots_us(0, 300)
+
+    actions = [with_run_values(job, slot_us, "id").action for slot_us in slots_us]
+
+    assert_adjoin([period(action) for action in actions])
+    for action in actions:
+        slot = period(action)[1].astimezone(ZoneInfo(job.definition.timezone))
+        day_before = date.fromordinal(slot.toordinal() - 1)
+        assert action.body == f"{slot.date()} {int(slot.timestamp())} {day_before}"
+
+
+@on_small_cluster()
+async def test_a_moved_run_its_retries_and_all_followers_receive_the_original_slot(small):
+    last = await small.job("last")
+    await small.job("second", then=(Then(job="last"),))
+    job = await small.job("first", schedule="0 2 * * *", then=(Then(job="second"),))
+
+    moved = await move_next_run(small, job)
+    [follower] = await small.ended(last)
+    for run in (moved, follower):
+        await runs.retry(small.services, LOCAL, run.id)
+    await small.ended(last, 3)
+
+    assert [work.slot_us for work in small.given] == [job.next_slot_us] * 7
+
+
+@pytest.mark.parametrize("template", [True, False])
+@on_small_cluster()
+async def test_only_a_template_is_filled_and_only_its_url_is_encoded(small, template):
+    text = "${run.slot}/${run.work_id}/${run.!slot}/${other}"
+    action = HttpAction(
+        url=f"https://a.example/{text}", headers={"x-a": text}, body=text, template=template
+    )
+    job = await create(small, action, data=text)
+
+    run = await small.start(job)
+    await small.ended(job)
+
+    filled = f"{iso(run.key.slot_us)}/{run.id}/${{run.slot}}/${{other}}" if template else text
+    [work] = small.given
+    assert (work.action.body, work.action.headers, work.data) == (filled, {"x-a": filled}, text)
+    assert work.action.url == "https://a.example/" + filled.replace(":", "%3A")
+
+
+@pytest.mark.parametrize(
+    ("changes", "schedule", "expected"),
+    [
+        ({"body": "${run.date}"}, "@daily", "previous_slot:unix"),
+        ({"headers": {"x-a": "${run.work_id:date}"}}, "@daily", "not a value of the run"),
+        ({"body": "${run.slot"}, "@daily", "not a value of the run"),
+        ({"url": "https://${run.work_id}.example/"}, "@daily", "host"),
+        ({"batch": True}, "@daily", "batch"),
+        ({}, None, "recurring"),
+        ({}, "@at 2999-01-01T00:00:00Z", "recurring"),
+    ],
+)
+@on_small_cluster()
+async def test_a_template_that_can_not_be_filled_is_refused(small, changes, schedule, expected):
+    with pytest.raises(ValidationError) as refused:
+        await create(small, replace(EXPORT, **changes), schedule=schedule)
+    assert expected in " ".join(f"{it.message} {it.hint}" for it in refused.value.problems)
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"action": HttpAction(url=URL)}, "as plain text"),
+        ({"jitter_s": 5.0}, "has jitter"),
+        ({"overlap": "skip"}, "--misfire all --overlap queue"),
+        ({"schedule": "@hourly"}, "leave a gap"),
+    ],
+)
+def test_a_note_comes_only_with_the_change_that_causes_it(changes, expected):
+    old = Definition(
+        name="a", action=EXPORT, schedule="@daily", overlap="queue", misfire=Misfire(policy="all")
+    )
+    new = replace(old, **changes)
+
+    assert expected in template_notes(old, new)[0]
+    assert template_notes(None, old) == template_notes(new, new) == []
+
+
+def test_a_job_on_each_machine_can_have_periods():
+    definition = Definition(name="export", action=EXPORT, schedule="@daily", run_on="each")
+
+    assert list(template_problems(definition)) == []

@@ -1,0 +1,301 @@
+"""The daily reminder, on whole nodes in virtual time. Each story begins at 08:00 UTC."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.config.schema import Alerts
+from everbell.domain.cluster.formats import Since
+from everbell.domain.errors import StoreUnavailable
+from everbell.domain.job import US, Definition, NotifyAction, OnFailure
+from everbell.executors.notify import chat
+from everbell.shapes.job import Draft
+from everbell.stores.postgres import PostgresStore
+from everbell.stores.sqlite import SqliteStore
+from everbell.usecases import holds
+from everbell.usecases.alerts.alerts import watch
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
+from support.contracts.making import node
+from support.outages.installation import BlockingStore
+from support.virtual.alert_receivers import A, B, Receivers
+from support.virtual.engine_bench import passes
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+
+PAGERDUTY = "pagerduty://0123456789abcdef0123456789abcdef"
+
+
+async def add_alert(small, *to, name="ops", project=None, zone="UTC", **rules):
+    definition = Definition(name=name, action=NotifyAction(to=to, **rules), timezone=zone)
+    await jobs.create(small.services, LOCAL, [Draft(definition=definition, project=project)])
+
+
+async def with_a_reported_failure(small, *to, **rules):
+    """Let the job `backup` fail, and return the receivers once the alert has reported that."""
+    receivers = Receivers(small)
+    await add_alert(small, *(to or [A]), **rules)
+    await receivers.run(await small.job("backup"), FAILED, 20)
+    return receivers
+
+
+async def restart_after(small, receivers, hours, remind_at=("09:00", "09:00")):
+    """Let hours pass without a node, which is quick. Then start one, and do the periodic checks.
+
+    The checks run at once for each item of ``remind_at``, as on several nodes with these settings.
+    """
+    await small.cluster.stop(small.cluster.lives[0], 5)
+    await passes(hours * 3600)
+    receivers.connect(small.boot())
+    await passes(5)
+
+    checks = []
+    for time_of_day in remind_at:
+        settings = replace(small.services.settings, alerts=Alerts(remind_at=time_of_day))
+        services = dataclasses.replace(small.services, settings=settings)
+        checks.append(asyncio.create_task(watch(services, lambda: True, None)))
+    await passes(45)  # a check waits 15 seconds to confirm a stall
+    for check in checks:
+        check.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await check
+
+
+def reminders(receivers, address=A):
+    return [title for title in receivers.titles(address) if title.startswith("Reminder")]
+
+
+async def fail_for_three_nights_then_work(small):
+    receivers = await with_a_reported_failure(small)
+    backup = await jobs.get(small.services, LOCAL, "backup")
+    await restart_after(small, receivers, 2)
+    for _ in range(3):
+        await restart_after(small, receivers, 12)
+        await receivers.run(backup, FAILED)
+        await restart_after(small, receivers, 12)
+    await receivers.run(backup, DONE, 20)
+    await restart_after(small, receivers, 24)
+    return receivers.titles(A)
+
+
+@pytest.fixture
+def sqlite():
+    store = SqliteStore.in_memory()
+    yield store
+    asyncio.run(store.close())
+
+
+@pytest.fixture
+def postgres(postgres_server):
+    url = postgres_server.url(postgres_server.migrated_database())
+    with BlockingStore.open(PostgresStore.open(url, connections=1)) as store:
+        yield store
+
+
+@pytest.fixture
+def rqlite(rqlite_cluster):
+    rqlite_cluster.empty()
+    with BlockingStore.open(rqlite_cluster.open_store()) as store:
+        yield store
+
+
+ONE_A_DAY = [
+    "backup failed",
+    "Reminder: backup failed 2 times in a row",
+    "Reminder: backup failed 3 times in a row",
+    "Reminder: backup failed 4 times in a row",
+    "backup works again",
+]
+
+
+def test_one_comes_each_day_until_the_job_works_on_sqlite(sqlite):
+    assert run_on_small_cluster(fail_for_three_nights_then_work, store=sqlite) == ONE_A_DAY
+
+
+def test_one_comes_each_day_until_the_job_works_on_postgresql(postgres):
+    assert run_on_small_cluster(fail_for_three_nights_then_work, store=postgres) == ONE_A_DAY
+
+
+def test_one_comes_each_day_until_the_job_works_on_rqlite(rqlite):
+    assert run_on_small_cluster(fail_for_three_nights_then_work, store=rqlite) == ONE_A_DAY
+
+
+@on_small_cluster()
+async def test_none_comes_without_the_setting(small):
+    receivers = await with_a_reported_failure(small)
+
+    await restart_after(small, receivers, 26, remind_at=[""])
+
+    assert receivers.titles(A) == ["backup failed"]
+
+
+@on_small_cluster()
+async def test_nodes_with_different_times_send_one(small):
+    receivers = await with_a_reported_failure(small)
+
+    await restart_after(small, receivers, 28, remind_at=["09:00", "10:00"])
+
+    assert reminders(receivers) == ["Reminder: backup failed"]
+
+
+@on_small_cluster()
+async def test_it_comes_at_the_next_check_if_the_database_failed(small, monkeypatch):
+    async def fail(*_):
+        raise StoreUnavailable("down")
+
+    receivers = await with_a_reported_failure(small)
+    with monkeypatch.context() as patch:
+        patch.setattr("everbell.usecases.alerts.reminders.enqueue", fail)
+        await restart_after(small, receivers, 26)
+
+    await restart_after(small, receivers, 0.1)
+
+    assert reminders(receivers) == ["Reminder: backup failed"]
+
+
+@on_small_cluster()
+async def test_none_comes_while_an_older_node_lives(small):
+    receivers = await with_a_reported_failure(small)
+    in_a_week_us = small.clock.now_us() + 7 * 86_400 * US
+    older = node("old", lease=in_a_week_us, format=Since.REMINDERS - 1, roles=("api",))
+    await small.store.heartbeat(older)
+
+    await restart_after(small, receivers, 26)
+
+    assert reminders(receivers) == []
+
+
+@on_small_cluster()
+async def test_it_offers_to_resolve_the_job(small):
+    receivers = await with_a_reported_failure(small)
+
+    await restart_after(small, receivers, 26)
+
+    assert "everbell job resolve backup" in receivers.texts(A)[-1]
+
+
+@on_small_cluster()
+async def test_resolving_the_job_ends_them(small):
+    receivers = await with_a_reported_failure(small)
+    await restart_after(small, receivers, 26)
+
+    await jobs.resolve(small.services, LOCAL, "backup")
+    await restart_after(small, receivers, 24)
+
+    assert reminders(receivers) == ["Reminder: backup failed"]
+
+
+@on_small_cluster()
+async def test_a_program_gets_no_second_event(small):
+    receivers = await with_a_reported_failure(small)
+
+    await restart_after(small, receivers, 26)
+
+    assert len(reminders(receivers)) == 1
+    assert receivers.events == [("backup", "failure")]
+
+
+@on_small_cluster()
+async def test_it_has_held_parked_and_stalled_jobs_but_no_disabled_or_deleted_ones(small):
+    receivers = Receivers(small)
+    await add_alert(small, A)
+    for name in ("held", "disabled", "deleted"):
+        await receivers.run(await small.job(name), FAILED)
+    await receivers.run(await small.job("parked", on_failure=OnFailure(park_after=1)), FAILED)
+    await small.job("stalled", schedule="1 8 * * *", run_on="nowhere")
+    await restart_after(small, receivers, 0.5)
+    await holds.add(small.services, LOCAL, "job", "held")
+    await jobs.set_enabled(small.services, LOCAL, "disabled", enabled=False)
+    await jobs.delete(small.services, LOCAL, "deleted")
+
+    await restart_after(small, receivers, 25)
+
+    assert reminders(receivers) == ["Reminder: 1 job failed, 1 job was parked, 1 job is stalled"]
+    assert "held" in receivers.texts(A)[-1]
+
+
+@on_small_cluster()
+async def test_a_failure_that_the_alert_has_not_reported_is_left_out(small):
+    receivers = Receivers(small)
+    await add_alert(small, A, after=2)
+    job = await small.job("backup")
+    for _ in range(2):
+        await receivers.run(job, FAILED, 20)
+    await jobs.resolve(small.services, LOCAL, "backup")
+    await receivers.run(job, FAILED, 20)
+
+    await restart_after(small, receivers, 26)
+
+    assert receivers.titles(A) == ["backup failed 2 times in a row"]
+
+
+@on_small_cluster()
+async def test_it_names_only_the_jobs_of_its_alert(small):
+    receivers = await with_a_reported_failure(small, jobs=("backup",))
+    await receivers.run(await small.job("export"), FAILED, 20)
+    other_project = await projects.create(small.services, LOCAL, "other", "")
+    await add_alert(small, B, project=other_project.id)
+
+    await restart_after(small, receivers, 26)
+
+    assert reminders(receivers) == ["Reminder: backup failed"]
+    assert receivers.titles(B) == []
+
+
+@on_small_cluster()
+async def test_it_waits_for_the_end_of_quiet_hours(small):
+    receivers = await with_a_reported_failure(small, quiet="08:30-12:00")
+
+    await restart_after(small, receivers, 26)  # 10:00
+    assert reminders(receivers) == []
+
+    await restart_after(small, receivers, 2)
+    assert reminders(receivers) == ["Reminder: backup failed"]
+
+
+@on_small_cluster()
+async def test_a_held_alert_collects_none(small):
+    receivers = await with_a_reported_failure(small)
+    hold = await holds.add(small.services, LOCAL, "job", "ops")
+    for _ in range(3):
+        await restart_after(small, receivers, 25)
+
+    await holds.release(small.services, LOCAL, hold.id, "each")
+    await restart_after(small, receivers, 0.1)
+
+    assert reminders(receivers) == ["Reminder: backup failed"]
+
+
+@on_small_cluster()
+async def test_it_arrives_before_works_again_after_an_outage_of_the_receiver(small):
+    receivers = await with_a_reported_failure(small)
+    receivers.down = {A}
+    await restart_after(small, receivers, 26)
+    await receivers.run(await jobs.get(small.services, LOCAL, "backup"), DONE, 30)
+
+    receivers.down = set()
+    await passes(600)
+
+    assert receivers.titles(A) == ["backup failed", "Reminder: backup failed", "backup works again"]
+
+
+@on_small_cluster()
+async def test_pagerduty_gets_none(small, monkeypatch):
+    paged = []
+
+    async def send(message, _):
+        paged.append(message)
+        return DONE
+
+    monkeypatch.setattr(chat, "send", send)
+    receivers = await with_a_reported_failure(small, A, PAGERDUTY)
+
+    await restart_after(small, receivers, 26)
+
+    assert reminders(receivers) == ["Reminder: backup failed"]
+    assert len(paged) == 1  # the failure itself

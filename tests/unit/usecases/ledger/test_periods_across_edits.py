@@ -1,0 +1,306 @@
+"""Whole nodes on virtual time: which seconds a receiver gets when the schedule is edited.
+
+An `Export` is a job that is due every `step` seconds. Each run sends the *period* from the previous
+slot to its own, such as (60, 120). All times are seconds from the start. `take_periods` returns
+what was sent since its last call, and `pieces(60, 120, step=30)` is [(60, 90), (90, 120)].
+"""
+
+import random
+from unittest.mock import AsyncMock
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import Needs
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
+from everbell.usecases.runs import runs
+from support.effort import EFFORT
+from support.virtual.engine_bench import passes
+from support.virtual.period_export import STEPS, Export, pieces
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
+
+FORMAT_OF_1_8 = 9
+
+
+async def edit_during_a_hold(small, chance, choice):
+    """Hold an export, edit it at random, and catch up. Return it and its last slot before that."""
+    first_step, *later_steps = chance.sample(STEPS, chance.choice([2, 2, 3]))
+    export = await Export(small).create(first_step)
+    await export.wait_until(chance.randrange(1, 50) + 0.25)
+    hold = await holds.add(small.services, LOCAL, "job", export.job.id)
+    last_due = 60 * chance.choice([1, 2, 5])  # all schedules have the whole minutes
+    await export.wait_until(last_due + chance.randrange(50) + 0.25)
+
+    for step in later_steps:
+        await export.edit(step)
+    await holds.release(small.services, LOCAL, hold.id, choice)
+    await passes(30)
+    await export.retry_failed()
+    return export, last_due
+
+
+@pytest.mark.parametrize("choice", ["each", "once", "skip"])
+@pytest.mark.parametrize("seed", range(6 * EFFORT))
+@on_small_cluster()
+async def test_each_second_up_to_the_last_slot_that_stays_due_arrives_once(small, seed, choice):
+    export, last_due = await edit_during_a_hold(small, random.Random(seed), choice)
+
+    seconds = [second for period in export.take_periods(last_due) for second in range(*period)]
+    assert seconds == list(range(last_due))
+
+
+@pytest.mark.parametrize("choice", ["each", "once", "skip"])
+@pytest.mark.parametrize("seed", range(6 * EFFORT))
+@on_small_cluster()
+async def test_retries_after_a_further_edit_send_the_same_periods(small, seed, choice):
+    chance = random.Random(seed)
+    export, last_due = await edit_during_a_hold(small, chance, choice)
+    sent_runs = [work.run for work in small.given]
+    sent_periods = export.take_periods(last_due)
+
+    await export.edit(chance.choice(STEPS))
+    for run in sent_runs:
+        await runs.retry(small.services, LOCAL, run.id)
+    await passes(30)
+
+    assert export.take_periods(last_due) == sent_periods
+
+
+@on_small_cluster()
+async def test_a_run_that_needs_a_skipped_slot_follows_the_slot_that_covers_it(small):
+    export = await Export(small).create(step=10)
+    await small.job("report", schedule="25 0 * * * *", needs=Needs(jobs=("export",)))
+    hold = await holds.add(small.services, LOCAL, "job", export.job.id)
+    await export.wait_until(65)
+
+    await export.edit(step=60)
+    await holds.release(small.services, LOCAL, hold.id, "each")
+    await passes(40)
+
+    assert [name for name, _ in small.begun] == ["export", "report"]
+
+
+async def with_failed_minute(small, step, new_step):
+    """Return an export that failed from 60 to 120, succeeded until 180, and was then edited."""
+    export = await Export(small).create(step)
+    await export.wait_until(61)
+    export.respond(FAILED)
+    await export.wait_until(121)
+    export.respond(DONE)
+    await export.wait_until(181)
+    await export.edit(new_step)
+    return export
+
+
+@pytest.mark.parametrize(("step", "new_step"), [(60, 10), (10, 60), (30, 20)])
+@pytest.mark.parametrize("most", [5, 100])
+@on_small_cluster()
+async def test_a_backfill_sends_a_failed_period_in_the_new_pieces(small, step, new_step, most):
+    export = await with_failed_minute(small, step, new_step)
+    small.given.clear()
+
+    for _ in range(3):
+        assert "leaves out" not in await export.backfill(60, 120, most=most)
+
+    assert export.take_periods(until=180) == pieces(60, 120, new_step)
+
+
+async def with_failed_pieces(small):
+    """Let the run for (60, 120) fail, and two backfills in pieces of 10 s. Return that run too."""
+    export = await with_failed_minute(small, step=60, new_step=10)
+    whole_minute = small.given[1].run
+    export.respond(FAILED)
+    await export.backfill(60, 120)
+    small.given.clear()
+    await export.backfill(60, 120)
+    return export, whole_minute
+
+
+@on_small_cluster()
+async def test_a_second_backfill_sends_the_same_pieces(small):
+    export, _ = await with_failed_pieces(small)
+
+    assert export.take_periods(until=180) == pieces(60, 120, step=10)
+
+
+@on_small_cluster()
+async def test_each_kind_of_retry_keeps_the_period_of_the_run_that_it_retries(small):
+    export, whole_minute = await with_failed_pieces(small)
+    await export.edit(step=30)
+    small.given.clear()
+
+    # A retry of all failed work sends the pieces, not the periods of the new schedule.
+    await export.retry_failed()
+    [last_piece] = [work.run for work in small.given if work.slot_us == whole_minute.key.slot_us]
+    assert export.take_periods(until=180) == pieces(60, 120, step=10)
+
+    # Two runs now have the slot 120. Retried by its id, each sends its own period.
+    for run in (whole_minute, last_piece):
+        await runs.retry(small.services, LOCAL, run.id)
+    await passes(5)
+    assert export.take_periods(until=180) == [(60, 120), (110, 120)]
+
+
+@on_small_cluster()
+async def test_a_backfill_of_only_planned_slots_keeps_their_periods(small):
+    export = await with_failed_minute(small, step=60, new_step=10)
+    small.given.clear()
+
+    await export.backfill(120, 120)
+
+    assert export.take_periods(until=180) == [(60, 120)]
+
+
+@pytest.mark.parametrize(("first", "last"), [(50, 120), (60, 130), (60, 180)])
+@on_small_cluster()
+async def test_pieces_of_a_successful_period_are_refused(small, first, last):
+    export = await with_failed_minute(small, step=60, new_step=10)
+    small.given.clear()
+
+    with pytest.raises(ConflictError, match="which has succeeded"):
+        await export.backfill(first, last)
+    await export.retry_failed()  # as the hint advises
+
+    assert export.take_periods(until=180) == [(60, 120)]
+
+
+@on_small_cluster()
+async def test_a_longer_period_is_refused_for_a_success_before_the_range(small):
+    export = await Export(small).create(step=10)
+    await export.wait_until(21)
+    export.respond(FAILED)
+    await export.wait_until(61)
+    await export.edit(step=60)
+
+    with pytest.raises(ConflictError, match="which has succeeded"):
+        await export.backfill(30, 60)
+
+
+@on_small_cluster()
+async def test_a_backfill_of_the_last_pieces_names_the_time_that_it_leaves_out(small):
+    export = await with_failed_minute(small, step=60, new_step=10)
+
+    assert "leaves out" in await export.backfill(100, 120)
+
+
+@on_small_cluster()
+async def test_a_planned_period_that_repeats_earlier_pieces_is_named(small):
+    export = await with_failed_minute(small, step=60, new_step=10)
+    await export.backfill(60, 110)
+
+    assert "repeats what an earlier backfill has sent" in await export.backfill(60, 120)
+
+
+async def with_skipped_slots(small, new_step, edit_at):
+    """Return an export of every ten seconds that was held from its start, and then edited.
+
+    The edit skips the slots that the new schedule lacks. Its next slot *covers* their seconds.
+    """
+    export = await Export(small).create(step=10)
+    await export.hold()
+    await export.wait_until(edit_at)
+    await export.edit(new_step)
+    return export
+
+
+@on_small_cluster()
+async def test_a_skipped_slot_that_is_retried_keeps_its_own_period(small):
+    export = await with_skipped_slots(small, new_step=60, edit_at=45)
+    await export.release("each")
+
+    for row in await small.rows(export.job):
+        await export.retry(row)
+
+    assert export.take_periods(until=40) == [(0, 10), (10, 20), (20, 30), (30, 40)]
+
+
+@on_small_cluster()
+async def test_a_skipped_slot_that_is_backfilled_keeps_its_own_period(small):
+    export = await with_skipped_slots(small, new_step=60, edit_at=45)
+    await export.release("each")
+
+    await export.edit(step=10)
+    await export.backfill(10, 40)
+
+    assert export.take_periods(until=40) == [(0, 10), (10, 20), (20, 30), (30, 40)]
+
+
+@pytest.mark.parametrize("edit_at", [45, 65], ids=["by a new slot", "by a slot that stayed due"])
+@on_small_cluster()
+async def test_a_slot_that_a_caught_up_run_has_covered_is_refused(small, edit_at):
+    export = await with_skipped_slots(small, new_step=60, edit_at=edit_at)
+    await export.wait_until(70)
+    await export.release("each")
+    *skipped, covering = await small.rows(export.job)
+    await export.edit(step=10)
+
+    for row in skipped:
+        with pytest.raises(ConflictError, match=covering.id):
+            await export.retry(row)
+    with pytest.raises(ConflictError, match=covering.id):
+        await export.backfill(10, 30)
+
+    assert export.take_periods(until=60) == [(0, 60)]
+
+
+@on_small_cluster()
+async def test_a_gap_that_a_node_of_1_8_left_can_be_filled(small):
+    export = await with_skipped_slots(small, new_step=60, edit_at=65)
+    await export.release("each")
+    first, *_ = await small.rows(export.job)
+    [node] = await small.store.list_nodes()
+    small.store.list_nodes = AsyncMock(return_value=[replace(node, format=FORMAT_OF_1_8)])
+    small.given.clear()
+
+    await export.retry(first)
+
+    assert export.take_periods(until=60) == [(0, 10)]
+
+
+@on_small_cluster()
+async def test_a_backfill_of_a_failed_run_leaves_out_the_slots_that_it_covers(small):
+    export = await with_skipped_slots(small, new_step=60, edit_at=65)
+    export.respond(FAILED)
+    await export.release("each")
+    export.respond(DONE)
+    await export.edit(step=10)
+    small.given.clear()
+
+    await export.backfill(10, 60)
+
+    assert export.take_periods(until=60) == [(0, 60)]
+
+
+@on_small_cluster()
+async def test_a_shorter_backfill_of_the_covering_slot_does_not_refuse_a_skipped_one(small):
+    export = await with_skipped_slots(small, new_step=60, edit_at=45)
+    await export.wait_until(70)
+    export.respond(FAILED)
+    await export.release("each")
+    first, *_ = await small.rows(export.job)
+    export.respond(DONE)
+    await export.edit(step=10)
+    await export.backfill(50, 60)
+    small.given.clear()
+
+    await export.retry(first)
+
+    assert export.take_periods(until=60) == [(0, 10)]
+
+
+@on_small_cluster()
+async def test_a_skipped_slot_is_not_owed_beside_the_run_that_covers_it(small):
+    export = await with_skipped_slots(small, new_step=60, edit_at=65)
+    export.respond(FAILED)
+    await export.release("each")
+    first, *_ = await small.rows(export.job)
+    assert "twice" in await export.retry(first)
+    export.respond(DONE)
+    small.given.clear()
+
+    await export.retry_failed()
+    await export.retry_failed()
+
+    assert export.take_periods(until=60) == [(0, 60)]
