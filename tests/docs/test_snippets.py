@@ -135,7 +135,8 @@ def test_the_unit_file_starts_a_node_and_waits_for_its_runs() -> None:
     execution = Settings().execution
     longest = execution.shutdown_grace + execution.kill_grace
     assert float(service["TimeoutStopSec"]) > longest
-    assert (service["KillMode"], service["RestartKillSignal"]) == ("process", "SIGUSR2")
+    assert service["KillMode"] == "process"
+    assert service["RestartKillSignal"] == "SIGUSR2"
 
 
 def test_the_index_or_the_page_for_maintainers_links_every_page() -> None:

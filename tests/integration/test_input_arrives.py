@@ -181,4 +181,5 @@ def test_a_variable_is_refused_exactly_if_the_line_replaces_it(line, arrives):
     env = {"MODE": "test", "PATH": "/usr/bin:/bin"}
     shown = subprocess.run(definition.action.argv, env=env, capture_output=True, text=True).stdout
     is_accepted = not list(input_problems(definition, RunInput(env={"MODE": "test"})))
-    assert (shown == "test\n", is_accepted) == (arrives, arrives)
+    assert (shown == "test\n") == arrives
+    assert is_accepted == arrives

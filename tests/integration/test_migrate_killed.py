@@ -120,7 +120,8 @@ async def test_the_command_plans_moves_and_says_what_next(source, url):
     planned = program.run(["migrate", "--to", url, "--plan", "--json"], home)
     assert planned.returncode == 0, planned.stderr
     data = json.loads(planned.stdout)["data"]
-    assert (data["state"], data["obstacle"]) == ("planned", None)
+    assert data["state"] == "planned"
+    assert data["obstacle"] is None
     assert data["jobs"] == 5
     con = await asyncpg.connect(url)
     assert await con.fetchval("SELECT to_regnamespace('everbell')") is None, "a plan makes nothing"

@@ -78,11 +78,14 @@ def test_what_is_refused_is_said(server: PostgresServer, home: Path) -> None:
     }
     for url, (code, said, hint) in cases.items():
         got, text = refused(home, url)
-        assert (got, said in text, hint in text) == (code, True, True), (url, got, text)
+        assert got == code, (url, got, text)
+        assert said in text, (url, got, text)
+        assert hint in text, (url, got, text)
         assert "secret-word" not in text
         assert "Traceback" not in text
     got, text = refused(home, server.url(name, "plain"), ("init", ".", "--new"))
-    assert (got, "may not make a schema" in text) == (7, True), text
+    assert got == 7, text
+    assert "may not make a schema" in text, text
     assert "GRANT CREATE ON DATABASE" in text
 
 
@@ -125,7 +128,9 @@ def test_a_standby_is_refused_and_passed_over(
     server: PostgresServer, standby: PostgresServer, home: Path
 ) -> None:
     code, text = refused(home, standby.url())
-    assert (code, "standby" in text, "primary" in text) == (7, True, True), text
+    assert code == 7, text
+    assert "standby" in text, text
+    assert "primary" in text, text
     asyncio.run(_make_tables(server.url("postgres")))
     standby_first = f"127.0.0.1:{standby.port},127.0.0.1:{server.port}"
     code, text = refused(home, f"postgresql://postgres@{standby_first}/postgres")

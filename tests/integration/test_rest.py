@@ -65,7 +65,8 @@ async def test_heartbeats_continue_without_a_poll(resting, monkeypatch):
     await eventually(lambda: engine.watcher.is_paused, within_s=40)
     monkeypatch.setattr(engine.dependencies.store, "change_counter", lambda: polls.append(1))
     await beats(engine, 5)
-    assert (polls, engine.rest.is_resting) == ([], True)
+    assert polls == []
+    assert engine.rest.is_resting is True
     monkeypatch.undo()
 
 

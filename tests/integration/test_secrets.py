@@ -163,7 +163,8 @@ async def test_a_node_on_postgresql_reads_them_too(postgres_server):
         try:
             await it.secret(hosts=[])
             run, output = await it.run(CommandAction(argv=("echo", "${secret.A}")))
-            assert (run.state, output) == ("succeeded", "***\n")
+            assert run.state == "succeeded"
+            assert output == "***\n"
             with pytest.raises(ConflictError, match="1 job uses secret 'A'"):
                 await secrets.delete(it.services, LOCAL, "A")
         finally:
@@ -194,7 +195,8 @@ async def test_commands_and_scripts_get_them_as_arguments_environment_and_input(
     command = CommandAction(argv=("sh", "-c", text, "x", "${secret.A}"), env=env)
     for action in (command, ScriptAction(text=text, args=("${secret.A}",), env=env)):
         run, output = await node.run(action, **more)
-        assert (run.state, run.code) == ("failed", 3)
+        assert run.state == "failed"
+        assert run.code == 3
         assert '*** *** "***" ' in output
         assert "same\n" in output
 
@@ -210,7 +212,8 @@ async def test_errors_and_log_lines_do_not_show_them(node):
     finally:
         root.handlers[:] = before
         root.setLevel(level)
-    assert (run.state, run.error) == ("failed", "ValueError: failed with ***")
+    assert run.state == "failed"
+    assert run.error == "ValueError: failed with ***"
     assert node.tracer.errors == [run.error]
     assert "logged ***" in output
     assert "ValueError: failed with ***" in output
@@ -220,7 +223,8 @@ async def test_errors_and_log_lines_do_not_show_them(node):
 
 async def test_a_secret_that_is_not_there_fails_the_run_with_its_name(node):
     run, _ = await node.run(CommandAction(argv=("echo", "${secret.A}")))
-    assert (run.state, run.reason) == ("failed", "refused")
+    assert run.state == "failed"
+    assert run.reason == "refused"
     assert run.error == "there is no secret 'A' in project 'default'"
 
 
@@ -258,7 +262,8 @@ async def test_a_limited_secret_goes_to_its_hosts_only(node, target):
     assert "only callbacks" in run.error
     assert len(received) == 1
     run, _ = await node.run(HttpAction(url=f"{url}/away", headers=headers))
-    assert (run.state, run.code) == ("failed", 302)
+    assert run.state == "failed"
+    assert run.code == 302
     assert [request.path for request, _ in received] == ["/x", "/away"], (
         "redirects are not followed"
     )
@@ -297,7 +302,8 @@ async def test_a_run_waits_for_a_database_that_is_unavailable(node, monkeypatch)
 
     monkeypatch.setattr(node.store, "read_secrets", unsteady)
     run, _ = await node.run(CommandAction(argv=("test", "${secret.A}")))
-    assert (run.state, failures) == ("succeeded", [])
+    assert run.state == "succeeded"
+    assert failures == []
 
 
 @contextlib.contextmanager

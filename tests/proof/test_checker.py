@@ -116,8 +116,11 @@ def story() -> Story:
 def test_a_clean_history_is_clean_and_gives_figures(story):
     verdict = story.judge()
     assert verdict.violations == []
-    assert (verdict.starts, verdict.rows, verdict.taken_over) == (41, 40, 1)
-    assert verdict.late_p50_s == verdict.late_max_s == 0.002
+    assert verdict.starts == 41
+    assert verdict.rows == 40
+    assert verdict.taken_over == 1
+    assert verdict.late_p50_s == 0.002
+    assert verdict.late_max_s == 0.002
 
 
 def test_a_dropped_row_and_start_is_a_miss(story):
@@ -315,6 +318,9 @@ def test_a_command_writes_its_start_and_its_end(tmp_path: Path):
     argv = record.command(log, 0.05)
     assert subprocess.run(argv, env=env, check=False).returncode == 0, shlex.join(argv)
     start, end = record.read(log)
-    assert (start.kind, end.kind) == ("start", "end")
-    assert (start.key, start.attempt, start.token) == (RunKey(1000, 7), 2, 9)
+    assert start.kind == "start"
+    assert end.kind == "end"
+    assert start.key == RunKey(1000, 7)
+    assert start.attempt == 2
+    assert start.token == 9
     assert end.at_us - start.at_us >= 50_000

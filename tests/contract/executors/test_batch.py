@@ -74,7 +74,8 @@ async def test_a_chunk_is_signed_and_named(server, clock):
     signed = f"{names[0]}.1763712005.".encode() + seen.body
     wanted = "v1," + b64encode(hmac.digest(SECRET, signed, hashlib.sha256)).decode()
     assert seen.headers["webhook-signature"] == wanted
-    assert seen.headers["webhook-id"] == seen.headers["idempotency-key"] == names[0]
+    assert seen.headers["webhook-id"] == names[0]
+    assert seen.headers["idempotency-key"] == names[0]
     assert seen.headers["x-mine"] == "1"
     assert seen.headers["user-agent"] == "everbell/test"
     assert "everbell-token" not in seen.headers
@@ -134,7 +135,8 @@ async def test_one_that_is_too_large_is_refused_alone(server):
         works = [work(action, number, data="x" * (number == 1) * 2000) for number in range(3)]
         runs = [http.run(one, asyncio.Event(), ListSink()) for one in works]
         good, refused, also = await asyncio.gather(*runs, return_exceptions=True)
-    assert good.state == also.state == "succeeded"
+    assert good.state == "succeeded"
+    assert also.state == "succeeded"
     assert isinstance(refused, RefusedError)
     assert "bytes" in refused.message
     assert len(server.seen) == 1
@@ -275,7 +277,8 @@ async def test_nothing_is_remembered(server):
         for number in range(5):
             action = HttpAction(url=f"{server.url}/{number}", batch=True)
             await together(http, [work(action, number)])
-        assert (http._batcher._open, http._batcher._chunks) == ({}, set())
+        assert http._batcher._open == {}
+        assert http._batcher._chunks == set()
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE"])

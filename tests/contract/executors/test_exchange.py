@@ -141,7 +141,9 @@ async def test_the_status_of_a_failure_counts_even_if_its_body_hangs(http):
             outcome = await call(http, HttpAction(url=url), sink, timeout_s=timeout_s)
             if sink.text():
                 break
-    assert (outcome.state, outcome.code, outcome.retryable) == ("failed", 400, False)
+    assert outcome.state == "failed"
+    assert outcome.code == 400
+    assert outcome.retryable is False
     assert outcome.retry_after_s == 60
 
 

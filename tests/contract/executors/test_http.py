@@ -94,7 +94,9 @@ async def test_statuses(http, server, status, state, retryable):
 
     server.reply = reply
     outcome = await go(http, HttpAction(url=server.url))
-    assert (outcome.state, outcome.code, outcome.retryable) == (state, status, retryable)
+    assert outcome.state == state
+    assert outcome.code == status
+    assert outcome.retryable == retryable
     assert len(server.seen) == 1, "a redirect is not followed"
 
 
@@ -270,7 +272,9 @@ async def answered_with(http, answer):
 async def test_the_status_of_a_failure_counts_even_if_its_body_is_cut(http, status, is_retried):
     answer = b"HTTP/1.1 %d No\r\nretry-after: 90\r\ncontent-length: 10\r\n\r\nabc" % status
     outcome, _, _ = await answered_with(http, answer)
-    assert (outcome.state, outcome.code, outcome.retryable) == ("failed", status, is_retried)
+    assert outcome.state == "failed"
+    assert outcome.code == status
+    assert outcome.retryable == is_retried
     assert outcome.retry_after_s == 90
 
 
@@ -280,7 +284,9 @@ FINAL = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 async def test_interim_responses_are_skipped(http):
     outcome, text, _ = await answered_with(http, HINT * INTERIM_MAX + FINAL)
-    assert (outcome.state, outcome.code, text) == ("succeeded", 200, "HTTP 200 OK\nok")
+    assert outcome.state == "succeeded"
+    assert outcome.code == 200
+    assert text == "HTTP 200 OK\nok"
 
 
 @pytest.mark.parametrize(("count", "size"), [(1, 60_000), (2000, 10), (1, 90_000), (9000, 10)])

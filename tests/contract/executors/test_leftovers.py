@@ -211,7 +211,8 @@ async def test_what_a_living_launcher_has_is_no_leftover(node, new_program, monk
     repeat = await other_node.start(program.job_uuid, CommandAction(argv=("true",)), crashes=1)
     await other_node.close()
     program.open_gate()
-    assert (repeat.state, (await original).state) == ("succeeded", "succeeded")
+    assert repeat.state == "succeeded"
+    assert (await original).state == "succeeded"
 
 
 async def test_a_kept_program_outlives_the_retries_of_its_run(node, new_program):

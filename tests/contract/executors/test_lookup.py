@@ -172,9 +172,11 @@ def test_a_job_starts_the_same_program_as_a_shell(root, node):
             assert result["output"] == shell_output(shell, action, node), (shell, action, result)
         outcome = result["outcome"]
         if result["output"]:
-            assert (outcome["state"], result["refusal"]) == ("succeeded", ""), action
+            assert outcome["state"] == "succeeded", action
+            assert result["refusal"] == "", action
         else:
-            assert (outcome["state"], outcome["retryable"]) == ("failed", False), action
+            assert outcome["state"] == "failed", action
+            assert outcome["retryable"] is False, action
             assert "tool" in outcome["error"] or action.cwd in outcome["error"]
     started = sum(bool(result["output"]) for result in results)
     assert len(actions) / 5 < started < len(actions) * 4 / 5
@@ -202,7 +204,8 @@ def test_scripts_and_their_interpreters_run_in_a_private_home(root, node):
     assert [result["output"] for result in started] == [f"{home}/app\n", *[f"{interpreter}\n"] * 3]
     assert no_program["outcome"]["error"] == f"no program {home}/app/missing on this node"
     assert no_directory["outcome"]["error"] == f"no directory {home}/missing on this node"
-    assert bool(no_program["refusal"]) == bool(no_directory["refusal"]) == (node != "service")
+    assert bool(no_program["refusal"]) == (node != "service")
+    assert bool(no_directory["refusal"]) == (node != "service")
 
 
 @pytest.mark.parametrize("node", NODES)
@@ -216,7 +219,8 @@ def test_a_closed_directory_in_the_path_does_not_hide_a_mistake(root, node):
     ]
     as_node, shell_line, as_job_user = results_on(node, actions, root)
     missing = "no program 'misspelled' on this node"
-    assert as_node["refusal"] == as_node["outcome"]["error"] == missing
+    assert as_node["refusal"] == missing
+    assert as_node["outcome"]["error"] == missing
     assert shell_line["refusal"] == "'ls | wc' is a shell command, not a program"
     reason = "; the PATH has a directory that the user 'nobody' may not search" if IS_ROOT else ""
     assert as_job_user["outcome"]["error"] == missing + reason

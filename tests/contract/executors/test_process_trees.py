@@ -119,7 +119,8 @@ async def test_leftovers_cannot_work_forever(command, monkeypatch):
     patched = connection.PROGRAM.replace("main()", "main.__globals__['WORKING_MAX_S'] = 0; main()")
     monkeypatch.setattr(connection, "PROGRAM", patched)
     outcome = await start(command, "(while :; do :; done) &")[0]
-    assert (outcome.state, outcome.retryable) == ("failed", False)
+    assert outcome.state == "failed"
+    assert outcome.retryable is False
     assert "stopped bash, still working" in outcome.error
 
 
@@ -150,7 +151,8 @@ async def test_a_cancel_ends_all_processes_of_its_run_and_no_others(command, nam
     await settled(lambda: len(living(name)) == len(living(f"{name}-other")) == count)
     cancel.set()
     assert (await running).state == "cancelled"
-    assert (len(living(name)), len(living(f"{name}-other"))) == (0, count)
+    assert len(living(name)) == 0
+    assert len(living(f"{name}-other")) == count
     cancel_other.set()
     await other
     assert not living(f"{name}-other")
@@ -200,7 +202,9 @@ async def test_an_order_that_waited_too_long_needs_the_lease_again(command, monk
 
     work = assignment(CommandAction(argv=("echo", "started")))
     outcome = await leased(command, replace(work, holds=holds), cancel, sink)
-    assert (outcome.state, sink.chunks, answers) == ("cancelled", [], [])
+    assert outcome.state == "cancelled"
+    assert sink.chunks == []
+    assert answers == []
 
 
 @pytest.mark.usefixtures("system")
@@ -242,5 +246,7 @@ async def test_a_job_can_stop_what_is_left_when_its_program_exits(name, leftover
     work = assignment(ScriptAction(text=text, interpreter="bash"), timeout_s=60)
     outcome = await command.run(replace(work, leftovers=leftovers), asyncio.Event(), sink)
     await command.close()
-    assert (outcome.state, sink.chunks) == ("succeeded", [])
-    assert (len(living(f"{name}-loop")), len(living(name))) == (0, daemons)
+    assert outcome.state == "succeeded"
+    assert sink.chunks == []
+    assert len(living(f"{name}-loop")) == 0
+    assert len(living(name)) == daemons

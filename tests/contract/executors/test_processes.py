@@ -133,12 +133,15 @@ async def test_streams_are_kept_apart(command):
 
 async def test_exit_code(command):
     outcome = await go(command, CommandAction(argv=("sh", "-c", "exit 7")))
-    assert (outcome.state, outcome.code, outcome.error) == ("failed", 7, "exit code 7")
+    assert outcome.state == "failed"
+    assert outcome.code == 7
+    assert outcome.error == "exit code 7"
 
 
 async def test_killed_by_a_signal(command):
     outcome = await go(command, CommandAction(argv=("sh", "-c", "kill -KILL $$")))
-    assert (outcome.state, outcome.error) == ("failed", "killed by SIGKILL")
+    assert outcome.state == "failed"
+    assert outcome.error == "killed by SIGKILL"
 
 
 @pytest.mark.parametrize("way", ["timeout", "cancel", "task"])
@@ -215,7 +218,8 @@ async def test_a_replaced_program_changes_only_the_next_run(command, tmp_path):
     await asyncio.to_thread((tmp_path / "gate").write_text, "go\n")
     assert (await running).state == "succeeded"
     await go(command, action, after)
-    assert (sink.text(), after.text()) == ("ready\nold\n", "new\n")
+    assert sink.text() == "ready\nold\n"
+    assert after.text() == "new\n"
 
 
 # --- what can't be started ----------------------------------------------------------------------
@@ -240,7 +244,9 @@ async def test_the_check_and_the_run_name_what_is_missing(command, tmp_path):
         assert caught.value.message == words
         assert caught.value.hint
         outcome = await go(command, action)
-        assert (outcome.state, outcome.error, outcome.retryable) == ("failed", words, False)
+        assert outcome.state == "failed"
+        assert outcome.error == words
+        assert outcome.retryable is False
 
 
 async def test_a_python_that_can_not_start_the_launcher_is_named(command, tmp_path, monkeypatch):
@@ -263,7 +269,8 @@ async def test_a_file_that_the_kernel_refuses(command, tmp_path, text):
 
 async def test_an_exit_code_of_127_of_the_program_itself_is_its_own(command):
     outcome = await go(command, CommandAction(argv=("sh", "-c", "exit 127")))
-    assert (outcome.code, outcome.retryable) == (127, True)
+    assert outcome.code == 127
+    assert outcome.retryable is True
 
 
 @pytest.mark.parametrize(
@@ -294,7 +301,9 @@ async def test_a_script_runs_from_a_private_directory_that_is_deleted_afterwards
     sink = ListSink()
     await go(script, ScriptAction(text=text, args=("a b", "c")), sink)
     file, mode, directory_mode, args = sink.text().splitlines()
-    assert (mode, directory_mode, args) == ("600", "700", "a b c")
+    assert mode == "600"
+    assert directory_mode == "700"
+    assert args == "a b c"
     assert not Path(file).parent.exists()
 
 
@@ -333,7 +342,8 @@ async def test_interpreters(execution):
         executor.check(action)
     assert "execution.interpreters" in missing.value.hint
     outcome = await go(executor, action)
-    assert (outcome.error, outcome.retryable) == (missing.value.message, False)
+    assert outcome.error == missing.value.message
+    assert outcome.retryable is False
 
 
 BASH = "#!/bin/bash\nset -o pipefail\necho ${BASH_VERSION:+bash}; false | true\n"
@@ -343,7 +353,8 @@ async def test_the_first_line_chooses_the_interpreter(script):
     """As when the file is started: the very program, with its argument."""
     sink = ListSink()
     outcome = await go(script, ScriptAction(text=BASH), sink)
-    assert (outcome.state, sink.text()) == ("failed", "bash\n"), sink.chunks
+    assert outcome.state == "failed", sink.chunks
+    assert sink.text() == "bash\n", sink.chunks
     sink = ListSink()
     await go(script, ScriptAction(text="#!/bin/sh -e\nfalse\necho unreached\n"), sink)
     assert sink.text() == ""

@@ -221,9 +221,11 @@ async def test_results_that_cannot_be_stored_are_reported(executor, mode, name, 
 @pytest.mark.parametrize("mode", ["auto", "inline", "subprocess"])
 async def test_a_skip_and_a_check_that_found_nothing(executor, mode):
     outcome, _ = await perform(executor, of("skip", mode=mode))
-    assert (outcome.state, outcome.reason) == ("skipped", "too early")
+    assert outcome.state == "skipped"
+    assert outcome.reason == "too early"
     outcome, _ = await perform(executor, of("falsy#check", mode=mode))
-    assert (outcome.state, outcome.reason) == ("skipped", "nothing_to_do")
+    assert outcome.state == "skipped"
+    assert outcome.reason == "nothing_to_do"
     assert (await perform(executor, of("falsy", mode=mode)))[0].state == "succeeded"
 
 
@@ -238,7 +240,8 @@ async def test_an_exception_is_shown_with_its_trace(executor, mode):
 async def test_sys_exit_ends_the_run_and_not_the_node(executor):
     assert (await perform(executor, of("leave")))[0].error == "SystemExit: 3"
     outcome, _ = await perform(executor, of("leave", mode="subprocess"))
-    assert (outcome.state, outcome.code) == ("failed", 3)
+    assert outcome.state == "failed"
+    assert outcome.code == 3
 
 
 async def test_a_forgotten_async_is_reported(executor):
@@ -294,7 +297,8 @@ async def test_a_thread_cannot_be_killed_and_its_late_result_is_refused(executor
     assert "can't be killed" in outcome.error
     alive = [t for t in threading.enumerate() if t.name.startswith("everbell-python")]
     assert alive
-    assert (outcome.lingers, len(executor.still_running())) == (True, 1)
+    assert outcome.lingers is True
+    assert len(executor.still_running()) == 1
     # Another takes its place: both threads are there for others.
     ends = await asyncio.gather(*(perform(executor, of("none")) for _ in range(2)))
     assert {one.state for one, _ in ends} == {"succeeded"}
@@ -397,7 +401,8 @@ async def test_a_module_that_fails_in_its_import_is_refused(tmp_path, monkeypatc
 
 async def test_the_reason_of_a_skip_may_be_any_object(executor):
     outcome, _ = await perform(executor, of("skip_with_error"))
-    assert (outcome.state, outcome.reason) == ("skipped", "no files")
+    assert outcome.state == "skipped"
+    assert outcome.reason == "no files"
 
 
 async def test_the_context_is_passed_beside_a_type_that_only_a_checker_imports(executor):
@@ -408,7 +413,8 @@ async def test_the_context_is_passed_beside_a_type_that_only_a_checker_imports(e
 @pytest.mark.parametrize("name", ["log_badly", "log_error"])
 async def test_capturing_a_record_affects_neither_the_function_nor_the_record(executor, name):
     outcome, sink = await perform(executor, of(name))
-    assert (outcome.state, sink.text("result")) == ("succeeded", "")
+    assert outcome.state == "succeeded"
+    assert sink.text("result") == ""
 
 
 async def test_functions_run_again_after_the_system_has_refused_threads(executor):
@@ -439,7 +445,8 @@ async def test_a_check_without_an_answer_lets_the_job_run(executor, targets, mod
 
 async def test_the_reason_of_a_skip_may_name_a_file_that_is_not_utf8(executor):
     outcome, _ = await perform(executor, of("skip_file", mode="subprocess"))
-    assert (outcome.state, outcome.reason) == ("skipped", "only ?")
+    assert outcome.state == "skipped"
+    assert outcome.reason == "only ?"
 
 
 @pytest.mark.parametrize(("keyword", "is_imported"), [("def", False), ("async def", True)])

@@ -47,4 +47,5 @@ async def test_an_unknown_figure_is_absent(command):
     assert tiny.memory_bytes is None or 0 < tiny.memory_bytes < 5 * MIB  # not the launcher's
     work = assignment(CommandAction(argv=("true",), cwd="/no/such/folder"))
     unstarted = await command.run(work, asyncio.Event(), ListSink())
-    assert (unstarted.cpu_ms, unstarted.memory_bytes) == (None, None)
+    assert unstarted.cpu_ms is None
+    assert unstarted.memory_bytes is None

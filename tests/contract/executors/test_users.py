@@ -191,7 +191,9 @@ async def test_a_command_reaches_nothing_of_another_project(request):
         action = CommandAction(argv=("sh", "-c", f"{spy}id -u; id -G; echo $HOME"))
         await command.run(assignment(action, project_id=project_id), asyncio.Event(), seen)
         *found, uid, groups, home_of = seen.text("out").splitlines()
-        assert (uid, groups, home_of) == (str(1_900_000_000 + project_id), uid, "/")
+        assert uid == str(1_900_000_000 + project_id)
+        assert groups == uid
+        assert home_of == "/"
         # The same commands do reach those of the same project: the test would see a leak.
         assert found == (["environment read", "file read", "stopped"] if reads else []), found
     cancel.set()

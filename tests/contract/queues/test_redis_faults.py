@@ -209,7 +209,8 @@ async def test_who_only_takes_notices_that_the_stream_can_be_read_again(own):
     assert not worker.healthy
     own.server.command("DEL", "everbell:jobs")
     await worker.take(10, 0.2)
-    assert (worker.healthy, worker.problem) == (True, "")
+    assert worker.healthy is True
+    assert worker.problem == ""
 
 
 async def test_invalid_queue_entries_are_removed(own):
@@ -343,7 +344,8 @@ async def test_a_user_with_the_documented_rights_can_do_all(own):
         await eventually(heard)
         two.ready._tidy_at = two.ready._reclaim_at = 0
         await two.ready.take(1, 0.01)
-        assert (one.problem, two.problem) == ("", "")
+        assert one.problem == ""
+        assert two.problem == ""
         [error] = await one.messages.put([message(1, "mine")])
         assert "lacks a permission" in error
         await two.ready.close()

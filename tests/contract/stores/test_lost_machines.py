@@ -126,7 +126,8 @@ async def test_a_member_of_rqlite_is_lost_from_the_first_check_until_it_is_back(
         member.end()
         [lost] = await lost_after_check(NOW, count=1)
 
-        assert (lost.since_us, lost.may_fail) == (NOW, 0)
+        assert lost.since_us == NOW
+        assert lost.may_fail == 0
         assert await lost_after_check(NOW + SEC, count=1) == [lost]
         member.start()
         assert await lost_after_check(NOW + 2 * SEC, count=0) == []

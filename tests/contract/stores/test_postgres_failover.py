@@ -39,7 +39,8 @@ async def test_the_promoted_standby_is_used_from_then_on(monkeypatch, tmp_path):
         addresses = [url.partition("@")[2].partition("/")[0] for url in poolers]
         pooled = f"postgresql://postgres@{','.join(addresses)}/postgres"
         direct = f"postgresql://cron@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/postgres"
-        assert await port_reached(direct) == await port_reached(pooled) == primary.port
+        assert await port_reached(direct) == primary.port
+        assert await port_reached(pooled) == primary.port
         with monkeypatch.context() as patched:
             patched.setenv("PGHOST", "127.0.0.1,127.0.0.1")
             patched.setenv("PGPORT", f"{standby.port},{primary.port}")
@@ -51,7 +52,8 @@ async def test_the_promoted_standby_is_used_from_then_on(monkeypatch, tmp_path):
 
         primary.stop()
         standby.promote()
-        assert await port_reached(direct) == await port_reached(pooled) == standby.port
+        assert await port_reached(direct) == standby.port
+        assert await port_reached(pooled) == standby.port
 
         primary.start()
         hosts_of.cache_clear()  # as in a new process

@@ -195,7 +195,8 @@ async def test_a_slot_that_ended_is_not_decided_again(open_store: Opener, con: A
     job = await store.get_job(job_id)
     # Alone, and with others: the short way is not taken, and the long one finds the row.
     [answer] = await store.decide("n1", [decision(job, claims=(claim(slot, None),))], NOW)
-    assert (answer.outcome, answer.runs) == ("done", ())
+    assert answer.outcome == "done"
+    assert answer.runs == ()
     assert (await store.get_run(RunKey(slot, job_id))).state == "succeeded"
 
 
@@ -208,7 +209,8 @@ async def test_earlier_versions_of_jobs_lose_what_targets_were_handed(old: str, 
     await (await PostgresStore.open(old)).close()
     found = await con.fetch("SELECT definition FROM job_versions ORDER BY version")
     assert decode(found[0][0], "j") == (outline(was), "")
-    assert (found[1][0], "marlin" in found[0][0]) == ("damaged", False)
+    assert found[1][0] == "damaged"
+    assert "marlin" not in found[0][0]
 
 
 async def test_a_hold_of_everything_that_an_earlier_version_made_can_be_released(

@@ -416,4 +416,6 @@ async def test_of_processes_that_assign_one_is_followed_by_each(url: str, opened
     store = await opened()
     assert sorted(await race(url, assign_together)) == list(range(1, 11))
     found = await store.get_assignment()
-    assert (found.epoch, len(set(found.owners)), len(found.owners)) == (10, 1, 1024)
+    assert found.epoch == 10
+    assert len(set(found.owners)) == 1
+    assert len(found.owners) == 1024

@@ -158,7 +158,9 @@ async def test_a_late_cancel_does_not_end_the_started_run_of_a_slot_decided_agai
     monkeypatch.setattr(ledger, "get_run", then_started)
     await holder.commit()
     run = await asked
-    assert (run.state, run.cancel_requested, run.token) == ("running", True, 99)
+    assert run.state == "running"
+    assert run.cancel_requested is True
+    assert run.token == 99
 
 
 async def test_a_hold_of_everything_waits_for_the_claims_that_it_meets(

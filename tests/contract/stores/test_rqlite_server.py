@@ -129,7 +129,9 @@ async def test_a_cluster_without_a_majority_reports_that_it_has_no_leader(
     async with first.client() as client:
         while (found := await client.replication()).leader:
             await asyncio.sleep(0.05)
-    assert (found.may_fail, len(found.members), len(found.unreachable)) == (0, 3, 2)
+    assert found.may_fail == 0
+    assert len(found.members) == 3
+    assert len(found.unreachable) == 2
 
 
 async def test_only_a_node_with_the_same_secret_can_join_later(
@@ -374,7 +376,8 @@ async def test_rqlite_runs_with_the_chosen_election_time(
     await alone.sql(TABLE)
     async with alone.client() as client, client._call("GET", "/status?key=store") as reply:
         status = await reply.json()
-    assert (status["heartbeat_timeout"], status["election_timeout"]) == (shown, shown)
+    assert status["heartbeat_timeout"] == shown
+    assert status["election_timeout"] == shown
 
 
 @pytest.mark.parametrize("seconds", [1e-9, 1e9])

@@ -82,7 +82,8 @@ def test_unusable_pem_fails_without_a_retry(node, files):
     node.cli("job", "run", "bill", "--wait", check=False)
 
     (run,) = node.runs()
-    assert (run["state"], run["attempt"]) == ("failed", 1)
+    assert run["state"] == "failed"
+    assert run["attempt"] == 1
     assert "tls.client (secret 'PEM') must have a certificate" in run["error"]
 
 

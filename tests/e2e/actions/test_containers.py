@@ -79,8 +79,11 @@ async def test_a_command_gets_its_user_directory_variables_and_all_data(executor
     data = "x" * 262_000
     action = shell(text, user="app", cwd="/etc", env={"A": "b  c"})
     outcome, sink = await run(executor, action, data=data)
-    assert (outcome.state, outcome.code, outcome.error) == ("failed", 7, "exit code 7")
-    assert (sink.text(), sink.text("err")) == (f'app /etc b  c\n"{data}"', "é\n")
+    assert outcome.state == "failed"
+    assert outcome.code == 7
+    assert outcome.error == "exit code 7"
+    assert sink.text() == f'app /etc b  c\n"{data}"'
+    assert sink.text("err") == "é\n"
     outcome, _ = await run(executor, shell("true"), data=data * 8)
     assert outcome.state == "succeeded", "it needn't read its input"
 
@@ -97,7 +100,8 @@ async def test_failures_name_their_cause(executor, engine):
         (shell("kill -9 $$"), "exit code 137: killed, possibly because its container was stopped"),
     ):
         outcome, _ = await run(executor, action)
-        assert (outcome.state, outcome.retryable) == ("failed", True)
+        assert outcome.state == "failed"
+        assert outcome.retryable is True
         assert error in outcome.error
     for action in (ContainerAction(container="box", argv=("nosuch",)), shell("id", user="nosuch")):
         outcome, sink = await run(executor, action)
@@ -111,7 +115,8 @@ async def test_a_cancel_stops_every_process_of_its_run_and_no_other(executor, en
     other = asyncio.ensure_future(executor.run(twin, cancel, sink))
     await sink.seen("ready")
     outcome, _ = await cancelled(executor, shell(STUBBORN))
-    assert (outcome.state, outcome.error) == ("cancelled", "cancelled, stopped")
+    assert outcome.state == "cancelled"
+    assert outcome.error == "cancelled, stopped"
     assert engine.processes("box") == ["sleep 800"]
     cancel.set()
     await other
@@ -120,7 +125,8 @@ async def test_a_cancel_stops_every_process_of_its_run_and_no_other(executor, en
 async def test_a_command_of_another_user_can_clean_up(executor, engine):
     action = shell("trap 'echo bye; exit' TERM; sleep 900 & echo ready; wait", user="nobody")
     _, sink = await cancelled(executor, action)
-    assert (sink.text(), engine.processes("box")) == ("ready\nbye\n", [])
+    assert sink.text() == "ready\nbye\n"
+    assert engine.processes("box") == []
 
 
 async def test_without_a_shell_the_run_says_that_its_process_may_be_left(executor, engine):
@@ -130,10 +136,12 @@ async def test_without_a_shell_the_run_says_that_its_process_may_be_left(executo
     outcome, _ = await cancelled(executor, action)
     assert "may still be running in container bare: stopping it needs `sh`" in outcome.error
     outcome, _ = await run(executor, action, attempt=2)
-    assert (outcome.state, outcome.retryable) == ("failed", False)
+    assert outcome.state == "failed"
+    assert outcome.retryable is False
     assert "an earlier attempt may still be running" in outcome.error
     outcome, sink = await run(executor, replace(action, argv=("true",)), attempt=2)
-    assert (outcome.state, sink.chunks) == ("succeeded", [])
+    assert outcome.state == "succeeded"
+    assert sink.chunks == []
     engine.remove("bare")
 
 
@@ -151,10 +159,13 @@ async def test_a_stopped_container_runs_until_it_exits_or_is_stopped(executor, e
     engine.add("batch", "sh", "-c", "echo x >> /n; wc -l < /n; echo e >&2; exit 4")
     for count in "12":
         outcome, sink = await run(executor, ContainerAction(container="batch"))
-        assert (outcome.code, sink.text(), sink.text("err")) == (4, f"{count}\n", "e\n")
+        assert outcome.code == 4
+        assert sink.text() == f"{count}\n"
+        assert sink.text("err") == "e\n"
     engine.add("batch", "sh", "-c", "echo ready; sleep 900", options=["--tty"])
     outcome, sink = await cancelled(executor, ContainerAction(container="batch"))
-    assert (outcome.error, sink.text()) == ("cancelled, stopped", "ready\r\n")
+    assert outcome.error == "cancelled, stopped"
+    assert sink.text() == "ready\r\n"
     assert "batch" not in engine.docker("ps")
     engine.add("batch", "true", options=["--restart=always"])
     outcome, _ = await run(executor, ContainerAction(container="batch"))
@@ -223,9 +234,12 @@ async def test_after_a_proxy_has_cut_the_stream_nothing_is_invented_or_repeated(
     if engine.kind == "podman":  # it keeps the real exit code
         assert doubtful.pop(0)[0].code == 0
     for outcome, _ in doubtful:
-        assert (outcome.state, outcome.code or 0, outcome.retryable) == ("failed", 0, False)
+        assert outcome.state == "failed"
+        assert (outcome.code or 0) == 0
+        assert outcome.retryable is False
         assert "the connection to the container engine broke" in outcome.error
-    assert (plain.state, "output may be missing" in sink.text("err")) == ("succeeded", True)
+    assert plain.state == "succeeded"
+    assert "output may be missing" in sink.text("err")
 
 
 async def test_behind_a_proxy_a_command_gets_its_input_or_does_not_start(engine, tmp_path):
@@ -233,14 +247,17 @@ async def test_behind_a_proxy_a_command_gets_its_input_or_does_not_start(engine,
         engine.socket, tmp_path, "mode http", "http-request del-header Upgrade"
     ) as address:
         outcome, _ = await behind(address, shell("cat > /got"), data=1)
-        assert (outcome.error[:12], outcome.retryable) == ("not started:", False)
+        assert outcome.error[:12] == "not started:"
+        assert outcome.retryable is False
         outcome, _ = await behind(address, shell("test ! -e /got"), is_searched=True)
         assert outcome.state == "succeeded"
     with haproxy(engine.socket, tmp_path, "mode tcp") as address:
         outcome, sink = await behind(
             address, shell("cat; exec >&- 2>&-; sleep .2; exit 126"), data=1
         )
-        assert (outcome.code, sink.text(), sink.text("err")) == (126, "1", "")
+        assert outcome.code == 126
+        assert sink.text() == "1"
+        assert sink.text("err") == ""
 
 
 # --- nodes and agents ----------------------------------------------------------------------------
@@ -285,8 +302,12 @@ def test_data_secrets_retries_expect_and_timeouts(engine, node, agent, machine):
     options = ["--data", "[1]", "--env", "K=${secret.key}", "--retries", "1", "--retry-delay", "0"]
     node.cli("job", "create", machine, *place, *options, "--ok-code", "24", "--", "sh", "-c", text)
     last, output = ended(node, machine)
-    assert (last["state"], last["attempt"], last["code"]) == ("succeeded", 2, 24)
-    assert ("[1] " in output, " 15\n" in output, "hunter2" in output) == (True, True, False)
+    assert last["state"] == "succeeded"
+    assert last["attempt"] == 2
+    assert last["code"] == 24
+    assert "[1] " in output
+    assert " 15\n" in output
+    assert "hunter2" not in output
 
     node.cli(
         "job", "edit", machine, "--timeout", "1s", "--retries", "0", "--", "sh", "-c", STUBBORN

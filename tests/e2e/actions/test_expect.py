@@ -86,7 +86,8 @@ def test_a_listed_exit_code_is_success(run):
 def test_all_output_counts(run):
     filler = "head -c 5000000 /dev/zero | tr '\\0' x"
     found = run(f"{filler}; printf ER; sleep 0.1; printf ROR; {filler}", {"no_text": ["ERROR"]})
-    assert (found["truncated"], found["reason"]) == (True, "expect")
+    assert found["truncated"] is True
+    assert found["reason"] == "expect"
 
 
 def test_no_part_of_a_secret_is_found(run):
@@ -106,7 +107,8 @@ def test_the_output_of_the_check_does_not_count(run):
 def test_a_broken_rule_is_not_retried_but_an_ordinary_failure_is(run, tmp_path):
     script = "echo $EVERBELL_ATTEMPT >> attempts; [ $EVERBELL_ATTEMPT != 1 ]"
     found = run(script, {"text": ["done"]}, retry={"max": 5, "delay": 0})
-    assert (found["reason"], (tmp_path / "attempts").read_text()) == ("expect", "1\n2\n")
+    assert found["reason"] == "expect"
+    assert (tmp_path / "attempts").read_text() == "1\n2\n"
 
 
 class Page(BaseHTTPRequestHandler):
@@ -148,4 +150,5 @@ def test_the_body_and_the_code_of_a_ping_count(node, path, body, error):
         ["curl", "-fsS", "-o", "/dev/null", "-d", body, job["ping_url"] + path], check=True
     )
     found = ended(node, job)
-    assert (found["state"], found["error"]) == ("failed" if error else "succeeded", error)
+    assert found["state"] == ("failed" if error else "succeeded")
+    assert found["error"] == error

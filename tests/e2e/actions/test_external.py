@@ -48,7 +48,8 @@ def test_the_crontab_line_of_the_documentation_reports_the_result(
     done = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=True)
     assert done.stdout + done.stderr == "", "cron mails all output"
     run = _ended(node, job)
-    assert (run["state"], run["code"]) == (state, int(state == "failed"))
+    assert run["state"] == state
+    assert run["code"] == int(state == "failed")
 
 
 def test_a_ping_survives_kill_9_between_it_and_its_slot(
@@ -96,7 +97,9 @@ def test_another_node_ends_the_run_that_a_killed_node_was_waiting_for(
         url = job["ping_url"].replace(f":{one.port}/", f":{alive.port}/")
         subprocess.run(["curl", "-fsS", "-o", "/dev/null", url], check=True)
         run = _ended(alive, job)
-        assert (run["id"], run["state"], run["attempt"]) == (started["id"], "succeeded", 2)
+        assert run["id"] == started["id"]
+        assert run["state"] == "succeeded"
+        assert run["attempt"] == 2
     finally:
         other.close()
 
@@ -110,7 +113,9 @@ def test_everbell_ping_runs_a_command_and_reports_it(new_node: Callable[..., Nod
     job = _external(node)
     for target in (job["name"], job["ping_url"]):
         done = program.run(["ping", target, *COMMAND], node.directory)
-        assert (done.returncode, done.stdout, done.stderr) == (3, "42 files\n", "no space\n")
+        assert done.returncode == 3
+        assert done.stdout == "42 files\n"
+        assert done.stderr == "no space\n"
     runs = until(
         lambda: (
             all(run["finished_at"] for run in found) and found
@@ -135,5 +140,6 @@ def test_everbell_ping_runs_the_command_even_if_the_server_is_down() -> None:
         text=True,
         check=False,
     )
-    assert (done.returncode, done.stdout) == (3, "42 files\n")
+    assert done.returncode == 3
+    assert done.stdout == "42 files\n"
     assert "could not report exit code 3" in done.stderr

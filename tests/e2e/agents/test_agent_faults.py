@@ -45,7 +45,8 @@ def test_a_command_survives_a_server_that_is_down_for_longer_than_the_lease(stac
     agent = stack(AgentProcess(node, tmp_path / "web1", url, nginx.ca))
     untrusting = {name: value for name, value in agent.env.items() if name != "SSL_CERT_FILE"}
     refused = program.run(["agent", "start", "--server", url], agent.directory, untrusting)
-    assert (refused.returncode, "set SSL_CERT_FILE" in refused.stderr) == (7, True)
+    assert refused.returncode == 7
+    assert "set SSL_CERT_FILE" in refused.stderr
     agent.start()
     count, stop = tmp_path / "count", tmp_path / "stop"
     text = f"i=0; until [ -e {stop} ]; do i=$((i+1)); echo $i; echo $i >> {count}; sleep 0.2; done"
@@ -57,7 +58,8 @@ def test_a_command_survives_a_server_that_is_down_for_longer_than_the_lease(stac
         return count.read_text().count("\n")
 
     until(lambda: lines() > 5, 20, "the command runs")
-    assert (node.stop(), "Traceback" in node.log()) == (0, False)
+    assert node.stop() == 0
+    assert "Traceback" not in node.log()
     node.start()
     node.kill()
     since = lines()
@@ -66,7 +68,8 @@ def test_a_command_survives_a_server_that_is_down_for_longer_than_the_lease(stac
     until(lambda: str(since + 40) in node.cli("run", "logs", run).split(), 30, "output arrives")
     stop.touch()
     [done] = until(lambda: node.runs("&state=succeeded"), 30, "the run succeeds")
-    assert (done["id"], done["attempt"]) == (run, 1)
+    assert done["id"] == run
+    assert done["attempt"] == 1
     assert node.cli("run", "logs", run) == count.read_text()
 
 

@@ -58,7 +58,8 @@ def test_a_run_gets_its_secrets_parameters_and_data_and_hides_the_secrets(node, 
     text = 'echo "$P ${#P} $1 $EVERBELL_JOB ${EVERBELL_JOIN:-none} $(cat)"; echo oops >&2'
     job(node, "greet", text, action={"env": {"P": "${secret.PW}"}}, data={"a": 1})
     run = ended(node, start(node, "greet", args=["arg"]))
-    assert (run["state"], run["node"][0]) == ("succeeded", "a")
+    assert run["state"] == "succeeded"
+    assert run["node"][0] == "a"
     assert run["cpu_ms"] > 0
     assert '*** 15 arg greet none {"a":1}\n' in output(node, run["id"])
     assert (agent.directory / ".everbell-agent").stat().st_mode & 0o777 == 0o600
@@ -71,7 +72,8 @@ def test_retries_timeouts_checks_and_chains(node, agent):
     again = {"retry": {"max": 1, "delay": 0.1}, "timeout": 1, "then": [{"job": "after"}]}
     job(node, "flaky", text, **again)
     run = ended(node, start(node, "flaky"))
-    assert (run["state"], run["attempt"]) == ("succeeded", 2)
+    assert run["state"] == "succeeded"
+    assert run["attempt"] == 2
     [follower] = until(lambda: node.runs("&job=after&state=succeeded"), 20, "the chain continues")
     assert output(node, follower["id"]).startswith("succeeded attempt 2")
     nothing = {"kind": "command", "argv": ["false"]}
@@ -92,7 +94,8 @@ def test_output_is_live_and_a_run_can_be_cancelled_or_killed(node, agent):
 def test_endless_output_is_cut_as_on_a_node(node, agent):
     job(node, "loud", "yes | head -c 3000000; echo the end")
     run = ended(node, start(node, "loud"))
-    assert (run["output_bytes"], run["truncated"]) == (3_000_008, True)
+    assert run["output_bytes"] == 3_000_008
+    assert run["truncated"] is True
     text = output(node, run["id"])
     assert text.endswith("the end\n")
     assert f"... {3_000_008 - 1_048_576} bytes dropped ..." in text
@@ -100,24 +103,29 @@ def test_endless_output_is_cut_as_on_a_node(node, agent):
 
 def test_a_second_process_and_a_used_token_are_refused(node, agent, tmp_path):
     again = program.run(["agent", "start"], agent.directory)
-    assert (again.returncode, "already running in" in again.stderr) == (6, True)
+    assert again.returncode == 6
+    assert "already running in" in again.stderr
     used = program.run(["agent", "start"], tmp_path, agent.env)
-    assert (used.returncode, "everbell agent add NAME" in used.stderr) == (4, True)
+    assert used.returncode == 4
+    assert "everbell agent add NAME" in used.stderr
     shutil.copy(agent.directory / ".everbell-agent", tmp_path)
     before = (tmp_path / ".everbell-agent").read_text()
     wrong = Token(agent.url, "eb_unknown", "x").text
     for token, code in (("nonsense", 2), (wrong, 4)):
         done = program.run(["agent", "start"], tmp_path, {**os.environ, "EVERBELL_JOIN": token})
-        assert (done.returncode, (tmp_path / ".everbell-agent").read_text()) == (code, before)
+        assert done.returncode == code
+        assert (tmp_path / ".everbell-agent").read_text() == before
     copy = program.run(["agent", "start"], tmp_path)
-    assert (copy.returncode, "another process is running as agent" in copy.stderr) == (6, True)
+    assert copy.returncode == 6
+    assert "another process is running as agent" in copy.stderr
     assert agent.process.poll() is None
 
 
 def test_an_unencrypted_address_is_refused_before_anything_is_sent(tmp_path):
     token = Token("http://cron.example.com", "eb_key", "secret").text
     done = program.run(["agent", "start"], tmp_path, {**os.environ, "EVERBELL_JOIN": token})
-    assert (done.returncode, "--allow-http" in done.stderr) == (2, True)
+    assert done.returncode == 2
+    assert "--allow-http" in done.stderr
 
 
 def test_a_crontab_is_bound_to_the_agent_of_its_machine_or_to_run_on(node, agent, tmp_path):
@@ -145,7 +153,8 @@ def test_an_agent_that_is_off_is_visible_and_a_removed_one_stops(node, tmp_path)
         laptop.send(signal.SIGTERM)
         assert laptop.wait() == 0
         waiting = node.call("GET", f"/runs/{run}")[1]["data"]
-        assert (waiting["state"], waiting["attempt"]) == ("queued", 2)
+        assert waiting["state"] == "queued"
+        assert waiting["attempt"] == 2
         assert "the agent with the label `host=laptop` has been offline since" in waiting["why"]
         assert "  laptop  offline since " in node.cli("status")
         assert "offline: laptop" in node.cli("doctor", check=False)
@@ -154,7 +163,8 @@ def test_an_agent_that_is_off_is_visible_and_a_removed_one_stops(node, tmp_path)
         pid = int(until(beat.read_text, 20, "the run is repeated"))
         assert program.run(["agent", "remove", "laptop"], node.directory).returncode == 2
         node.cli("agent", "remove", "laptop", "--yes")
-        assert (laptop.wait(), os.path.exists(f"/proc/{pid}")) == (4, False)
+        assert laptop.wait() == 4
+        assert not os.path.exists(f"/proc/{pid}")
     assert "laptop" not in node.cli("agent", "list") + node.cli("node", "list")
 
 
@@ -206,4 +216,5 @@ def test_a_node_of_the_last_release_keeps_working_beside_agents(postgres_server,
         [run] = until(lambda: old.runs("&job=local&state=succeeded"), 20, "the chain continues")
         assert run["node"] == nodes[f"{os.uname().nodename}:{old.port}"]["id"]
         assert old.call("GET", "/verify")[1]["data"]["unexplained"] == 0
-        assert (old.stop(), "Traceback" in old.log()) == (0, False)
+        assert old.stop() == 0
+        assert "Traceback" not in old.log()

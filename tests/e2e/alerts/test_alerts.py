@@ -81,11 +81,9 @@ def test_mail_says_what_failed_and_is_sent_once_though_the_server_was_down(
     )
     server.start()
     [mail] = server.wait(1)
-    assert (mail["subject"], mail["from"], mail["to"]) == (
-        "backup failed: exit code 1: disk full",
-        "Everbell <cron@example.com>",
-        "ops@example.com",
-    )
+    assert mail["subject"] == "backup failed: exit code 1: disk full"
+    assert mail["from"] == "Everbell <cron@example.com>"
+    assert mail["to"] == "ops@example.com"
     text = mail.get_body(("plain",)).get_content()
     assert "    disk full\r\n" in text
     assert "everbell run logs 2-" in text
@@ -151,7 +149,9 @@ def test_only_addresses_that_have_not_received_a_message_get_it_again(
     data = json.loads(hook.bodies[1])["job"]["data"]
     assert data["title"] == "backup failed: exit code 3: disk full"
     [event] = data["events"]
-    assert (event["event"], event["code"], event["output"]) == ("failure", 3, "disk full")
+    assert event["event"] == "failure"
+    assert event["code"] == 3
+    assert event["output"] == "disk full"
     assert len(server.wait(1)) == 1
 
 

@@ -229,7 +229,8 @@ def test_commands_with_a_credential(node: BusNode) -> None:
     )
     assert stopped == {"data": [run["id"]], "success": True}
     assert deleted == {"data": [], "success": True}
-    assert (gone["success"], gone["code"]) == (False, "not_found")
+    assert gone["success"] is False
+    assert gone["code"] == "not_found"
 
 
 def test_commands_need_the_right_scope(node: BusNode) -> None:

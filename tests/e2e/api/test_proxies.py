@@ -96,7 +96,8 @@ def test_the_proxies_of_the_page_pass_requests_on(
         until(answers, 20, "the proxy answers")
         assert ask(node, port, "/projects", tmp_path / "ca.pem", {"name": "new"})[0] == 201
         entry = ask(node, port, "/audit", tmp_path / "ca.pem")[1]["data"][0]
-        assert (entry["what"], entry["address"]) == ("project.create", "127.0.0.1")
+        assert entry["what"] == "project.create"
+        assert entry["address"] == "127.0.0.1"
     finally:
         running.terminate()
         running.wait(20)

@@ -96,4 +96,5 @@ signal.pause()
 def test_a_process_that_hangs_during_a_shutdown_is_killed(reports):
     words = [sys.executable, "-c", HANGS, *reports]
     done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, "doesn't respond; killing it" in done.stderr) == (137, True)
+    assert done.returncode == 137
+    assert "doesn't respond; killing it" in done.stderr

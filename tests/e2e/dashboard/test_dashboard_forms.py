@@ -78,7 +78,8 @@ def test_a_form_outlasts_a_reload_and_its_session_but_stores_no_secret(page, dem
     page.get_by_role("button", name="Save").click()
     expect(page.locator(".status")).to_contain_text("Saved typed")
     job = json.loads(demo.cli("job", "get", "typed", "--json"))["data"]
-    assert (job["description"], job["timeout"]) == ("mine", 420)
+    assert job["description"] == "mine"
+    assert job["timeout"] == 420
     assert job["action"]["env"] == {"PASS": "swordfish"}
     assert page.evaluate("sessionStorage.length") == 0
 

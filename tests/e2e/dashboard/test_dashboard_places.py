@@ -65,7 +65,8 @@ def use(browser, node, url):
         assert all(it.startswith(url) for it in requested)
         [session] = [it for it in context.cookies() if "session" in it["name"]]
         assert (url + "ui").endswith(session["path"])
-        assert (session["httpOnly"], session["path"] != "/ui") == (True, True)
+        assert session["httpOnly"] is True
+        assert session["path"] != "/ui"
 
 
 @pytest.mark.requires("nginx")
@@ -183,4 +184,5 @@ def test_a_tab_says_when_its_node_is_gone_and_resumes_after_a_kill(browser, new_
         expect(page.locator("#ledger")).to_contain_text("second")
         expect(page.locator(".status")).to_be_empty()
         # An open stream doesn't delay a shutdown, which would log the cancelled request.
-        assert (node.stop(), "ancel" in node.log()) == (0, False)
+        assert node.stop() == 0
+        assert "ancel" not in node.log()

@@ -52,7 +52,8 @@ def test_a_link_signs_in_and_never_reaches_the_log(tmp_path):
         assert link.startswith(f"http://127.0.0.1:{node.port}/ui/sign-in?link=")
         browser = signed_in(link)
         [session] = json.loads(node.cli("sign-in", "list", "--json"))["data"]
-        assert (session["name"], session["method"]) == ("local", "local")
+        assert session["name"] == "local"
+        assert session["method"] == "local"
         node.cli("sign-in", "revoke", "local")
         with browser.open(link.partition("sign-in")[0]) as page:
             assert "sign-in" in page.url

@@ -109,7 +109,8 @@ def test_an_interrupted_backup_leaves_no_copy(tmp_path):
     with stalled() as process:
         running = hidden()
         node.cli("backup", str(backups / "first.db"))
-        assert hidden() == running != set(), "another backup leaves a running one alone"
+        assert hidden() == running, "another backup leaves a running one alone"
+        assert running != set(), "another backup leaves a running one alone"
         process.terminate()
         process.wait(60)
     assert hidden() == set()

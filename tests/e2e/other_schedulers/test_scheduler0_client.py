@@ -119,7 +119,8 @@ def test_webhooks_receive_the_due_jobs_of_an_executor(client, project, webhook):
         until(lambda succeeded=succeeded: succeeded()["data"]["total"], 10, "a stored result")
 
     found = client.list_jobs(order_by="date_created", order_by_direction="desc", limit=2)["data"]
-    assert (found["total"], [one["id"] for one in found["jobs"]]) == (4, [first + 3, first + 2])
+    assert found["total"] == 4
+    assert [one["id"] for one in found["jobs"]] == [first + 3, first + 2]
     pause = s0.JobUpdateRequestBody(spec="@every 1h", status="inactive", modified_by="me")
     changed = client.update_job(str(first), pause)["data"]
     shown = (changed["spec"], changed["status"], changed["data"], changed["executorId"])
@@ -154,9 +155,9 @@ def test_credentials(client):
     with pytest.raises(requests.HTTPError, match="lacks the scope 'write'"):
         other.create_project(s0.ProjectRequestBody(name="p", description="", created_by="me"))
     shown = client.get_credential(key)["data"]
-    assert (shown["scopes"], shown["archived"], "plaintextSecret" in shown) == (
-        ["read", "execute"], False, False,
-    )  # fmt: skip
+    assert shown["scopes"] == ["read", "execute"]
+    assert shown["archived"] is False
+    assert "plaintextSecret" not in shown
     client.archive_credential(key, s0.CredentialArchiveRequestBody(archived_by="me"))
     with pytest.raises(requests.HTTPError, match="was revoked"):
         other.list_projects()

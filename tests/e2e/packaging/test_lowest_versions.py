@@ -198,7 +198,8 @@ def test_the_chat_library_resolves_an_incident(tmp_path):
     incident = {"key": "job-7", "level": "success", "text": "works again", "machine": "web1"}
     message = {"url": "pagerduty://abc123", "title": "", "text": "", "incidents": [incident]}
     sent = json.loads(python(tmp_path, "-c", PAGE, stdin=json.dumps(message)))
-    assert (sent["event_action"], sent["dedup_key"]) == ("resolve", "job-7")
+    assert sent["event_action"] == "resolve"
+    assert sent["dedup_key"] == "job-7"
 
 
 def test_the_redis_driver_checks_the_name_in_a_certificate():

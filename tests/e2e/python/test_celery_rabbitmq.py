@@ -60,6 +60,8 @@ async def test_an_alarm_is_reported_and_multiplies_no_task(tmp_path, monkeypatch
             run = await handle.wait(120)
         await beat
 
-        assert (run.state, run.attempt) == ("succeeded", 1)
-        assert message_count(ours) == message_count(beats) == 1
+        assert run.state == "succeeded"
+        assert run.attempt == 1
+        assert message_count(ours) == 1
+        assert message_count(beats) == 1
         assert [it.code for it in problems(facts, now_us + 300 * US)] == ["hanging"]

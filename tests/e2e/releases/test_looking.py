@@ -169,7 +169,8 @@ def test_looking_changes_nothing(database, url, tmp_path):
     listed = everbell(old.directory, os.environ, "job", "list", "-o", "name")
     assert listed.stdout == ("" if "job list" in refused else "a\nops\n")
     done = everbell(old.directory, os.environ, "init")
-    assert (done.returncode, SAYS in done.stderr) == (0, True)
+    assert done.returncode == 0
+    assert SAYS in done.stderr
     assert schema(old.directory) > before
 
 
@@ -180,7 +181,8 @@ def test_finished_jobs_are_listed_from_the_tables_of_the_last_release(database, 
 
     done = everbell(old.directory, os.environ, "job", "list", "--finished", "-o", "name")
 
-    assert (done.returncode, done.stdout) == (0, ""), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == "", done.stderr
 
 
 def test_a_command_that_changes_something_upgrades_and_says_so(tmp_path):
@@ -201,7 +203,8 @@ def test_a_command_that_waits_for_a_run_sees_what_the_older_node_does(tmp_path):
         old.start()
         old.make("/jobs/slow/runs", {})
         done = everbell(old.directory, os.environ, "run", "watch", "--job", "slow")
-        assert (done.returncode, done.stdout) == (0, "late\n")
+        assert done.returncode == 0
+        assert done.stdout == "late\n"
         assert schema(old.directory) == before
 
 

@@ -74,7 +74,8 @@ def test_newer_tables_are_used_as_they_are(node, database, url, tmp_path):
     assert "none is failing" in str(findings)
     assert "another program" not in str(findings)
     assert "newer Everbell" in moved.stderr
-    assert (next_release.schema(), next_release.oldest_format()) == (schema, FORMAT)
+    assert next_release.schema() == schema
+    assert next_release.oldest_format() == FORMAT
     assert next_release.has_its_data()
 
 

@@ -52,7 +52,8 @@ def test_the_upgrade_changes_nothing_until_an_older_node_has_stopped(
 
         assert old.stop() == 0
         upgraded = new_command(old, "job", "disable", "kept")
-        assert (upgraded.returncode, "upgrading" in upgraded.stderr) == (0, True), upgraded.stderr
+        assert upgraded.returncode == 0, upgraded.stderr
+        assert "upgrading" in upgraded.stderr, upgraded.stderr
 
 
 def test_a_killed_older_node_stops_the_upgrade_only_until_its_lease_ends(tmp_path):

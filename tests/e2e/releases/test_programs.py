@@ -148,7 +148,8 @@ def test_an_agent_gets_only_the_runs_that_it_understands(server, tmp_path):
         for name in ("newer", "judged", "known"):
             server.make(f"/jobs/{name}/runs", {})
         until(lambda: state("known") == "succeeded", 20, "the older agent runs what it knows")
-        assert state("newer") == state("judged") == "queued"
+        assert state("newer") == "queued"
+        assert state("judged") == "queued"
         agent.close()
         agent.start()
         until(lambda: state("newer") == "succeeded", 20, "the upgraded agent runs the rest")
@@ -180,4 +181,5 @@ def test_a_django_project_migrates(release, tmp_path):
     manage(None, "migrate")
     manage(None, "makemigrations", "everbell", "--check", "--dry-run")
     [job] = json.loads(manage(None, "everbell", "job", "list", "--json"))["data"]
-    assert (job["name"], job["override"]) == ("tidy", "0 4 1 1 *")
+    assert job["name"] == "tidy"
+    assert job["override"] == "0 4 1 1 *"

@@ -111,7 +111,8 @@ class Installed:
         assert "Traceback" not in self.node.log()
         until(lambda: successor.runs("&job=next&state=succeeded"), 20, "the follower has run")
         [run] = successor.runs("&job=backup")
-        assert (run["code"], run["attempt"]) == (3, 1)
+        assert run["code"] == 3
+        assert run["attempt"] == 1
         assert successor.call("GET", f"/runs/{run['id']}/output")[1] == "begun\n"
 
 
@@ -177,7 +178,8 @@ def test_a_node_of_the_newest_release_works_with_the_files_of_this_version(tmp_p
         use_everything(it, gate, receiver)
         it.step_aside_and_finish(gate, new)
         run = json.loads(new.cli("run", "get", slow, "--json"))["data"]
-        assert (run["state"], run["attempt"]) == ("succeeded", 1)
+        assert run["state"] == "succeeded"
+        assert run["attempt"] == 1
         until(lambda: receiver.paths.count("/alert") == 2, 20, "the backup's failure is reported")
 
 

@@ -290,7 +290,8 @@ def test_jobs_keep_their_treatment_of_daemons(release, database, url, tmp_path, 
     new.start()
     assert new.make("/apply", file)["unchanged"] == 1
     kept = [False, not release.format]
-    assert survivors(new, "before") == survivors(new, "newest") == kept
+    assert survivors(new, "before") == kept
+    assert survivors(new, "newest") == kept
     new.make("/jobs", {"name": "after", "action": action})
     assert survivors(new, "after") == [False, False]
     assert new.stop() == 0

@@ -86,7 +86,8 @@ def test_a_chain_is_complete_once_and_a_limit_holds_though_the_node_is_killed(
     ]  # fmt: skip
     assert runs(middle)[0]["attempt"] == 2
     [parent], [follower] = runs(middle), runs(last)
-    assert (follower["trigger"], follower["reason"]) == ("chain", f"after {parent['id']} succeeded")
+    assert follower["trigger"] == "chain"
+    assert follower["reason"] == f"after {parent['id']} succeeded"
 
     for one in (*shared, checked):
         assert node.call("POST", f"/api/v1/jobs/{one['id']}/disable")[0] == 200

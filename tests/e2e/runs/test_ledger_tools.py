@@ -42,7 +42,8 @@ def test_verify_a_killed_node_its_backup_and_a_forged_copy(
     node.start()
     until(lambda: len(node.runs(done)) >= 12, 40, "runs after the kill")
     code, answer, said = everbell(node, "verify")
-    assert (code, answer["data"]["unexplained"]) == (0, 0), said
+    assert code == 0, said
+    assert answer["data"]["unexplained"] == 0, said
     assert node.stop() == 0
 
     backup = node.directory / "backup.db"
@@ -90,7 +91,8 @@ def test_slots_decided_manually_on_a_running_node(new_node: Callable[..., NodePr
     hold_ends = [entry for entry in audit["data"] if entry["what"] == "hold.end.once"]
     assert [entry["who"] for entry in hold_ends] == ["everbell"]
     code, answer, said = everbell(node, "verify")
-    assert (code, answer["data"]["unexplained"]) == (0, 0), said
+    assert code == 0, said
+    assert answer["data"]["unexplained"] == 0, said
 
 
 def skip(node: NodeProcess, path: str) -> Any:

@@ -62,7 +62,8 @@ def test_a_diamond_continues_after_a_failed_branch_and_a_killed_node(config, new
         node.kill()  # it has queued the waiting run
 
         [waiting] = other.runs("&job=report")
-        assert (waiting["state"], waiting["reason"]) == ("queued", "needs")
+        assert waiting["state"] == "queued"
+        assert waiting["reason"] == "needs"
         answer = json.loads(other.cli("why", "report", "--json"))["data"]
         assert "waits for `stock` of" in answer["detail"]
         assert "which failed: exit code 1" in answer["detail"]
@@ -90,7 +91,8 @@ def test_an_agent_gets_no_run_whose_needs_failed_until_they_are_repaired(tmp_pat
         ]
         node.make("/jobs", jobs)
         failed, gave_up = ended(node, "stock", "failed"), ended(node, "report", "failed")
-        assert (gave_up["reason"], gave_up["started_at"]) == ("needs", None)
+        assert gave_up["reason"] == "needs"
+        assert gave_up["started_at"] is None
         assert not log.exists()
         assert node.cli("why", "report").startswith("`report` failed at ")
 
@@ -98,7 +100,8 @@ def test_an_agent_gets_no_run_whose_needs_failed_until_they_are_repaired(tmp_pat
         fixed.touch()
         node.cli("run", "retry", failed["id"], "--downstream")
         done = ended(node, "report", "succeeded")
-        assert (done["node"][0], done["slot"]) == ("a", failed["slot"])
+        assert done["node"][0] == "a"
+        assert done["slot"] == failed["slot"]
         assert [name for name, _ in lines(log)] == ["stock", "report"]
 
 

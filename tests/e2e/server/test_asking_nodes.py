@@ -85,7 +85,8 @@ def test_a_node_that_was_started_elsewhere_is_stopped_but_not_from_a_copy(tmp_pa
         assert everbell(copy, os.environ, "stop").returncode == 5
         assert node.ready()
         done = everbell(tmp_path, os.environ, *UNINSTALL)
-        assert (done.returncode, node.process.poll()) == (0, 0), done.stderr
+        assert done.returncode == 0, done.stderr
+        assert node.process.poll() == 0, done.stderr
         assert not node.directory.exists()
 
 
@@ -94,7 +95,8 @@ def test_nothing_is_deleted_under_a_node_that_reports_no_directory(tmp_path):
     node = releases.ReleasedNode(RELEASE_1_4, tmp_path / "node")
     with started_elsewhere(node, RELEASE_1_4):
         done = run(node, "stop")
-        assert (done.returncode, f"process {node.process.pid}" in done.stderr) == (6, True)
+        assert done.returncode == 6
+        assert f"process {node.process.pid}" in done.stderr
         assert run(node, *UNINSTALL).returncode == 6
         (node.directory / "everbell.toml").write_text("not a configuration")
         assert run(node, *UNINSTALL).returncode == 6
@@ -106,11 +108,13 @@ def test_a_move_needs_a_node_that_will_run_its_jobs(tmp_path, cron_root, monkeyp
     node = NodeProcess(tmp_path / "node")
     with started(node, None, node.directory, "-c", UNPRIVILEGED):
         done = run(node, *MOVE)
-        assert (done.returncode, "can't run commands as root" in done.stderr) == (6, True)
+        assert done.returncode == 6
+        assert "can't run commands as root" in done.stderr
         [listed] = node.call("GET", "/api/v1/nodes")[1]["data"]
         run(node, "node", "drain", listed["name"]).check_returncode()
         done = run(node, *MOVE)
-        assert (done.returncode, "is drained" in done.stderr) == (6, True)
+        assert done.returncode == 6
+        assert "is drained" in done.stderr
     assert file.read_text() == "@daily true\n"
 
 

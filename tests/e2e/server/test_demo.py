@@ -34,7 +34,8 @@ def test_the_demo_runs_and_cleans_up(tmp_path: Path) -> None:
         assert re.search(r"dashboard: http://127.0.0.1:\d+/ui/sign-in\?link=\S+", text)
         env = {**os.environ, "EVERBELL_CONFIG": config}
         verified = json.loads(program.run(["verify", "--json"], Path(), env).stdout)["data"]
-        assert (verified["unexplained"], verified["slots"] > 5000) == (0, True)
+        assert verified["unexplained"] == 0
+        assert verified["slots"] > 5000
         assert _has_run(config, "sync-orders", "missed")
         for job, code in {"send-order-mails": 0, "probe-checkout": 0, "nightly-report": 3}.items():
             assert program.run(["job", "run", job, "--wait"], Path(), env).returncode == code

@@ -72,7 +72,8 @@ def test_timeout_and_retries_of_the_scheduler0_keys(new_node: Make) -> None:
     )
     began = time.monotonic()
     run = ended(node, run_now(node, command(node, "slow", "sleep", "60")))
-    assert (run["state"], run["attempt"]) == ("timed_out", 2)
+    assert run["state"] == "timed_out"
+    assert run["attempt"] == 2
     assert "0.3 s" in run["error"]
     assert time.monotonic() - began >= 0.8
 

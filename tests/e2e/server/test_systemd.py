@@ -57,7 +57,8 @@ def node(machine: Machine) -> NodeProcess:
     machine.file("/etc/systemd/system/everbell.service.d/port.conf", port)
     shown = as_root(machine, "service install; echo exit $?")
     assert "will create the system user" in shown
-    assert ("exit 2" in shown, made.directory.exists()) == (True, False), "it asks first"
+    assert "exit 2" in shown, "it asks first"
+    assert not made.directory.exists(), "it asks first"
     assert f"http://127.0.0.1:{made.port}/ui/sign-in?link=" in as_root(
         machine, "service install -y", PROGRAM
     )
@@ -425,7 +426,8 @@ def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sa
     machine.run("rm", "-f", "/etc/systemd/system/everbell-tmp.service")
     machine.file(UNIT, f"# edited\n{old}")
     shown = as_root(machine, "service install --dry-run")
-    assert ("keeping" in shown, "RestartKillSignal=SIGUSR2" in shown) == (True, True)
+    assert "keeping" in shown
+    assert "RestartKillSignal=SIGUSR2" in shown
     assert ("JoinsNamespaceOf" in shown) == has_sandbox
 
     machine.file(UNIT, old)
@@ -439,7 +441,8 @@ def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sa
     assert gate.ended(run)["state"] == "failed"
     assert journal(machine).count("stepped aside") == asides, "SIGUSR2 would kill a node of 1.0"
     unit = machine.run("cat", UNIT)
-    assert ("SIGUSR2" in unit, "PrivateTmp" in unit) == (True, has_sandbox)
+    assert "SIGUSR2" in unit
+    assert ("PrivateTmp" in unit) == has_sandbox
     assert (
         machine.run("systemctl", "is-active", "everbell-tmp", check=False) == "active\n"
     ) == has_sandbox
@@ -544,7 +547,8 @@ def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -
     real_cron.start(machine)
     plan = as_root(machine, "import machine --dry-run --skip-bad")
     [packaged] = [it for it in plan.splitlines() if "installed by packages" in it]
-    assert ("/etc/cron.d/e2scrub_all" in packaged, "man-db.timer" in packaged) == (True, True)
+    assert "/etc/cron.d/e2scrub_all" in packaged
+    assert "man-db.timer" in packaged
     assert "add --yes" in as_root(machine, "import machine --move --skip-bad || true")
     assert real_cron.files(machine) == before
 
@@ -580,7 +584,8 @@ def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -
     assert machine.run("crontab", "-l") == real_cron.CRONTABS["root"] + "@yearly true later\n"
     del before["var/spool/cron/crontabs/root"], after["var/spool/cron/crontabs/root"]
     assert after == before
-    assert (state(machine)[0], (machine.root / UNIT[1:]).exists()) == ("inactive", False)
+    assert state(machine)[0] == "inactive"
+    assert not (machine.root / UNIT[1:]).exists()
     until(lambda: real_cron.ticks(machine, "original", ran) == each, 30, "the originals run")
     assert not json.loads(as_root(machine, "job get slow --json"))["data"]["enabled"]
     assert "nothing to change" in as_root(machine, "service uninstall")

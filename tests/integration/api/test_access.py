@@ -188,7 +188,8 @@ async def test_only_an_admin_of_all_holds_everything(world):
     everything = {"scope": "all"}
     writer = await world.client(scopes=["read", "run", "write"])
     refused = await writer.post("/holds", everything)
-    assert (refused.status, refused.json()["code"]) == (403, "forbidden")
+    assert refused.status == 403
+    assert refused.json()["code"] == "forbidden"
     assert "'admin'" in refused.json()["detail"]
     admin = await world.client(scopes=["admin"])
     hold = (await admin.post("/holds", everything)).data

@@ -45,7 +45,8 @@ async def test_a_token_works_once_but_its_reply_may_be_lost(server):
     assert [(await not_joined.sync()).status, (await not_joined.join()).status] == [401, 422]
     assert [(await caller.join()).status for _ in range(2)] == [200, 200]
     other = await Caller(server, caller.token, "t" * 40).join()
-    assert (other.status, "everbell agent add" in other.json()["hint"]) == (401, True)
+    assert other.status == 401
+    assert "everbell agent add" in other.json()["hint"]
     assert [(await not_joined.sync()).status, (await caller.sync()).status] == [401, 200]
     audit = [it["what"] for it in (await server.local.get("/audit")).data]
     assert audit[:2] == ["agent.join", "agent.add"]
@@ -108,7 +109,8 @@ async def test_an_agent_gets_only_its_own_runs_and_their_secrets(server):
     caller = await joined(server, labels=["role=web"], project="shop")
     got = await caller.sync(labels=["host=web2"], name="web2", project_id=None)
     [order] = got.data["start"]
-    assert (order["run"], order["action"]["env"]) == (own, {"K": "shop-secret"})
+    assert order["run"] == own
+    assert order["action"]["env"] == {"K": "shop-secret"}
     assert "other-secret" not in got.text
     assert (await server.local.get("/runs?state=queued")).text.count('"state":"queued"') == 5
 
@@ -119,7 +121,8 @@ async def test_a_job_that_was_moved_is_not_sent_again_with_its_new_secrets(serve
     await server.local.request("PATCH", "/jobs/job", {"run_on": "host=web2", "data": "marlin"})
     server.engine.catalog.forget([1])
     again = await caller.sync()
-    assert (again.data["stop"], "marlin" in again.text) == ([report(order)], False)
+    assert again.data["stop"] == [report(order)]
+    assert "marlin" not in again.text
     assert await caller.orders(report(order, result={"state": "returned"})) == []
     assert await state(server, run) == "queued"
 
@@ -134,7 +137,8 @@ async def test_an_agent_cannot_touch_the_runs_of_another_machine(server):
     for wrong in ({"token": order["token"] + 1}, {"run": "9-9"}, {"run": "\0"}):
         assert len((await one.sync(report(order, result=DONE) | wrong)).data["stale"]) == 1
     assert (await two.sync(is_leaving=True)).data["is_over"]
-    assert (await state(server, run), await stored(server, run)) == ("running", b"")
+    assert await state(server, run) == "running"
+    assert await stored(server, run) == b""
     await one.sync(report(order, result=DONE))
     assert await state(server, run) == "succeeded"
 
@@ -153,7 +157,8 @@ async def test_a_run_whose_reply_was_lost_is_sent_again_unless_it_must_not_start
     assert (await caller.sync()).data["stop"] == [report(order, kill=True)]
     await caller.sync(report(order, result={"state": "returned"}))
     ended = (await server.local.get(f"/runs/{run}")).data
-    assert (ended["state"], ended["started_at"]) == ("cancelled", None)
+    assert ended["state"] == "cancelled"
+    assert ended["started_at"] is None
 
 
 async def test_output_is_stored_once_and_only_up_to_the_limit(server):
@@ -174,7 +179,8 @@ async def test_reported_times_stay_between_the_start_and_now(server):
     server.clock.us += 10 * US
     await caller.orders(report(order, result={**DONE, "took_s": 1e9, "ago_s": 4, "error": "a\0"}))
     ended = await server.store.get_run(RunKey.parse(run))
-    assert (ended.started_us, ended.finished_us) == (begun_us, begun_us + 6 * US)
+    assert ended.started_us == begun_us
+    assert ended.finished_us == begun_us + 6 * US
     assert ended.error == "a\ufffd"
 
 
@@ -197,7 +203,8 @@ async def test_reported_times_stay_between_the_start_and_now(server):
 )
 async def test_messages_are_checked(server, fields, status, words):
     got = await (await joined(server)).sync(**fields)
-    assert (got.status, words in got.text) == (status, True), got.text
+    assert got.status == status, got.text
+    assert words in got.text, got.text
 
 
 async def test_a_restart_ends_the_previous_session_but_a_second_process_is_refused(server):
@@ -214,7 +221,8 @@ async def test_a_restart_ends_the_previous_session_but_a_second_process_is_refus
 async def test_an_agent_cannot_flood_the_node_or_the_list_of_nodes(server):
     caller, other = await joined(server), await joined(server, "web2")
     statuses = [(await caller.sync(start=it)).status for it in range(120)]
-    assert (statuses.count(200), statuses[-1]) == (10, 429)
+    assert statuses.count(200) == 10
+    assert statuses[-1] == 429
     assert (await other.sync()).status == 200
     server.clock.us += 60 * US
     for start in range(200, 230):
@@ -231,7 +239,8 @@ async def test_a_job_that_only_agents_match_needs_an_action_that_they_can_run(se
     for fields in ({"action": HOOK}, {"action": TRUE, "check": HOOK}):
         for run_on in ("host=web1", "each role=web"):
             got = await server.local.post("/jobs", {"name": "x", "run_on": run_on, **fields})
-            assert (got.status, "agents, which can't run http" in got.text) == (422, True)
+            assert got.status == 422
+            assert "agents, which can't run http" in got.text
     await server.job(name="x", run_on="host=web1", action=TRUE)
     assert (await server.local.request("PATCH", "/jobs/x", {"action": HOOK})).status == 422
     await server.store.heartbeat(node(labels=("host=h", "role=web"), format=1))
@@ -279,7 +288,8 @@ async def test_jobs_for_a_boot_run_once_for_each_boot_of_the_agents_machine(serv
         assert jobs == ["own"] * runs + ["shared"] * runs
     server.clock.us += 30 * US
     clone = await caller.sync(start=2, boot={"id": "d" * 8, "ago_s": 5})
-    assert (clone.json()["code"], "clone" in clone.json()["hint"]) == ("store_conflict", True)
+    assert clone.json()["code"] == "store_conflict"
+    assert "clone" in clone.json()["hint"]
     assert len((await server.local.get("/runs")).data) == 4
 
 

@@ -50,4 +50,5 @@ async def test_a_heartbeat_during_slow_checks_is_no_wrong_clock(world, monkeypat
 
     monkeypatch.setattr(doctor, "check_work", slow)
     levels = {row["what"]: row["level"] for row in (await world.local.get("/doctor")).data}
-    assert (levels["nodes"], levels.get("clock")) == ("ok", None)
+    assert levels["nodes"] == "ok"
+    assert levels.get("clock") is None

@@ -30,15 +30,18 @@ def counts(plan):
 
 async def test_a_plan_changes_nothing_and_twice_the_same_is_once(world):
     planned = await apply(world, DAILY, HOURLY, owner="shop", plan=True)
-    assert (planned["applied"], counts(planned)) == (False, (2, 0, 0, 0))
+    assert planned["applied"] is False
+    assert counts(planned) == (2, 0, 0, 0)
     assert await stored(world) == {}
     assert (await world.local.get("/projects")).data == []
     done = await apply(world, DAILY, HOURLY, owner="shop")
-    assert (done["applied"], counts(done)) == (True, (2, 0, 0, 0))
+    assert done["applied"] is True
+    assert counts(done) == (2, 0, 0, 0)
     before = await stored(world)
     assert {job["owner"] for job in before.values()} == {"shop"}
     again = await apply(world, DAILY, HOURLY, owner="shop")
-    assert (counts(again), again["steps"]) == ((0, 0, 0, 2), [])
+    assert counts(again) == (0, 0, 0, 2)
+    assert again["steps"] == []
     assert await stored(world) == before
 
 
@@ -62,7 +65,9 @@ async def test_a_change_is_reported_by_field_with_the_changed_run_times(world):
               "action": {**HOOK, "method": "GET"}}  # fmt: skip
     plan = await apply(world, edited, owner="shop", plan=True, days=2)
     (step,) = plan["steps"]
-    assert (step["what"], step["project"], step["job"]) == ("change", "default", "daily")
+    assert step["what"] == "change"
+    assert step["project"] == "default"
+    assert step["job"] == "daily"
     assert {one["field"]: (one["before"], one["after"]) for one in step["fields"]} == {
         "action.method": ("POST", "GET"), "schedule": ("0 2 * * *", "0 5 * * *"),
         "timeout": (None, 60.0), "tags": ([], ["a"]),
@@ -70,7 +75,8 @@ async def test_a_change_is_reported_by_field_with_the_changed_run_times(world):
     found = step["moves"]
     assert found["gone"] == ["2026-02-04T02:00:00Z", "2026-02-05T02:00:00Z"]
     assert found["new"] == ["2026-02-03T05:00:00Z", "2026-02-04T05:00:00Z"]
-    assert (found["kept_count"], found["whole"]) == (0, True)
+    assert found["kept_count"] == 0
+    assert found["whole"] is True
     assert found["edit"] == {
         "kind": "doubled", "last": "2026-02-03T02:00:00Z", "next": "2026-02-03T05:00:00Z",
         "slots": ["2026-02-03T05:00:00Z"],
@@ -79,7 +85,8 @@ async def test_a_change_is_reported_by_field_with_the_changed_run_times(world):
     done = await apply(world, edited, owner="shop")
     assert counts(done) == (0, 1, 0, 0)
     job = (await stored(world))["daily"]
-    assert (job["schedule"], job["next_run"]) == ("0 5 * * *", "2026-02-03T05:00:00Z")
+    assert job["schedule"] == "0 5 * * *"
+    assert job["next_run"] == "2026-02-03T05:00:00Z"
     assert counts(await apply(world, edited, owner="shop")) == (0, 0, 0, 1)
 
 
@@ -140,7 +147,8 @@ async def test_what_people_set_and_the_file_does_not_name_stays(world):
     plan = await apply(world, named, owner="shop")
     assert [one["field"] for one in plan["steps"][0]["fields"]] == ["override", "enabled"]
     job = (await stored(world))["daily"]
-    assert (job["enabled"], job["override"]) == (True, None)
+    assert job["enabled"] is True
+    assert job["override"] is None
 
 
 async def test_a_changed_one_shot_is_not_changed_again(world):
@@ -155,7 +163,8 @@ async def test_one_bad_job_and_nothing_is_done(world):
     await apply(world, DAILY, owner="shop")
     edited = {**DAILY, "schedule": "61 * * * *"}
     problem = await apply(world, HOURLY, edited, owner="shop", status=422)
-    assert (problem["code"], problem["position"]) == ("invalid_schedule", 0)
+    assert problem["code"] == "invalid_schedule"
+    assert problem["position"] == 0
     assert problem["errors"][0]["pointer"] == "/jobs/1/schedule"
     bad = {**HOURLY, "name": " x"}
     problem = await apply(world, bad, edited, {"name": "y"}, status=422, owner="shop")
@@ -242,7 +251,8 @@ async def test_what_is_shown_of_any_job_applies_to_nothing(world):
     await apply(world, rich, script, DAILY, every, outside)
     written = [without_defaults(job, JobIn) for job in (await stored(world)).values()]
     again = await apply(world, *written)
-    assert (again["steps"], again["unchanged"]) == ([], 5)
+    assert again["steps"] == []
+    assert again["unchanged"] == 5
 
 
 def linked(name, *followers, **fields):

@@ -29,20 +29,23 @@ async def test_slots_are_filled_once_and_what_failed_again(world):
     job = await world.job(schedule="* * * * *", overlap="allow")
     world.clock.us += 10 * MINUTE
     dry = await fill(world, job, dry_run=True)
-    assert (dry["started"], len(dry["slots"]), dry["done"]) == (False, 7, 0)
+    assert dry["started"] is False
+    assert len(dry["slots"]) == 7
+    assert dry["done"] == 0
     assert (await world.local.get("/runs")).data == []
     one = await fill(world, job, max=5, reason="the disk was full")
-    assert (len(one["slots"]), one["more"]) == (5, 2)
+    assert len(one["slots"]) == 5
+    assert one["more"] == 2
     run = one["slots"][0]["run"]
-    assert (run["trigger"], run["state"], run["reason"]) == (
-        "backfill",
-        "queued",
-        "the disk was full",
-    )
+    assert run["trigger"] == "backfill"
+    assert run["state"] == "queued"
+    assert run["reason"] == "the disk was full"
     assert run["slot"] == "2026-02-02T02:40:00Z"
     assert run["due_at"] == "2026-02-02T02:50:00Z"
     again = await fill(world, job, max=5)
-    assert (len(again["slots"]), again["waiting"], again["more"]) == (2, 5, 0)
+    assert len(again["slots"]) == 2
+    assert again["waiting"] == 5
+    assert again["more"] == 0
     slots = await finish(world, "failed")
     assert slots == sorted(slots)
     assert len(slots) == 7
@@ -51,7 +54,8 @@ async def test_slots_are_filled_once_and_what_failed_again(world):
     assert third["slots"][0]["run"]["id"].endswith("-backfill2")
     await finish(world, "succeeded")
     last = await fill(world, job)
-    assert (last["done"], len(last["slots"])) == (1, 6)
+    assert last["done"] == 1
+    assert len(last["slots"]) == 6
 
 
 async def test_the_overlap_policy_bounds_how_many_run_at_once(world):
@@ -76,7 +80,8 @@ async def test_ranges_that_make_no_sense(world, body, pointer):
     job = await world.job(schedule="@every 1m")
     world.clock.us += 10 * MINUTE
     got = await world.local.post(f"/jobs/{job['id']}/backfill", {**RANGE, **body})
-    assert (got.status, got.json()["errors"][0]["pointer"]) == (422, pointer)
+    assert got.status == 422
+    assert got.json()["errors"][0]["pointer"] == pointer
 
 
 async def test_jobs_that_would_not_run_them(world):
@@ -84,13 +89,16 @@ async def test_jobs_that_would_not_run_them(world):
     world.clock.us += 10 * MINUTE
     url = f"/jobs/{job['id']}"
     got = await world.local.post(f"{url}/backfill", RANGE)
-    assert (got.status, "replace" in got.json()["detail"]) == (409, True)
+    assert got.status == 409
+    assert "replace" in got.json()["detail"]
     await world.local.post(f"{url}/disable")
     got = await world.local.post(f"{url}/backfill", RANGE)
-    assert (got.status, "disabled" in got.json()["detail"]) == (409, True)
+    assert got.status == 409
+    assert "disabled" in got.json()["detail"]
     other = await world.job(name="t", schedule=None)
     got = await world.local.post(f"/jobs/{other['id']}/backfill", RANGE)
-    assert (got.status, "no schedule" in got.json()["detail"]) == (409, True)
+    assert got.status == 409
+    assert "no schedule" in got.json()["detail"]
     fast = await world.job(name="f", schedule="@every 1s")
     world.clock.us += 120_000 * SEC
     body = {**RANGE, "to": "2026-02-03T08:00:00Z"}
@@ -112,7 +120,8 @@ async def test_a_note_says_that_a_node_catches_up_the_latest_slot(world):
     job = await world.job(schedule="@every 1m")
     world.clock.us += 6 * MINUTE + 30 * SEC
     got = await world.local.post(f"/jobs/{job['id']}/backfill", RANGE)
-    assert (len(got.data["slots"]), got.data["waiting"]) == (5, 1)
+    assert len(got.data["slots"]) == 5
+    assert got.data["waiting"] == 1
     assert "left out 1 slot" in got.json()["notes"][0]
     assert (await world.local.get("/verify?from=3m")).data["slots"] == 3
 

@@ -132,7 +132,8 @@ async def test_a_bad_schedule_tells_the_position(world):
     assert body["text"] == "0 25 * * *"
     assert body["position"] == 2
     body = problem(await world.local.post("/schedules/preview", {"schedule": "0 25 * * *"}), 422)
-    assert (body["code"], body["position"]) == ("invalid_schedule", 2)
+    assert body["code"] == "invalid_schedule"
+    assert body["position"] == 2
     assert body["errors"][0]["pointer"] == "/schedule"
 
 
@@ -293,7 +294,8 @@ async def test_hostile_names_are_only_names(world, name):
     project = await world.local.post("/projects", {"name": name, "description": name})
     assert project.status == 201, project.text
     job = await world.job(name=name, project=project.data["uuid"], data={name: name})
-    assert job["name"] == job["project"] == name
+    assert job["name"] == name
+    assert job["project"] == name
     listed = await world.local.get(f"/jobs?name={quote(name)}&project={quote(name)}")
     assert [one["uuid"] for one in listed.data] == [job["uuid"]]
     hold = await world.local.post(f"/jobs/{job['id']}/hold", {"reason": name})
@@ -385,7 +387,8 @@ async def test_a_slash_too_many_leads_to_no_other_host(memory_world):
     headers = {"host": "evil.example"}
     for path, place in (("/jobs/?limit=1", "/jobs?limit=1"), ("//evil.example/", "/evil.example")):
         answer = await memory_world.local.get(path, headers=headers)
-        assert (answer.status, answer.headers["location"]) == (307, place)
+        assert answer.status == 307
+        assert answer.headers["location"] == place
     assert (await memory_world.local.get("/", headers=headers)).status == 404
 
 

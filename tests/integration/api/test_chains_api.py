@@ -16,11 +16,14 @@ async def test_what_was_given_is_shown_and_can_be_sent_back(world):
     assert made["limits"] == ["db"]
     again = await world.local.put(f"/jobs/{made['id']}", made)
     assert again.status == 200, again.text
-    assert (again.data["check"], again.data["then"]) == (made["check"], made["then"])
+    assert again.data["check"] == made["check"]
+    assert again.data["then"] == made["then"]
     got = await world.local.patch(
         f"/jobs/{made['id']}", {"check": None, "then": None, "limits": None}
     )
-    assert (got.data["check"], got.data["then"], got.data["limits"]) == (None, [], [])
+    assert got.data["check"] is None
+    assert got.data["then"] == []
+    assert got.data["limits"] == []
 
 
 @pytest.mark.parametrize(

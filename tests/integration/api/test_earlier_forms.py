@@ -30,7 +30,8 @@ async def test_the_interpreter_of_a_script_and_a_wrong_type(world):
     job = {"name": "a", "interpreter": "sh", "script": "true"}
     assert (await world.local.post("/jobs", job)).data["action"]["interpreter"] == "sh"
     refused = await world.local.post("/jobs", {**job, "name": "b", "execution_type": "aws"})
-    assert (refused.status, refused.json()["errors"][0]["pointer"]) == (422, "/execution_type")
+    assert refused.status == 422
+    assert refused.json()["errors"][0]["pointer"] == "/execution_type"
 
 
 async def test_the_routes_of_the_distributed_scheduler_take_a_form(world):
@@ -42,7 +43,9 @@ async def test_the_routes_of_the_distributed_scheduler_take_a_form(world):
     assert again.status == 422
     await world.local.put("/scheduler/job/1", {"description": "only this"})
     job = (await world.local.get("/scheduler/jobs/1")).data
-    assert (job["description"], job["frequency"], job["repeat"]) == ("only this", 60, False)
+    assert job["description"] == "only this"
+    assert job["frequency"] == 60
+    assert job["repeat"] is False
 
 
 @pytest.mark.parametrize("header", [{"sec-fetch-site": "same-site"}, {"origin": "http://a.test"}])

@@ -59,7 +59,8 @@ async def test_why_and_status_show_the_last_line_and_the_error_stays(world, outp
     [problem] = (await world.local.get("/status")).data["attention"]
     assert problem["last_line"] == line
     stored = (await world.local.get(f"/runs/{run.id}")).data
-    assert stored["error"] == said["slot"]["run"]["error"] == "exit code 1"
+    assert stored["error"] == "exit code 1"
+    assert said["slot"]["run"]["error"] == "exit code 1"
 
 
 @pytest.mark.parametrize(

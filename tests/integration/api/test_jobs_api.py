@@ -16,12 +16,14 @@ async def test_a_job_is_made_and_read_under_every_prefix(world):
     assert made.headers["location"] == f"/api/v1/jobs/{job['id']}"
     assert made.headers["etag"] == f'"{job["version"]}"'
     assert job["project"] == "default"
-    assert job["spec"] == job["schedule"] == "@every 1m"
+    assert job["spec"] == "@every 1m"
+    assert job["schedule"] == "@every 1m"
     assert job["frequency"] == 60
     assert job["callback_url"] == HOOK["url"]
     assert job["data"] == {"x": [1]}
     assert job["next_run"] == "2026-02-02T02:41:00Z"
-    assert job["startdate"] == job["created_at"] == "2026-02-02T02:40:00Z"
+    assert job["startdate"] == "2026-02-02T02:40:00Z"
+    assert job["created_at"] == "2026-02-02T02:40:00Z"
     for prefix in ("", "/v1", "/api/v1"):
         for key in (job["id"], job["uuid"], "a?project=default"):
             got = await world.local.get(f"{prefix}/jobs/{key}")
@@ -85,10 +87,13 @@ async def test_patch_merges_and_null_restores_the_default(world):
 async def test_disable_clears_and_enable_plans_from_now(world):
     job = await world.job(schedule="*/5 * * * *")
     off = await world.local.post(f"/jobs/{job['id']}/disable")
-    assert (off.status, off.data["enabled"], off.data["next_run"]) == (200, False, None)
+    assert off.status == 200
+    assert off.data["enabled"] is False
+    assert off.data["next_run"] is None
     world.clock.us += 3600 * 1_000_000
     on = await world.local.post(f"/jobs/{job['id']}/enable")
-    assert (on.data["enabled"], on.data["next_run"]) == (True, "2026-02-02T03:45:00Z")
+    assert on.data["enabled"] is True
+    assert on.data["next_run"] == "2026-02-02T03:45:00Z"
     again = await world.local.post(f"/jobs/{job['id']}/enable")
     assert again.data["version"] == on.data["version"]
 
@@ -147,7 +152,8 @@ async def test_the_same_idempotency_key_creates_once(world):
     key = {"idempotency-key": "abc"}
     first = await world.local.post("/jobs", body, headers=key)
     again = await world.local.post("/jobs", body, headers=key)
-    assert (first.status, again.status) == (201, 201)
+    assert first.status == 201
+    assert again.status == 201
     assert again.data == first.data
     assert "idempotent-replayed" not in first.headers
     assert again.headers["idempotent-replayed"] == "true"
@@ -204,7 +210,9 @@ async def test_resolve_unparks_and_is_idempotent(world):
     shown = await world.local.get("/jobs?parked=true")
     assert shown.data[0]["parked"] == "3 failures in a row"
     done = await world.local.post(f"/jobs/{job['id']}/resolve")
-    assert (done.status, done.data["parked"], done.data["failures"]) == (200, "", 0)
+    assert done.status == 200
+    assert done.data["parked"] == ""
+    assert done.data["failures"] == 0
     assert (await world.local.post(f"/jobs/{job['id']}/resolve")).status == 200
 
 

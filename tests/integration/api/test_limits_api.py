@@ -22,7 +22,9 @@ async def test_a_limit_is_set_shown_changed_and_forgotten(world):
 async def test_a_limit_that_only_jobs_name_allows_one_and_can_not_be_forgotten(world):
     await world.job(limits=["db", "net"])
     got = await world.local.get("/limits/db")
-    assert (got.data["most"], got.data["jobs"], got.data["project"]) == (1, 1, "default")
+    assert got.data["most"] == 1
+    assert got.data["jobs"] == 1
+    assert got.data["project"] == "default"
     assert (await world.local.delete("/limits/db")).status == 404
     page = (await world.local.get("/limits?limit=1&offset=1")).json()
     assert [one["name"] for one in page["data"]] == ["net"]
@@ -84,5 +86,8 @@ async def test_setting_and_forgetting_is_in_the_audit_log(world):
     log = [one for one in (await world.local.get("/audit")).data if one["kind"] == "limit"][::-1]
     assert [one["what"] for one in log] == ["limit.set", "limit.set", "limit.delete"]
     assert {(one["target"], one["project_id"]) for one in log} == {("db", 1)}
-    assert log[0]["before"] == log[2]["after"] == ""
-    assert log[0]["after"] == log[1]["before"] != log[1]["after"] == log[2]["before"]
+    assert log[0]["before"] == ""
+    assert log[2]["after"] == ""
+    assert log[0]["after"] == log[1]["before"]
+    assert log[1]["before"] != log[1]["after"]
+    assert log[1]["after"] == log[2]["before"]

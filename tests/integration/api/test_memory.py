@@ -23,7 +23,8 @@ async def test_a_page_of_large_jobs_is_short_and_the_next_one_follows(world, mon
         offset += len(answer["data"])
         if offset >= 7:
             break
-        assert answer["page"]["limit"] == len(answer["data"]) == 2
+        assert answer["page"]["limit"] == 2
+        assert len(answer["data"]) == 2
     assert found == [f"j{number}" for number in range(7)]
     assert pages == 4
 

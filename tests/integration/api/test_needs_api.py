@@ -33,7 +33,8 @@ async def test_impossible_needs_are_refused_with_their_field(world, fields, poin
     stored = [job_body("a", "new"), job_body("b", "a"), job_body("manual", schedule=None)]
     assert (await world.local.post("/jobs", stored)).status == 201
     status, where, text = problem(await world.local.post("/jobs", job_body("new") | fields))
-    assert (status, where) == (422, pointer)
+    assert status == 422
+    assert where == pointer
     assert message in text
 
 
@@ -75,7 +76,8 @@ async def test_needs_follow_a_rename_and_are_found_as_references(world):
     await world.local.post("/jobs", [job_body("a"), job_body("b", "a")])
     await world.local.patch("/jobs/a", {"name": "first"})
     [found] = (await world.local.get("/jobs?refers_to=first")).data
-    assert (found["name"], found["needs"]) == ("b", {"jobs": ["first"], "wait": 21600})
+    assert found["name"] == "b"
+    assert found["needs"] == {"jobs": ["first"], "wait": 21600}
 
 
 async def test_a_job_of_another_project_is_not_needed(world):
@@ -111,20 +113,21 @@ async def test_downstream_is_listed_with_read_and_retried_with_run(world):
     reader, runner = await world.client(scopes=["read"]), await world.client(scopes=["run"])
     path, body = f"/runs/{ids['stock']}", {"downstream": True}
     listed = (await reader.get(f"{path}?downstream=true")).data["downstream"]
-    assert ([it["id"] for it in listed["runs"]], listed["more"]) == ([ids["report"]], False)
+    assert [it["id"] for it in listed["runs"]] == [ids["report"]]
+    assert listed["more"] is False
     assert (await reader.post(f"{path}/retry", body)).status == 403
     first = (await runner.post(f"{path}/retry", body)).data
     [waiting] = first["downstream"]["runs"]
-    assert (waiting["job"], waiting["state"], waiting["slot"]) == (
-        "report",
-        "queued",
-        first["slot"],
-    )
+    assert waiting["job"] == "report"
+    assert waiting["state"] == "queued"
+    assert waiting["slot"] == first["slot"]
     why = (await reader.get("/jobs/report/why")).data
-    assert (why["state"], why["slot"]["run"]["id"]) == ("queued", waiting["id"])
+    assert why["state"] == "queued"
+    assert why["slot"]["run"]["id"] == waiting["id"]
     assert any(f"before that, run {ids['report']} failed" in it for it in why["facts"])
     again = (await runner.post(f"{path}/retry", body)).data
-    assert (again["id"], again["downstream"]["runs"]) == (first["id"], [])
+    assert again["id"] == first["id"]
+    assert again["downstream"]["runs"] == []
 
 
 async def test_a_simulation_says_that_it_ignores_needs(world):
@@ -185,4 +188,5 @@ async def test_a_downstream_retry_is_completed_after_an_outage(world, monkeypatc
     assert response.json()["code"] == "store_unavailable"
     await world.local.post(path, {"downstream": True})
     job_ids = [run.key.job_id for run in await world.store.list_runs(retries, 10)]
-    assert len(job_ids) == len(set(job_ids)) == 2
+    assert len(job_ids) == 2
+    assert len(set(job_ids)) == 2

@@ -24,10 +24,17 @@ async def cluster(world):
 
 async def test_nodes_are_shown_with_what_they_own(cluster):
     one, two, old = (await cluster.local.get("/nodes")).data
-    assert (one["name"], one["shards"], one["load"]) == ("n1", 512, 20.0)
-    assert (one["clock_offset_s"], one["tzdata"], one["notes"]) == (0.02, "2026a", [])
-    assert (two["roles"], two["load"], two["clock_offset_s"]) == (["scheduler"], 10.0, None)
-    assert (old["state"], old["shards"]) == ("dead", 0)
+    assert one["name"] == "n1"
+    assert one["shards"] == 512
+    assert one["load"] == 20.0
+    assert one["clock_offset_s"] == 0.02
+    assert one["tzdata"] == "2026a"
+    assert one["notes"] == []
+    assert two["roles"] == ["scheduler"]
+    assert two["load"] == 10.0
+    assert two["clock_offset_s"] is None
+    assert old["state"] == "dead"
+    assert old["shards"] == 0
     assert (await cluster.local.get("/cluster")).data == {
         "replication": None,
         "epoch": 1,
@@ -55,12 +62,15 @@ async def test_a_key_of_one_project_learns_nothing_of_the_machines(world):
 
 async def test_a_cluster_of_one_node_has_no_shard_assignment(world):
     cluster = (await world.local.get("/cluster")).data
-    assert (cluster["epoch"], cluster["dealt"], cluster["load_ratio"]) == (0, 0, None)
+    assert cluster["epoch"] == 0
+    assert cluster["dealt"] == 0
+    assert cluster["load_ratio"] is None
 
 
 async def test_draining_and_resuming_a_node_notifies_the_engine(cluster):
     got = await cluster.local.post("/nodes/n1/drain", {"reason": "new kernel"})
-    assert (got.status, got.data["drained"]) == (200, "new kernel")
+    assert got.status == 200
+    assert got.data["drained"] == "new kernel"
     assert cluster.hints.changes[-1].nodes
     assert (await cluster.local.get("/nodes")).data[0]["drained"] == "new kernel"
     assert (await cluster.local.post("/nodes/n1/drain")).data["drained"] == "by local"

@@ -12,7 +12,8 @@ async def test_a_note_is_never_a_code(world, note):
     await world.job(start_by_url=True)
     world.clock.us += 600_000_000
     manual = (await world.local.post("/jobs/1/runs", {"reason": note})).data
-    assert (manual["reason"], manual["why"]) == (note, note)
+    assert manual["reason"] == note
+    assert manual["why"] == note
     slot = {"from": "2026-02-02T02:30:00Z", "to": "2026-02-02T02:30:01Z", "reason": note}
     made = await world.local.post("/jobs/1/backfill", slot)
     assert made.status < 300, made.text

@@ -43,17 +43,17 @@ async def test_a_job_of_the_distributed_scheduler(world, path):
     assert made.data["frequency"] == 90
     assert made.data["repeat"] is True
     action = made.data["action"]
-    assert (action["kind"], action["text"], action["interpreter"]) == (
-        "script",
-        "console.log(1)",
-        "node",
-    )
+    assert action["kind"] == "script"
+    assert action["text"] == "console.log(1)"
+    assert action["interpreter"] == "node"
     assert made.data["next_run"] == "2026-02-02T02:41:30Z"
     assert "startdate" in made.json()["notes"][0]
     shown = await world.local.get(made.headers["location"])
-    assert (shown.data["name"], shown.data["startdate"]) == ("ds", "2026-02-02T02:40:00Z")
+    assert shown.data["name"] == "ds"
+    assert shown.data["startdate"] == "2026-02-02T02:40:00Z"
     changed = await world.local.patch(f"{path}/{made.data['id']}", {"frequency": 5})
-    assert (changed.data["frequency"], changed.data["name"]) == (5, "ds")
+    assert changed.data["frequency"] == 5
+    assert changed.data["name"] == "ds"
 
 
 async def test_without_repeat_a_job_runs_once_after_its_frequency(world):
@@ -87,7 +87,8 @@ async def test_the_fields_that_scheduler0s_clients_send(world):
     assert made.status == 201, made.text
     job = made.data
     assert job["project_id"] == project["id"]
-    assert (job["start_at"], job["end_at"]) == ("2026-03-01T00:00:00Z", "2026-04-01T00:00:00Z")
+    assert job["start_at"] == "2026-03-01T00:00:00Z"
+    assert job["end_at"] == "2026-04-01T00:00:00Z"
     assert job["retry"]["max"] == 4
     assert job["enabled"] is False
     assert job["next_run"] is None

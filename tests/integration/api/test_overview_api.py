@@ -80,15 +80,19 @@ async def test_jobs_have_expensive_fields_only_on_request(world):
     wanted = ("schedule_words", "last", "usual_s", "held_by", "overdue")
     assert not set(wanted) & set((await read(world.local, "/jobs"))[0])
     job, manual = await read(world.local, f"/jobs?include={','.join(wanted)}")
-    assert (job["schedule_words"], job["usual_s"]) == ("every hour at :15 (UTC)", 2)
-    assert (job["last"]["id"], job["held_by"][0]["id"]) == (run.id, hold["id"])
+    assert job["schedule_words"] == "every hour at :15 (UTC)"
+    assert job["usual_s"] == 2
+    assert job["last"]["id"] == run.id
+    assert job["held_by"][0]["id"] == hold["id"]
     assert [manual[name] for name in wanted] == [None, None, None, [], False]
     assert (await world.local.put("/jobs/nightly", job)).status == 200
     assert await names(world.local, "/jobs?held=1&last_state=succeeded") == ["nightly"]
     assert await names(world.local, "/jobs?uses_limit=db&kind=http") == ["manual"]
     assert await names(world.local, "/jobs?order=name") == ["manual", "nightly"]
     groups = (await read(world.local, "/job-counts"))["groups"]
-    assert (groups["all"], groups["held"], groups["failing"]) == (2, 1, 0)
+    assert groups["all"] == 2
+    assert groups["held"] == 1
+    assert groups["failing"] == 0
 
 
 async def test_sums_ledger_and_coming_slots(world):
@@ -96,7 +100,8 @@ async def test_sums_ledger_and_coming_slots(world):
     await ran(world, job, "failed")
     world.clock.us += 20 * SECOND
     totals = await read(world.local, "/totals?period=hour")
-    assert (totals["planned"], totals["marks"]) == (1, {"failed": 1})
+    assert totals["planned"] == 1
+    assert totals["marks"] == {"failed": 1}
     assert totals["checked"]["unaccounted"] == 0
     [row] = await read(world.local, f"/ledger?jobs={job['id']}&to=2026-02-02T04:30:00Z")
     assert row["stretches"][0]["mark"] == "failed"
@@ -107,7 +112,8 @@ async def test_sums_ledger_and_coming_slots(world):
     assert coming["peak"] == {"at": "2026-02-02T04:00:00Z", "count": 2}
     seen = await world.local.post("/schedules/preview", {"schedule": "hourly", "nearby": True})
     nearby = seen.data["nearby"]
-    assert (nearby["others"], nearby["quietest"]) == (2, "2026-02-02T04:01:00Z")
+    assert nearby["others"] == 2
+    assert nearby["quietest"] == "2026-02-02T04:01:00Z"
 
 
 @pytest.mark.parametrize(
@@ -123,7 +129,8 @@ async def test_sums_ledger_and_coming_slots(world):
 )
 async def test_a_bad_parameter_gets_a_hint(memory_world, target):
     got = await memory_world.local.get(target)
-    assert (got.status, bool(got.json()["hint"])) == (400, True)
+    assert got.status == 400
+    assert bool(got.json()["hint"])
 
 
 async def test_lines_have_numbers_and_runs_the_name_of_their_node(world):
@@ -131,7 +138,8 @@ async def test_lines_have_numbers_and_runs_the_name_of_their_node(world):
     run = await ran(world, await world.job(), output=b"one\ntwo\n\xffthree")
     last = await read(world.local, f"/runs/{run.id}/lines?limit=2")
     assert [(it["number"], it["text"]) for it in last["lines"]] == [(2, "two"), (3, "\ufffdthree")]
-    assert (last["total"], last["lines"][0]["at"]) == (3, "2026-02-02T02:45:00Z")
+    assert last["total"] == 3
+    assert last["lines"][0]["at"] == "2026-02-02T02:45:00Z"
     first = await read(world.local, f"/runs/{run.id}/lines?before={last['lines'][0]['offset']}")
     assert [it["text"] for it in first["lines"]] == ["one"]
     assert (await read(world.local, "/runs?include=node_name"))[0]["node_name"] == "web1"
@@ -144,7 +152,8 @@ async def test_a_version_comes_back(world):
     newest, _ = await read(world.local, "/jobs/nightly/versions")
     assert newest["fields"] == [{"field": "schedule", "before": "*/5 * * * *", "after": "@daily"}]
     restored = await world.local.post("/jobs/nightly/restore", {"version": 1})
-    assert (restored.data["schedule"], restored.data["version"]) == ("*/5 * * * *", 3)
+    assert restored.data["schedule"] == "*/5 * * * *"
+    assert restored.data["version"] == 3
     assert (await world.local.post("/jobs/nightly/restore", {"version": 9})).status == 404
     assert len(await read(world.local, f"/audit?kind=job&target={job['id']}")) == 3
 
@@ -153,12 +162,14 @@ async def test_each_job_of_a_batch_fails_alone_and_holds_show_their_effect(world
     await world.job()
     body = {"action": "hold", "jobs": ["gone", "nightly"]}
     gone, held = (await world.local.post("/batch/changes", body)).data
-    assert (gone["code"], held["error"]) == ("not_found", None)
+    assert gone["code"] == "not_found"
+    assert held["error"] is None
     assert await read(world.local, "/holds?project=default") == []
     assert len(await read(world.local, "/holds?job=nightly")) == 1
     world.clock.us += 601 * SECOND
     effect = await read(world.local, f"/holds/{held['hold']['id']}")
-    assert (effect["hold"]["target"], effect["slots"]) == ("nightly", 2)
+    assert effect["hold"]["target"] == "nightly"
+    assert effect["slots"] == 2
     [started] = (await world.local.post("/batch/runs", {"jobs": ["nightly"]})).data
     assert started["run"]["state"] == "queued"
 
@@ -169,7 +180,8 @@ async def test_a_crontab_becomes_jobs_once(world):
     assert [it["line"] for it in first["remarks"] if it["level"] == "error"] == [2]
     [job] = (await world.local.post("/jobs", first["jobs"])).data
     again = (await world.local.post("/crontabs/preview", body)).data
-    assert (again["jobs"], again["existing"]) == ([], [job["name"]])
+    assert again["jobs"] == []
+    assert again["existing"] == [job["name"]]
 
 
 async def test_a_crontab_with_too_many_jobs_or_too_large_an_answer_is_refused(world):
@@ -179,11 +191,13 @@ async def test_a_crontab_with_too_many_jobs_or_too_large_an_answer_is_refused(wo
     most = world.services.settings.api.max_batch
     assert len((await preview("@daily a\n" * most)).data["jobs"]) == most
     too_many = await preview("@daily a\n" * (most + 1))
-    assert (too_many.status, f"has more than {most} jobs" in too_many.text) == (422, True)
+    assert too_many.status == 422
+    assert f"has more than {most} jobs" in too_many.text
     variables = "".join(f"v{number}=\n" for number in range(12_000))
     for text in (variables + "@daily a\n" * most, "a\n" * 50_000):
         too_large = await preview(text)
-        assert (too_large.status, "characters of jobs" in too_large.text) == (422, True)
+        assert too_large.status == 422
+        assert "characters of jobs" in too_large.text
 
 
 @pytest.mark.parametrize(("directories", "searches"), [(100, 20), (101, 0)])
@@ -212,10 +226,8 @@ async def test_users_of_secrets_alerts_of_jobs_and_settings(world):
     assert await names(world.local, "/jobs/plain/alerts") == []
     assert "pager" not in await names(world.local, "/jobs?without_alerts=1")
     settings = {it["name"]: it for it in await read(world.local, "/settings")}
-    assert (settings["api.max_page"]["value"], settings["api.max_page"]["is_default"]) == (
-        50,
-        False,
-    )
+    assert settings["api.max_page"]["value"] == 50
+    assert settings["api.max_page"]["is_default"] is False
 
 
 async def test_a_batch_runs_a_job_once_under_all_its_names(world):

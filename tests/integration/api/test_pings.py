@@ -47,9 +47,12 @@ async def test_a_ping_needs_no_login_and_is_stored_with_the_answer(
     _, path = await external(world)
     url, _, query = event.partition("?")
     answer = await world.anyone.request(method, f"{path}{url}" + (query and f"?{query}"))
-    assert (answer.status, answer.text) == (200, "OK")
+    assert answer.status == 200
+    assert answer.text == "OK"
     [ping] = await stored(world, answer)
-    assert (ping.kind, ping.code, ping.rid) == (kind, code, "a" if "rid=a" in query else "")
+    assert ping.kind == kind
+    assert ping.code == code
+    assert ping.rid == ("a" if "rid=a" in query else "")
 
 
 async def test_a_body_is_unpacked_and_decoded(world):

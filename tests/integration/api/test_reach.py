@@ -43,7 +43,8 @@ async def test_a_projects_developer_sees_nothing_hidden_of_a_command_with_a_user
     developer = await world.client(project="shop", scopes=[*OPERATOR, "exec"])
     for name, is_shown in (("nightly", False), ("own", True)):
         text = (await developer.get(f"/jobs/{name}")).text
-        assert ("t0ps3cret" in text, "/start/" in text) == (is_shown, is_shown)
+        assert ("t0ps3cret" in text) == is_shown
+        assert ("/start/" in text) == is_shown
 
 
 @pytest.mark.parametrize("is_old", [False, True])
@@ -70,10 +71,8 @@ async def test_every_job_before_a_command_counts_as_a_command(world, operator, i
     assert "the output of job 'fetch' can reach a command" in refused[0].text
     assert (await operator.post("/jobs/fetch/runs")).status == 201
     assert (await operator.post("/jobs/fetch/disable")).status == 200
-    assert (await started_after(world, "upload"), await started_after(world, "fetch")) == (
-        ["fetch"],
-        ["load"],
-    )
+    assert await started_after(world, "upload") == ["fetch"]
+    assert await started_after(world, "fetch") == ["load"]
 
 
 @pytest.mark.parametrize("way", ["delete", "later", "kind", "longer", "renamed"])
@@ -218,7 +217,8 @@ async def test_a_right_guess_gets_the_same_answer_as_a_wrong_one(world, operator
         ]
         assert [it.status for it in answers] == [status] * 3
     job = await stored(world, "load")
-    assert (job.enabled, job.definition.action.env) == (False, COMMAND["env"])
+    assert job.enabled is False
+    assert job.definition.action.env == COMMAND["env"]
 
 
 async def test_the_audit_log_lets_no_one_check_a_guess(world):
@@ -227,7 +227,8 @@ async def test_the_audit_log_lets_no_one_check_a_guess(world):
     await world.local.patch("/jobs/nightly", {"description": "new"})
     admin = await world.client(project="shop", scopes=["admin"])
     plain, keyed = [(await it.get("/audit?kind=job")).data for it in (world.local, admin)]
-    assert keyed[0]["before"] == keyed[1]["after"] != plain[1]["after"]
+    assert keyed[0]["before"] == keyed[1]["after"]
+    assert keyed[1]["after"] != plain[1]["after"]
     assert not keyed[1]["before"]
 
 

@@ -32,7 +32,8 @@ async def test_a_replay_has_the_first_status_headers_and_body(world, route, body
     first = await world.local.post(path, body, headers=KEY)
     world.clock.us += 1_000_000
     replay = await world.local.post(path, body, headers=KEY)
-    assert (first.status, replay.status) == (201, 201)
+    assert first.status == 201
+    assert replay.status == 201
     assert replay.json() == first.json()
     assert lasting_headers(replay) == lasting_headers(first)
     assert replay.headers["idempotent-replayed"] == "true"

@@ -72,7 +72,8 @@ async def test_a_run_has_its_own_parameters_and_hides_the_values_of_variables(wo
     assert shown.data["input"] == expected
     assert "s3cret" not in shown.text
     refused = await world.local.post(f"/jobs/{job['id']}/runs", {"kwargs": {"a": 1}})
-    assert (refused.status, refused.json()["errors"][0]["pointer"]) == (422, "/kwargs")
+    assert refused.status == 422
+    assert refused.json()["errors"][0]["pointer"] == "/kwargs"
 
 
 async def test_run_now_is_queued_and_shown(world):
@@ -80,8 +81,11 @@ async def test_run_now_is_queued_and_shown(world):
     made = await world.local.post(f"/jobs/{job['id']}/runs", {"reason": "by hand"})
     assert made.status == 201, made.text
     run = made.data
-    assert (run["state"], run["trigger"], run["reason"]) == ("queued", "manual", "by hand")
-    assert (run["job"], run["job_uuid"]) == ("nightly", job["uuid"])
+    assert run["state"] == "queued"
+    assert run["trigger"] == "manual"
+    assert run["reason"] == "by hand"
+    assert run["job"] == "nightly"
+    assert run["job_uuid"] == job["uuid"]
     assert made.headers["location"] == f"/api/v1/runs/{run['id']}"
     assert RunKey.parse(run["id"]).trigger_id
     shown = (await world.local.get(f"/runs/{run['id']}")).data
@@ -211,7 +215,8 @@ async def test_cancel_and_retry(world):
     early = await world.local.post(f"/runs/{queued['id']}/retry")
     assert early.status == 409
     gone = await world.local.post(f"/runs/{queued['id']}/cancel")
-    assert (gone.status, gone.data["state"]) == (200, "cancelled")
+    assert gone.status == 200
+    assert gone.data["state"] == "cancelled"
     assert (await world.local.post(f"/runs/{queued['id']}/cancel")).status == 200
     world.clock.us += SECOND
     again = await world.local.post(f"/runs/{queued['id']}/retry")
@@ -222,7 +227,8 @@ async def test_cancel_and_retry(world):
     world.clock.us += SECOND
     run = await started(world, job)
     asked = await world.local.post(f"/runs/{run.id}/cancel")
-    assert (asked.data["state"], asked.data["cancel_requested"]) == ("running", True)
+    assert asked.data["state"] == "running"
+    assert asked.data["cancel_requested"] is True
     assert world.hints.changes[-1].cancelled == (run.key,)
     await end(world, run)
     late = await world.local.post(f"/runs/{run.id}/cancel")
@@ -281,7 +287,8 @@ async def test_health_needs_no_login(world):
         assert (await world.anyone.get(path)).status == 200, path
     world.trouble = "the firing loop has stopped"
     answer = await world.anyone.get("/readyz")
-    assert (answer.status, answer.json()["code"]) == (503, "not_ready")
+    assert answer.status == 503
+    assert answer.json()["code"] == "not_ready"
     assert (await world.anyone.get("/healthz")).status == 200
 
 
@@ -320,9 +327,11 @@ async def test_projects_are_made_listed_changed_and_removed(world):
     changed = await world.local.patch(
         "/projects/ops", {"description": "d"}, headers={"if-match": got.headers["etag"]}
     )
-    assert (changed.data["name"], changed.data["description"]) == ("ops", "d")
+    assert changed.data["name"] == "ops"
+    assert changed.data["description"] == "d"
     replaced = await world.local.put("/projects/ops", {"name": "dev"})
-    assert (replaced.data["name"], replaced.data["description"]) == ("dev", "")
+    assert replaced.data["name"] == "dev"
+    assert replaced.data["description"] == ""
     await world.job(project="dev")
     assert (await world.local.delete("/projects/dev")).status == 409
     listed = await world.local.get("/projects")
@@ -345,7 +354,8 @@ async def test_a_revoked_key_follows_no_longer(world):
     world.clock.on_sleep = [revoke]
     got = await client.get(f"/runs/{run.id}/output?follow=1")
     (name, _, data) = events(got.body)[-1]
-    assert (name, data["code"]) == ("error", "unauthenticated")
+    assert name == "error"
+    assert data["code"] == "unauthenticated"
     assert world.clock.naps <= 5
 
 

@@ -68,9 +68,11 @@ async def test_the_requests_of_the_node_example(memory_world, client):
         "batch": True,
         "format": "scheduler0",
     }
-    assert (own["timeout"], own["retry"]["max"]) == (30, 3)
+    assert own["timeout"] == 30
+    assert own["retry"]["max"] == 3
     [entry] = (await memory_world.local.get("/audit?limit=1")).data
-    assert (entry["what"], entry["who"]) == ("job.create", "app (n)")
+    assert entry["what"] == "job.create"
+    assert entry["who"] == "app (n)"
 
 
 async def test_jobs_with_their_own_address_as_in_older_versions(client):
@@ -98,7 +100,8 @@ async def test_a_job_without_spec_runs_once_even_if_its_time_has_just_passed(cli
     ):
         task = await created(await client.post("/jobs", [{**job, "startDate": start}]))
         found = (await client.get(f"/jobs/{task}")).data
-        assert (found["spec"], found["startDate"]) == ("", shown)
+        assert found["spec"] == ""
+        assert found["startDate"] == shown
     refused = await client.post("/jobs", [job])
     assert refused.json()["message"] == "/0/spec is missing (give `spec`, `startDate` or both)"
 
@@ -134,12 +137,15 @@ async def test_a_change_of_an_executor_replaces_the_headers_of_its_jobs(memory_w
     change = {"name": "hook", "webhookMethod": "GET", "webhookHeaders": {"x-b": "2"}}
     assert (await client.put(f"/executors/{executor['id']}", change)).status == 200
     action = (await memory_world.local.get(f"/jobs/{task}")).data["action"]
-    assert (action["headers"], action["method"]) == ({"x-b": "2"}, "GET")
-    assert (action["url"], action["batch"]) == ("http://a.example/", False)
+    assert action["headers"] == {"x-b": "2"}
+    assert action["method"] == "GET"
+    assert action["url"] == "http://a.example/"
+    assert action["batch"] is False
 
     other = await created(await client.post("/executors", HOOK | {"name": "other"}))
     moved = await client.put(f"/jobs/{task}", {"executorId": other["id"], "data": ""})
-    assert (moved.data["executorId"], moved.data["data"]) == (other["id"], "")
+    assert moved.data["executorId"] == other["id"]
+    assert moved.data["data"] == ""
     own = (await memory_world.local.get(f"/jobs/{task}")).data
     assert own["tags"] == ["mine", f"scheduler0-executor={other['id']}"]
 

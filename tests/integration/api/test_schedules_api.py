@@ -57,12 +57,14 @@ async def test_invalid_fields_are_reported(world, fields, pointer, hint):
 async def test_only_a_stored_job_keeps_a_schedule_without_a_weekday(world, monkeypatch):
     text = "on , at 10:00"
     refused = await world.local.post("/schedules/preview", {"schedule": text})
-    assert (refused.status, "the weekday is missing" in refused.text) == (422, True)
+    assert refused.status == 422
+    assert "the weekday is missing" in refused.text
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr("everbell.usecases.jobs.drafts.check_new_text", lambda _: None)
         job = await world.job(schedule=text, override="0 9 * * *")
     changed = (await world.local.patch(f"/jobs/{job['id']}", {"override": "0 8 * * *"})).data
-    assert (changed["schedule"], changed["next_run"][11:16]) == (text, "08:00")
+    assert changed["schedule"] == text
+    assert changed["next_run"][11:16] == "08:00"
 
 
 async def test_an_override_replaces_and_clearing_restores(world):
@@ -70,7 +72,8 @@ async def test_an_override_replaces_and_clearing_restores(world):
     path = f"/jobs/{job['id']}"
     assert job["override"] is None
     changed = (await world.local.patch(path, {"override_times": "04:00,05:00:30"})).data
-    assert (changed["schedule"], changed["override"]) == ("0 9 * * *", "times 04:00,05:00:30")
+    assert changed["schedule"] == "0 9 * * *"
+    assert changed["override"] == "times 04:00,05:00:30"
     assert changed["next_run"] == "2026-02-02T04:00:00Z"
     # The default may change under it: people's word holds.
     moved = (await world.local.patch(path, {"schedule": "0 10 * * *"})).data

@@ -56,7 +56,8 @@ async def test_a_project_can_store_no_more_of_them_than_of_jobs(with_secret):
     services = with_secret.services
     with_secret.services.stored_per_day.add(1, 2.0, services.clock.monotonic())
     refused = await client.put("/secrets/B", {"value": "x"})
-    assert (refused.status, "max_project_definitions" in refused.text) == (413, True), refused.text
+    assert refused.status == 413, refused.text
+    assert "max_project_definitions" in refused.text, refused.text
     assert (await with_secret.local.put("/secrets/B", {"value": "x"})).status == 200
 
 
@@ -77,7 +78,8 @@ async def test_a_limited_secret_is_refused_where_it_would_never_arrive(with_secr
         ({"kind": "http", "url": "https://b.example/${secret.A}"}, "not b.example:443"),
     ):
         refused = await with_secret.local.post("/jobs", {"name": "j", "action": action})
-        assert (refused.status, said in refused.text) == (422, True), refused.text
+        assert refused.status == 422, refused.text
+        assert said in refused.text, refused.text
 
 
 async def test_the_host_of_a_callback_cannot_be_a_secret(with_secret):
@@ -121,15 +123,18 @@ async def test_a_masked_value_that_comes_back_leaves_the_stored_one(with_secret)
     seen["action"]["headers"]["x-new"] = "1"
     headers = HEADERS | {"x-new": "1"}
     put = await with_secret.local.put("/jobs/call", seen)
-    assert (put.status, put.data["action"]["headers"]) == (200, headers), put.text
+    assert put.status == 200, put.text
+    assert put.data["action"]["headers"] == headers, put.text
     assert put.data["check"]["env"] == {"PASSWORD": "swordfish"}
     changed = {"action": {"headers": {"authorization": MASK, "x-new": None}}}
     patch = await with_secret.local.patch("/jobs/call", changed)
-    assert (patch.status, patch.data["action"]["headers"]) == (200, HEADERS), patch.text
+    assert patch.status == 200, patch.text
+    assert patch.data["action"]["headers"] == HEADERS, patch.text
     masked = (await reader.get("/jobs/call")).data
     body = {key: masked[key] for key in ("name", "action", "check", "schedule")}
     applied = await with_secret.local.post("/apply", {"jobs": [body]})
-    assert (applied.status, applied.data["unchanged"]) == (200, 1), applied.text
+    assert applied.status == 200, applied.text
+    assert applied.data["unchanged"] == 1, applied.text
     assert (await with_secret.local.get("/jobs/call")).data["version"] == version + 2
 
 

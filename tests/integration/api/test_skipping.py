@@ -15,7 +15,8 @@ async def test_the_next_slot_is_skipped_and_the_one_after_is_next(world):
     done = await world.local.post(f"{url}/skip-next", {"reason": "moving day"})
     assert done.status == 201
     row = done.data["skipped"]
-    assert (row["slot"], row["state"]) == (NEXT, "skipped")
+    assert row["slot"] == NEXT
+    assert row["state"] == "skipped"
     assert row["reason"] == "by_hand: moving day"
     assert done.data["instead"] is None
     assert (await world.local.get(url)).data["next_run"] == AFTER
@@ -31,7 +32,8 @@ async def test_a_named_slot_is_skipped_once(world):
     url = f"/jobs/{job['id']}/skip-next"
     one = await world.local.post(url, {"slot": AFTER})
     two = await world.local.post(url, {"slot": AFTER})
-    assert (one.status, two.status) == (201, 201)
+    assert one.status == 201
+    assert two.status == 201
     assert one.data == two.data
     assert (await world.local.get(f"/jobs/{job['id']}")).data["next_run"] == NEXT
     # The next one is still the next; the one after it is gone over.
@@ -59,7 +61,8 @@ async def test_the_slots_to_come_say_which_are_skipped(world):
 async def test_only_coming_slots_can_be_skipped(world, body):
     job = await world.job()
     got = await world.local.post(f"/jobs/{job['id']}/skip-next", body)
-    assert (got.status, got.json()["errors"][0]["pointer"]) == (422, "/slot")
+    assert got.status == 422
+    assert got.json()["errors"][0]["pointer"] == "/slot"
 
 
 async def test_a_slot_that_is_claimed_already_says_so(world):
@@ -98,8 +101,10 @@ async def test_a_run_in_the_place_of_the_next_slot(world):
     url = f"/jobs/{job['id']}/run-instead"
     now = await world.local.post(url, {"reason": "early", "slot": NEXT})
     skipped, run = now.data["skipped"], now.data["instead"]
-    assert (skipped["slot"], run["slot"]) == (NEXT, "2026-02-02T02:40:00Z")
-    assert (run["state"], run["trigger"]) == ("queued", "manual")
+    assert skipped["slot"] == NEXT
+    assert run["slot"] == "2026-02-02T02:40:00Z"
+    assert run["state"] == "queued"
+    assert run["trigger"] == "manual"
     assert skipped["reason"] == f"by_hand: {run['id']} runs instead: early"
     assert run["reason"] == f"instead of {skipped['id']}: early"
     again = await world.local.post(url, {"reason": "early", "slot": NEXT})
@@ -108,7 +113,8 @@ async def test_a_run_in_the_place_of_the_next_slot(world):
     assert later.data["skipped"]["slot"] == AFTER
     assert later.data["instead"]["due_at"] == "2026-02-02T03:30:00Z"
     over = await world.local.post(url, {"at": "2026-02-02T01:30:00Z"})
-    assert (over.status, over.json()["errors"][0]["pointer"]) == (422, "/at")
+    assert over.status == 422
+    assert over.json()["errors"][0]["pointer"] == "/at"
 
 
 async def test_a_slot_of_a_held_job_is_skipped_ahead_of_its_cursor(world):
@@ -126,7 +132,8 @@ async def test_an_old_version_skips_nothing(world):
     url = f"/jobs/{job['id']}"
     headers = {"if-match": f'"{job["version"]}"'}
     one = await world.local.post(f"{url}/skip-next", headers=headers)
-    assert (one.status, one.headers["etag"]) == (201, '"2"')
+    assert one.status == 201
+    assert one.headers["etag"] == '"2"'
     assert (await world.local.post(f"{url}/skip-next", headers=headers)).status == 412
 
 
@@ -134,9 +141,12 @@ async def test_a_hold_for_a_time(world):
     job = await world.job()
     until = "2026-02-02T06:00:00Z"
     made = await world.local.post(f"/jobs/{job['id']}/hold", {"until": until, "then": "once"})
-    assert (made.status, made.data["until"], made.data["then"]) == (201, until, "once")
+    assert made.status == 201
+    assert made.data["until"] == until
+    assert made.data["then"] == "once"
     made = await world.local.post("/holds", {"scope": "all", "until": "2026-02-03T00:00:00+01:00"})
-    assert (made.data["until"], made.data["then"]) == ("2026-02-02T23:00:00Z", "skip")
+    assert made.data["until"] == "2026-02-02T23:00:00Z"
+    assert made.data["then"] == "skip"
     listed = (await world.local.get("/holds")).data
     assert [one["until"] for one in listed] == [until, "2026-02-02T23:00:00Z"]
 
@@ -152,7 +162,8 @@ async def test_a_hold_for_a_time(world):
 )
 async def test_a_time_that_holds_nothing_is_refused(world, body, pointer):
     got = await world.local.post("/holds", {"scope": "all", **body})
-    assert (got.status, got.json()["errors"][0]["pointer"]) == (422, pointer)
+    assert got.status == 422
+    assert got.json()["errors"][0]["pointer"] == pointer
 
 
 async def test_a_slot_that_is_already_skipped_can_not_be_moved(world):

@@ -54,14 +54,16 @@ async def test_the_body_is_the_data_of_the_run_and_nothing_else(world, kind, bod
     assert answer.status == 201
     run = (await world.local.get(answer.headers["location"])).data
     assert {name: value for name, value in run["input"].items() if value} == {"data": data}
-    assert (run["id"], run["reason"]) == (answer.data["id"], "start URL: push")
+    assert run["id"] == answer.data["id"]
+    assert run["reason"] == "start URL: push"
 
 
 async def test_without_a_body_the_job_keeps_its_data_and_the_audit_log_names_the_url(world):
     answer = await deliver(world, await with_url(world, data=1) + "/?from=ci")
     assert not (await world.local.get(answer.headers["location"])).data.get("input")
     entry = (await world.local.get("/audit")).data[0]
-    assert (entry["who"], entry["what"]) == ("start URL", "run.start")
+    assert entry["who"] == "start URL"
+    assert entry["what"] == "run.start"
 
 
 @pytest.mark.parametrize("header", ["x_github_delivery", "idempotency_key", "webhook_id"])
@@ -116,7 +118,8 @@ async def test_the_rate_and_the_waiting_runs_are_limited(world, monkeypatch):
     monkeypatch.setattr(start_urls, "MAX_WAITING", 3)
     path = await with_url(world)
     statuses = [(await deliver(world, path)).status for _ in range(70)]
-    assert (statuses[:4], statuses[-1]) == ([201, 201, 201, 409], 429)
+    assert statuses[:4] == [201, 201, 201, 409]
+    assert statuses[-1] == 429
 
 
 async def test_a_revoked_url_never_works_again(world):
@@ -160,7 +163,8 @@ async def test_a_token_is_for_one_job_and_one_purpose(world):
 async def test_jobs_that_a_request_can_not_start_get_no_url(world, fields):
     body = {"name": "a", "action": COMMAND, "start_by_url": True} | fields
     answer = await world.local.post("/jobs", body)
-    assert (answer.status, "/start_by_url" in answer.text) == (422, True)
+    assert answer.status == 422
+    assert "/start_by_url" in answer.text
 
 
 async def test_the_explanation_of_a_run_names_the_start_url(world):

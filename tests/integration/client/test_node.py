@@ -80,7 +80,8 @@ def test_changes_are_meant_for_a_version(face: Any) -> None:
     changed = face.do(
         lambda c: c.jobs.change(made, JobPatch(timeout=60, tags=None), if_match=made.etag)
     )
-    assert (changed.timeout, changed.tags) == (60, ())
+    assert changed.timeout == 60
+    assert changed.tags == ()
     assert changed.action == made.action
     with pytest.raises(VersionMismatch) as caught:
         face.do(lambda c: c.jobs.disable(made, if_match=made.etag))
@@ -88,7 +89,8 @@ def test_changes_are_meant_for_a_version(face: Any) -> None:
     assert not face.do(lambda c: c.jobs.disable(made)).enabled
     assert face.do(lambda c: c.jobs.enable(made)).enabled
     again = face.do(lambda c: c.jobs.replace(made, made))
-    assert (again.timeout, again.tags) == (5, ("a",))
+    assert again.timeout == 5
+    assert again.tags == ("a",)
     assert face.do(lambda c: c.jobs.resolve(made)).parked == ""
 
 
@@ -120,7 +122,8 @@ def test_projects_have_etags_too(face: Any) -> None:
     made = face.do(lambda c: c.projects.create(fresh("project"), description="old"))
     seen = face.do(lambda c: c.projects.get(made.name))
     new = face.do(lambda c: c.projects.change(seen, description="new", if_match=seen.etag))
-    assert (new.name, new.description) == (made.name, "new")
+    assert new.name == made.name
+    assert new.description == "new"
     with pytest.raises(VersionMismatch):
         face.do(lambda c: c.projects.replace(seen, "other", if_match=seen.etag))
     (listed,) = [p for p in face.do(lambda c: c.projects.list()) if p.id == made.id]
@@ -140,7 +143,9 @@ def test_a_run_is_followed_to_its_end(face: Any) -> None:
         "line 1 ü\nline 2 ü\nline 3 ü\n"
     )
     assert isinstance(end, End)
-    assert (end.run.state, end.run.code, end.run.reason) == ("failed", 3, "by hand")
+    assert end.run.state == "failed"
+    assert end.run.code == 3
+    assert end.run.reason == "by hand"
     rest = face.do(lambda c: c.runs.follow(run, after=pieces[0].id))
     assert [p for p in rest if isinstance(p, Output)] == pieces[1:]
     whole = face.do(lambda c: c.runs.output(run))
@@ -192,7 +197,9 @@ def test_a_key_of_the_caller_makes_one_run(face: Any) -> None:
 def test_holds_and_slots_by_hand(face: Any) -> None:
     job = face.do(lambda c: c.jobs.create(script("true", schedule="0 5 * * *")))
     hold = face.do(lambda c: c.jobs.hold(job, reason="repairs"))
-    assert (hold.scope, hold.target_id, hold.reason) == ("job", job.id, "repairs")
+    assert hold.scope == "job"
+    assert hold.target_id == job.id
+    assert hold.reason == "repairs"
     assert hold in face.do(lambda c: c.holds.list())
     face.do(lambda c: c.holds.release(hold, "skip"))
     hold = face.do(lambda c: c.holds.create("job", job, until=TOMORROW, then="once"))
@@ -200,7 +207,8 @@ def test_holds_and_slots_by_hand(face: Any) -> None:
     face.do(lambda c: c.holds.release(hold.id, "skip"))
     first, *_ = face.do(lambda c: c.jobs.next(job, n=3))
     skipped = face.do(lambda c: c.jobs.skip_next(job, reason="holiday"))
-    assert (skipped.skipped.slot, skipped.skipped.state) == (first.at, "skipped")
+    assert skipped.skipped.slot == first.at
+    assert skipped.skipped.state == "skipped"
     replaced = face.do(lambda c: c.jobs.run_instead(job))
     assert replaced.instead is not None
     assert face.do(lambda c: c.runs.wait(replaced.instead, timeout=20)).state == "succeeded"
@@ -219,7 +227,9 @@ def test_what_a_schedule_means(face: Any) -> None:
     with pytest.raises(InvalidSchedule) as caught:
         face.do(lambda c: c.schedules.preview("0 25 * * *"))
     error = caught.value
-    assert (error.position, error.text, error.where) == (2, "0 25 * * *", ("/schedule",))
+    assert error.position == 2
+    assert error.text == "0 25 * * *"
+    assert error.where == ("/schedule",)
     assert error.hint == "use 0 to 23"
 
 
@@ -258,7 +268,8 @@ def test_the_node_about_itself(face: Any) -> None:
     assert one.state
     job = face.do(lambda c: c.jobs.create(script("true")))
     entry = face.do(lambda c: c.audit.list(limit=1).first()).items[0]
-    assert (entry.what, entry.target) == ("job.create", str(job.id))
+    assert entry.what == "job.create"
+    assert entry.target == str(job.id)
 
 
 def test_threads_share_a_client(node: Any) -> None:
@@ -329,7 +340,9 @@ def test_limits_that_jobs_share(face: Any) -> None:
     face.do(lambda c: c.jobs.create(script("true", limits=[name])))
     assert face.do(lambda c: c.limits.set(name, 3, project="default")).most == 3
     seen = face.do(lambda c: c.limits.get(name, project="default"))
-    assert (seen.most, seen.jobs, seen.active) == (3, 1, 0)
+    assert seen.most == 3
+    assert seen.jobs == 1
+    assert seen.active == 0
     assert seen in face.do(lambda c: c.limits.list(project="default"))
     face.do(lambda c: c.limits.delete(name, project="default"))
 
@@ -337,7 +350,9 @@ def test_limits_that_jobs_share(face: Any) -> None:
 def test_secrets_are_set_and_not_shown(face: Any) -> None:
     name = fresh("key")
     made = face.do(lambda c: c.secrets.set(name, "swordfish", hosts=["a.example"]))
-    assert (made.name, made.project, made.hosts) == (name, "default", ("a.example",))
+    assert made.name == name
+    assert made.project == "default"
+    assert made.hosts == ("a.example",)
     assert face.do(lambda c: c.secrets.rotate(name, "marlin")).hosts == ("a.example",)
     assert face.do(lambda c: c.secrets.get(name)) in face.do(lambda c: c.secrets.list())
     face.do(lambda c: c.secrets.delete(name))
@@ -349,7 +364,9 @@ def test_jobs_that_are_applied(face: Any) -> None:
     owner = fresh("owner")
     jobs = [script("true", schedule="0 5 * * *"), script("true")]
     plan = face.do(lambda c: c.jobs.apply(jobs, owner=owner, plan=True, days=2))
-    assert (plan.applied, plan.added, [step.what for step in plan.steps]) == (False, 2, ["add"] * 2)
+    assert plan.applied is False
+    assert plan.added == 2
+    assert [step.what for step in plan.steps] == ["add"] * 2
     assert face.do(lambda c: c.jobs.apply(jobs, owner=owner)).applied
     assert face.do(lambda c: c.jobs.apply(jobs, owner=owner)).unchanged == 2
     assert face.do(lambda c: c.jobs.apply(jobs[:1], owner=owner)).removed == 1
@@ -359,10 +376,13 @@ def test_jobs_that_are_applied(face: Any) -> None:
 def test_what_the_ledger_says(face: Any) -> None:
     job = face.do(lambda c: c.jobs.create(script("true", schedule="@every 1h")))
     why = face.do(lambda c: c.jobs.why(job))
-    assert (why.job, why.verdict != "") == (job.name, True)
+    assert why.job == job.name
+    assert why.verdict != ""
     assert why.after is not None
     part = face.do(lambda c: c.runs.verify(job=job))
-    assert (part.jobs, part.unexplained, part.next) == (1, 0, None)
+    assert part.jobs == 1
+    assert part.unexplained == 0
+    assert part.next is None
     assert part.start < part.end
 
 
@@ -371,15 +391,21 @@ def test_an_outage_is_tried_and_the_past_is_filled(face: Any) -> None:
     day = TOMORROW.date()
     simulation = face.do(lambda c: c.jobs.simulate("02:00-05:00", date=day, job=job, takes=60))
     (outage,), (fate,) = simulation.outages, simulation.jobs
-    assert (outage.start.hour, simulation.takes, simulation.next) == (2, 60, None)
+    assert outage.start.hour == 2
+    assert simulation.takes == 60
+    assert simulation.next is None
     assert fate.job == job.name
     assert sum(fate.counts.values()) >= 3
     end = TOMORROW - timedelta(days=2)
     ends = {"start": end - timedelta(days=3, seconds=-1), "end": end}
     dry = face.do(lambda c: c.jobs.backfill(job, dry_run=True, **ends))
-    assert (dry.started, len(dry.slots), {one.run for one in dry.slots}) == (False, 3, {None})
+    assert dry.started is False
+    assert len(dry.slots) == 3
+    assert {one.run for one in dry.slots} == {None}
     filled = face.do(lambda c: c.jobs.backfill(job, max=2, reason="new", **ends))
-    assert (filled.started, len(filled.slots), filled.more) == (True, 2, 1)
+    assert filled.started is True
+    assert len(filled.slots) == 2
+    assert filled.more == 1
     for slot in filled.slots:
         assert face.do(lambda c, run=slot.run: c.runs.wait(run, timeout=30)).state == "succeeded"
 

@@ -118,7 +118,8 @@ def face_of(make_face: Any, server: Server, **options: Any) -> Any:
 def test_a_creation_is_repeated_under_one_key(make_face: Any, server: Server) -> None:
     server.script = [None, problem(503, "store_unknown_outcome", retry_after="0"), MADE]
     project = face_of(make_face, server).do(lambda c: c.projects.create("ops"))
-    assert (project.name, project.etag) == ("ops", '"a"')
+    assert project.name == "ops"
+    assert project.etag == '"a"'
     keys = {headers["idempotency-key"] for _, headers, _ in server.seen}
     assert len(server.seen) == 3
     assert len(keys) == 1
@@ -218,7 +219,8 @@ def test_patience_ends(make_face: Any, server: Server) -> None:
     server.script = [problem(429, "rate_limited", retry_after="0")] * 2
     with pytest.raises(RateLimited) as caught:
         face.do(lambda c: c.jobs.get(1))
-    assert (caught.value.retry_after_s, caught.value.hint) == (0.0, "wait")
+    assert caught.value.retry_after_s == 0.0
+    assert caught.value.hint == "wait"
     server.script = [problem(503, "not_ready", retry_after="3600")]
     with pytest.raises(ServerFailed):
         face.do(lambda c: c.jobs.get(1))

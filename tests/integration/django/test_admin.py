@@ -95,9 +95,11 @@ def test_an_override_replaces_the_schedule_until_it_is_cleared():
     save(admin, "report", override_interval="05:30")
     assert job("report").override == "interval 05:30"
     save(admin, "report", override_interval="05:30", notify_on_success="on")
-    assert (job("report").override, job("report").tags) == ("interval 05:30", ("mail-output",))
+    assert job("report").override == "interval 05:30"
+    assert job("report").tags == ("mail-output",)
     save(admin, "report")
-    assert (job("report").override, job("report").tags) == (None, ())
+    assert job("report").override is None
+    assert job("report").tags == ()
 
 
 def opened_in(response):
@@ -118,7 +120,8 @@ def test_an_edit_keeps_an_override_that_the_form_has_no_field_for(override):
     stored = job("report")
     with connect() as client:
         client.jobs.change("report", {"override": None, "start_at": None, "tags": []})
-    assert (stored.override, stored.tags) == (override, ("mail-output",))
+    assert stored.override == override
+    assert stored.tags == ("mail-output",)
 
 
 def test_an_old_page_undoes_no_change_of_an_operator():
@@ -130,17 +133,16 @@ def test_an_old_page_undoes_no_change_of_an_operator():
         client.jobs.change("report", {"enabled": False, "override": "times 05:00"})
     save(admin, "report", opened=opened, notify_on_success="on")
     stored = job("report")
-    assert (stored.enabled, stored.override, stored.tags) == (
-        False,
-        "times 05:00",
-        ("mail-output",),
-    )
+    assert stored.enabled is False
+    assert stored.override == "times 05:00"
+    assert stored.tags == ("mail-output",)
 
     page = save(admin, "report", opened=opened, override_times="06:00")
     assert "the override is now “times 05:00”" in text(page)
     assert job("report").override == "times 05:00"
     save(admin, "report", opened=opened_in(page), override_times="06:00")
-    assert (job("report").enabled, job("report").override) == (False, "times 06:00")
+    assert job("report").enabled is False
+    assert job("report").override == "times 06:00"
     save(admin, "report")
 
 
@@ -195,7 +197,8 @@ def test_all_jobs_are_held_with_a_reason_and_released_with_a_choice():
     assert "by admin: new <disks>" in said
     assert "Hold all jobs" not in said
     again = admin.post(f"{HOME}hold/", {"reason": "me too"})
-    assert (again.status_code, "already" in text(again)) == (409, True)
+    assert again.status_code == 409
+    assert "already" in text(again)
     assert "Choose what happens to missed runs." in text(admin.post(f"{HOME}release/"))
     assert "on hold" in text(admin.get(HOME))
     said = text(admin.post(f"{HOME}release/", {"missed": "skip"}, follow=True))
@@ -212,7 +215,8 @@ def test_a_hold_of_everything_is_released_unless_it_may_protect_other_projects()
         client.holds.create("all", reason="move")
     with override_settings(EVERBELL={"project": "shop"}):
         said = text(admin.get(HOME))
-        assert ("move. Release" in said, "move." in said) == (False, True)
+        assert "move. Release" not in said
+        assert "move." in said
     assert "move. Release" in text(admin.get(HOME))
     admin.post(f"{HOME}release/", {"missed": "skip"})
     assert "on hold since" not in text(admin.get(HOME))

@@ -133,8 +133,10 @@ def test_only_new_jobs_get_the_retries_of_a_send(beat, celery):
     bring("--keep-workers")
 
     assert "\nchanged" not in "\n" + bring("--keep-workers")
-    assert (job("stored").retry, job("stored").overlap) == (before.retry, "allow")
-    assert (job("new").retry.max, job("new").overlap) == (18, "skip")
+    assert job("stored").retry == before.retry
+    assert job("stored").overlap == "allow"
+    assert job("new").retry.max == 18
+    assert job("new").overlap == "skip"
 
 
 def test_entries_without_a_row_are_named(beat, celery):
@@ -158,4 +160,5 @@ def test_a_declared_row_gives_only_its_disabled_state(beat, celery, is_migrated)
         call_command("migrate", verbosity=0)
 
     for row in rows:
-        assert (job(row.name).schedule, job(row.name).enabled) == ("@every 60s", row.enabled)
+        assert job(row.name).schedule == "@every 60s"
+        assert job(row.name).enabled == row.enabled

@@ -140,14 +140,16 @@ def test_the_environment_of_a_live_runner_decides(celery, manage):
         assert "runner's restart: new, removed, sums" in manage("migrate")
         assert "pending until the runner's restart: new," in manage("scheduled_jobs check")
         assert "new" not in manage("scheduled_jobs list").split()
-        assert (job("sums").schedule, job("removed").enabled) == ("@every 3600s", True)
+        assert job("sums").schedule == "@every 3600s"
+        assert job("removed").enabled is True
         celery.conf.beat_schedule["bad"] = {**HOURLY, "relative": True}
         manage("scheduled_jobs check", exit_code=1)
 
     beside_a_runner(deploy)
     run_on_node("new")
 
-    assert (job("sums").schedule, job("removed").enabled) == ("@every 60s", False)
+    assert job("sums").schedule == "@every 60s"
+    assert job("removed").enabled is False
 
 
 def test_a_runner_without_celery_leaves_the_entries_to_migrate(celery, manage):

@@ -93,9 +93,11 @@ def test_celery_beat():
     ]
     assert "added: sums" in bring("celery-beat", "--keep-workers")
     assert "unchanged: 2" in bring("celery-beat", "--keep-workers")
-    assert (job("sums").schedule, job("sums").enabled) == ("30 7 * * *", True)
+    assert job("sums").schedule == "30 7 * * *"
+    assert job("sums").enabled is True
     found = job("mails")
-    assert (found.schedule, found.enabled) == ("@every 300s", False)
+    assert found.schedule == "@every 300s"
+    assert found.enabled is False
     options = {"queue": "mail", "headers": {"periodic_task_name": "mails"}}
     assert found.action.args == ("shop.mail", [], {}, options)
     assert job("report").schedule != "@every 300s"
@@ -119,7 +121,10 @@ def test_celery_beat():
         assert from_job is not None
         assert abs(from_job - from_beat) < timedelta(seconds=30)
     assert not ModelEntry(done, celery).is_due().is_due
-    assert (job("done").enabled, job("pending").enabled) == (done.enabled, True) == (False, True)
+    assert job("done").enabled is False
+    assert job("pending").enabled is True
+    assert done.enabled is False
+    assert True is True
     assert "its expires" not in bring("celery-beat")
     assert job("sums").overlap == "allow"
 
@@ -203,9 +208,11 @@ def test_apscheduler():
         ),
         "note: torn: not imported, because it can't be read: KeyError('args')",
     ]
-    assert job("daily").next_run == job("once").next_run == soon
+    assert job("daily").next_run == soon
+    assert job("once").next_run == soon
     found = job("count")
-    assert (found.schedule, found.action.args) == ("0 4 * * *", ("operator:index", [5], {}))
+    assert found.schedule == "0 4 * * *"
+    assert found.action.args == ("operator:index", [5], {})
     assert "unchanged: 3" in bring("apscheduler")
 
 
@@ -254,9 +261,11 @@ def test_pgeu_system(postgres_server):
         connections["old"].close()
         del connections.databases["old"]
     refund, orders = job("refund"), job("send_orders")
-    assert (refund.override, refund.enabled) == ("interval 01:00:05", False)
+    assert refund.override == "interval 01:00:05"
+    assert refund.enabled is False
     assert refund.tags == ("mail-output",)
-    assert (orders.override, orders.enabled) == ("times 02:00:00,14:30:00", True)
+    assert orders.override == "times 02:00:00,14:30:00"
+    assert orders.enabled is True
 
 
 def test_an_unknown_database_is_explained():

@@ -66,12 +66,14 @@ def test_a_command_runs_in_its_own_process_and_starts_the_next_job(shop):
     from everbell.django.client import connect
 
     ended, output = run("send_orders")
-    assert (ended.state, output) == ("succeeded", "sent 3 orders\n")
+    assert ended.state == "succeeded"
+    assert output == "sent 3 orders\n"
     assert "sent 3 orders" in mail(shop, "send_orders succeeded"), "default_notify_on_success"
     with connect() as client:
         where = {"job": "report", "trigger": "chain"}
         found = until(lambda: [one for one in client.runs.list(**where) if one.ended], 10, "report")
-    assert (found[0].state, found[0].reason) == ("skipped", "nothing_to_do"), "there are no users"
+    assert found[0].state == "skipped", "there are no users"
+    assert found[0].reason == "nothing_to_do", "there are no users"
 
 
 def test_an_internal_command_runs_in_the_runner_if_it_has_something_to_do():
@@ -83,12 +85,15 @@ def test_an_internal_command_runs_in_the_runner_if_it_has_something_to_do():
         ended, output = run("report")
     finally:
         user.delete()
-    assert (ended.state, output) == ("succeeded", "1 users\n")
+    assert ended.state == "succeeded"
+    assert output == "1 users\n"
 
 
 def test_sys_exit_fails_the_run_and_mails_its_output(shop):
     ended, output = run("refund")
-    assert (ended.state, ended.code, output) == ("failed", 3, "no provider\n")
+    assert ended.state == "failed"
+    assert ended.code == 3
+    assert output == "no provider\n"
     text = mail(shop, "refund failed")
     assert "To: ops@example.com" in text
     assert "no provider" in text
@@ -134,7 +139,8 @@ def mail(shop, subject):
 
 def test_functions_run_in_a_thread_or_in_a_process():
     ended, output = run("count_users")
-    assert (ended.state, output) == ("succeeded", "counting\n0")
+    assert ended.state == "succeeded"
+    assert output == "counting\n0"
     assert run("count-users-outside")[1] == "10"
     assert run("count_async")[1] == "0"
 
@@ -149,7 +155,9 @@ def test_an_override_survives_a_new_registration():
     call_command("migrate", verbosity=0)
     with connect() as client:
         job = client.jobs.get("send_orders")
-    assert (job.schedule, job.override, job.tags) == ("interval 00:10:00", "interval 05:30", ())
+    assert job.schedule == "interval 00:10:00"
+    assert job.override == "interval 05:30"
+    assert job.tags == ()
     assert "`interval 00:10:00`" in manage("override", "send_orders", "--clear")
     assert "`times 02:00,14:30:15`" in manage("override", "report", "--times", "02:00,14:30:15")
     manage("override", "report", "--clear")

@@ -100,9 +100,13 @@ def test_a_new_task_is_ready(tasks):
         transaction.set_rollback(True)
     assert received == [("task_enqueued", "EverbellBackend", "READY")]
     assert result == same
-    assert (result.status, result.is_finished, result.attempts) == ("READY", False, 0)
-    assert (result.args, result.kwargs) == ([1], {"second": [2, 3]})
-    assert (result.task.func, result.task.priority) == (tasks.add.func, 7)
+    assert result.status == "READY"
+    assert result.is_finished is False
+    assert result.attempts == 0
+    assert result.args == [1]
+    assert result.kwargs == {"second": [2, 3]}
+    assert result.task.func == tasks.add.func
+    assert result.task.priority == 7
     assert result.enqueued_at <= timezone.now()
     assert result.started_at is result.last_attempted_at is result.finished_at is None
     with pytest.raises(ValueError, match="not finished"):
@@ -112,8 +116,11 @@ def test_a_new_task_is_ready(tasks):
 def test_a_task_runs_once_and_returns_a_value(tasks, runner):
     with signals("task_started", "task_finished") as received:
         result = ended(tasks.add.enqueue(2, second=3))
-    assert (result.status, result.return_value, result.errors) == ("SUCCESSFUL", 5, [])
-    assert (result.attempts, result.worker_ids) == (1, [runner.node.engine.node_id])
+    assert result.status == "SUCCESSFUL"
+    assert result.return_value == 5
+    assert result.errors == []
+    assert result.attempts == 1
+    assert result.worker_ids == [runner.node.engine.node_id]
     assert result.enqueued_at <= result.started_at <= result.finished_at
     assert result.last_attempted_at == result.started_at
     assert received == [
@@ -146,7 +153,8 @@ def test_async_functions(tasks):
 def test_a_failed_task_has_its_exception(tasks, name, args, error, text):
     with signals("task_finished") as received:
         result = ended(getattr(tasks, name).enqueue(*args))
-    assert (result.status, result.attempts) == ("FAILED", 1)
+    assert result.status == "FAILED"
+    assert result.attempts == 1
     (found,) = result.errors
     assert found.exception_class is error
     assert text in found.traceback
@@ -167,7 +175,9 @@ def test_a_result_that_cannot_be_stored_does_not_repeat_the_task(tasks, name, re
     from everbell.django.client import connect
 
     result = ended(getattr(tasks, name).using(backend="retrying").enqueue())
-    assert (result.status, result.attempts, result.errors) == ("SUCCESSFUL", 1, [])
+    assert result.status == "SUCCESSFUL"
+    assert result.attempts == 1
+    assert result.errors == []
     with pytest.raises(ValueError, match=f"succeeded, but its result is not stored: .*{reason}"):
         _ = result.return_value
     with connect() as client:
@@ -224,7 +234,8 @@ def test_a_task_that_has_run_is_not_reported_as_cancelled(tasks, capsys):
 def test_a_failed_attempt_is_retried_if_the_options_say_so(tasks):
     result = ended(tasks.second_try_works.using(backend="retrying").enqueue())
     assert result.return_value == [result.id, 1]
-    assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
+    assert result.status == "SUCCESSFUL"
+    assert result.attempts == 2
     assert [one.exception_class for one in result.errors] == [ConnectionError]
     assert result.started_at < result.last_attempted_at
 
@@ -233,7 +244,8 @@ def test_a_task_can_have_a_time_limit(tasks):
     result = ended(tasks.block.using(backend="hurried").enqueue())
     tasks.MAY_END.set()
     (found,) = result.errors
-    assert (result.status, found.exception_class) == ("FAILED", TimeoutError)
+    assert result.status == "FAILED"
+    assert found.exception_class is TimeoutError
     assert "still running after 0.2 s" in found.traceback
 
 
@@ -250,7 +262,8 @@ def test_people_can_run_a_task_without_arguments(tasks):
     ended(tasks.leave.enqueue())
     with connect("anna") as client:
         run = client.runs.wait(client.jobs.run("support.shop.tasks.leave"), timeout=20)
-        assert (run.state, run.error) == ("failed", "SystemExit: 1")
+        assert run.state == "failed"
+        assert run.error == "SystemExit: 1"
     with pytest.raises(Exception, match=run.id.partition("-")[2]):
         tasks.leave.get_result(run.id.partition("-")[2])
 
@@ -275,8 +288,10 @@ def test_the_admin_repeats_a_task_with_its_arguments(tasks):
     assert "Run now" in admin.get(f"{home}{plain.id}/change/").text
     assert "Run now" not in admin.get(page).text
     assert "needs a value for" in admin.post(f"{home}{job.id}/run/", follow=True).text
-    assert (retry in admin.get(page).text, retry in viewer.get(page).text) == (True, False)
-    assert (viewer.post(retry).status_code, admin.get(retry).status_code) == (403, 405)
+    assert retry in admin.get(page).text
+    assert retry not in viewer.get(page).text
+    assert viewer.post(retry).status_code == 403
+    assert admin.get(retry).status_code == 405
     assert "Queued: " in admin.post(retry, follow=True).text
     until(lambda: tasks.STARTED == ["again", "again"], 20, "the second run")
     assert f">{job.name}<" in admin.get(home, {"app": "Shop"}).text
@@ -464,7 +479,8 @@ def test_a_request_for_a_quarantined_job_waits_until_the_job_can_run(monkeypatch
 def test_a_task_that_returns_a_value_but_misses_expect_has_failed(tasks, returned):
     result = ended(tasks.echo.using(backend="expecting").enqueue(returned))
     (error,) = result.errors
-    assert (result.status, error.exception_class) == ("FAILED", RuntimeError)
+    assert result.status == "FAILED"
+    assert error.exception_class is RuntimeError
     assert "exported" in error.traceback
 
 

@@ -70,14 +70,17 @@ def test_reports_count_tasks_whose_job_is_not_stored(tasks, everbell, capsys):
     assert re.search(f"outbox +3\n  {NEVER_STORED}  {summary}", everbell("status"))
     assert re.search(summary, everbell("why", NEVER_STORED))
     (backlog,) = everbell("status", "--json")["outbox"]
-    assert (backlog["job"], backlog["due"], backlog["future"]) == (NEVER_STORED, 2, 1)
+    assert backlog["job"] == NEVER_STORED
+    assert backlog["due"] == 2
+    assert backlog["future"] == 1
     assert everbell("why", NEVER_STORED, "--json")["outbox"]["due"] == 2
     assert "no job" in everbell("why", "unknown", code=5)
     call_command("scheduled_jobs", "list")
     assert re.search(f"{NEVER_STORED} .*{summary}", capsys.readouterr().out)
     call_command("scheduled_jobs", "list", "--json")
     listed = {job["name"]: job["outbox"] for job in json.loads(capsys.readouterr().out)}
-    assert (listed[NEVER_STORED]["due"], listed["report"]) == (2, None)
+    assert listed[NEVER_STORED]["due"] == 2
+    assert listed["report"] is None
     assert re.search(summary, visitor("view_job").get(HOME).text)
 
 
@@ -117,7 +120,8 @@ def test_requests_are_listed_as_runs(tasks, everbell):
     assert listed("--state", "queued") == [second.id, first.id]
     assert listed("--job", NEVER_STORED, "--limit", "1") == [second.id]
     assert listed("--future") == [later.id]
-    assert listed("--state", "failed") == listed("--job", "report") == []
+    assert listed("--state", "failed") == []
+    assert listed("--job", "report") == []
     assert listed("--state", "queued", "--until", "1h") == []
     assert "1 future run; add --future" in everbell("run", "list")
     assert re.search(r"STATE +queued.*<b>", everbell("run", "get", later.id), re.DOTALL)
@@ -130,12 +134,15 @@ def test_a_cancelled_task_has_failed_with_cancelled_error(tasks, everbell, delay
     result = tasks.add.using(run_after=timezone.now() + delay).enqueue(1)
     assert everbell("run", "cancel", result.id).endswith(" cancelled\n")
     result.refresh()
-    assert (result.status, result.attempts) == ("FAILED", 0)
+    assert result.status == "FAILED"
+    assert result.attempts == 0
     assert result.errors[0].exception_class.__name__ == "CancelledError"
     assert everbell("run", "get", result.id, "--json")["state"] == "cancelled"
     assert "cancelled" in everbell("run", "cancel", result.id)
     status = everbell("status", "--json")
-    assert (status["outbox"], status["waiting"], status["future_runs"]) == ([], [], 0)
+    assert status["outbox"] == []
+    assert status["waiting"] == []
+    assert status["future_runs"] == 0
     assert everbell("failed", "list", "--json") == []
 
 
@@ -169,7 +176,8 @@ def test_the_admin_shows_arguments_and_cancels_with_the_permission_to_run(tasks,
     assert waiting_page in viewer.get(HOME).text
     assert cancel in operator.get(waiting_page).text
     assert cancel not in viewer.get(waiting_page).text
-    assert (viewer.post(cancel).status_code, operator.get(cancel).status_code) == (403, 405)
+    assert viewer.post(cancel).status_code == 403
+    assert operator.get(cancel).status_code == 405
     assert visitor("run_job").get(waiting_page).status_code == 403
     assert "Cancelled: " in operator.post(cancel, follow=True).text
     assert everbell("run", "get", result.id, "--json")["state"] == "cancelled"
@@ -185,7 +193,9 @@ def test_the_admin_shows_arguments_and_cancels_with_the_permission_to_run(tasks,
         assert "override_times" not in page
         viewer.post(address, {"notify_on_success": "on", "override_interval": "05:00"})
         saved = client.jobs.get(job.id)
-        assert (saved.enabled, saved.override, saved.tags) == (True, None, ("mail-output",))
+        assert saved.enabled is True
+        assert saved.override is None
+        assert saved.tags == ("mail-output",)
         client.jobs.change(job, {"override_interval": "05:00"})
         assert "override_times" in viewer.get(address).text
 

@@ -63,14 +63,14 @@ def test_policies_in_python_words(make):
         """
 
     definition = report.draft.definition
-    assert (report.name, report.schedule) == ("report", "monday at 10:00PM")
+    assert report.name == "report"
+    assert report.schedule == "monday at 10:00PM"
     assert definition.description == "Count the day's sales."
-    assert (definition.timezone, definition.tags) == ("Europe/Stockholm", ("shop",))
-    assert (definition.retry.max, definition.misfire.policy, definition.timeout_s) == (
-        3,
-        "all",
-        120.0,
-    )
+    assert definition.timezone == "Europe/Stockholm"
+    assert definition.tags == ("shop",)
+    assert definition.retry.max == 3
+    assert definition.misfire.policy == "all"
+    assert definition.timeout_s == 120.0
     assert definition.on_failure == OnFailure(park_after=5)
     assert definition.start_us == 1_893_456_000_000_000
     assert definition.then[0].job == "other"
@@ -288,9 +288,11 @@ async def test_failures_skips_and_timeouts(make):
 
     async with app.running():
         run = await (await bad.run_now()).wait(60)
-        assert (run.state, run.error) == ("failed", "ValueError: no stock")
+        assert run.state == "failed"
+        assert run.error == "ValueError: no stock"
         run = await (await idle.run_now()).wait(60)
-        assert (run.state, run.reason) == ("skipped", "shop is closed")
+        assert run.state == "skipped"
+        assert run.reason == "shop is closed"
         run = await (await slow.run_now()).wait(60)
         assert run.state == "timed_out"
         with pytest.raises(ConflictError, match="timed_out"):

@@ -311,7 +311,8 @@ def test_a_run_that_waits_for_the_broker_beyond_the_deadline_fails(monkeypatch):
         time.advance(seconds=30)
         run = time.last("sums")
 
-    assert (run.state, received(celery)) == ("failed", [])
+    assert run.state == "failed"
+    assert received(celery) == []
 
 
 @pytest.mark.parametrize(

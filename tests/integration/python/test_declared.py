@@ -209,7 +209,8 @@ async def test_a_callable_that_only_this_process_has_does_not_run_as_another(lib
     job = app.add(library.clean, mode="subprocess")
     async with app.running():
         run, _ = await ended(job)
-    assert (run.state, "the one callable that job clean" in run.error) == ("failed", True)
+    assert run.state == "failed"
+    assert "the one callable that job clean" in run.error
 
 
 def test_the_kit_refuses_what_a_node_refuses(library, program):
@@ -282,7 +283,9 @@ async def test_a_stored_job_keeps_its_zone_and_an_operators_choice(program, capl
     without_setting.add(print, "@daily", enabled=False)
     with caplog.at_level(logging.WARNING):
         job = await deployed(without_setting)
-    assert (job.definition.timezone, job.enabled, job.version) == ("Asia/Tokyo", True, 1)
+    assert job.definition.timezone == "Asia/Tokyo"
+    assert job.enabled is True
+    assert job.version == 1
     assert "keeps the time zone Asia/Tokyo" in caplog.text
     assert "stays enabled, although its code says enabled=False" in caplog.text
 

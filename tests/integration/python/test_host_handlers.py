@@ -60,7 +60,8 @@ async def test_jobs_run_between_the_handlers(program):
     async with served(jobs, open_client, close_client):
         await is_running.wait()
 
-    assert (events[0], events[-1]) == ("opened", "closed")
+    assert events[0] == "opened"
+    assert events[-1] == "closed"
 
 
 @pytest.mark.parametrize("way", ["handle", "thread", "own event"])
@@ -123,7 +124,8 @@ async def test_a_shutdown_handler_can_end_a_job_that_outlasts_the_grace(program)
 
     async with jobs.running():
         run = await handle.run()
-    assert (run.state, run.attempt) == ("succeeded", 1)
+    assert run.state == "succeeded"
+    assert run.attempt == 1
 
 
 @pytest.mark.parametrize("needs_pool", [False, True])
@@ -201,7 +203,8 @@ async def test_a_run_that_a_job_requests_does_not_start_during_the_shutdown_hand
     async with jobs.running():
         run = await handles[0].wait()
 
-    assert (run.state, run.attempt) == ("succeeded", 1)
+    assert run.state == "succeeded"
+    assert run.attempt == 1
 
 
 async def test_a_shutdown_handler_can_wait_for_a_job_that_waits_for_a_run(program, monkeypatch):

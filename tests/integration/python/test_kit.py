@@ -92,11 +92,13 @@ def test_waiting_is_virtual_and_a_run_lasts(app):
 def test_retries_wait(app):
     with freeze(app) as time:
         run = time.run_now("flaky")
-        assert (run.state, run.attempt) == ("claimed", 2)
+        assert run.state == "claimed"
+        assert run.attempt == 2
         time.advance(seconds=59)
         assert time.last("flaky").state == "claimed"
         time.advance(seconds=1)
-        assert (time.last("flaky").state, time.last("flaky").result) == ("succeeded", 2)
+        assert time.last("flaky").state == "succeeded"
+        assert time.last("flaky").result == 2
         time.run_now("flaky", times=9)
         time.advance(minutes=5)
         assert time.last("flaky").error == "OSError: away"
@@ -202,7 +204,8 @@ def test_a_function_waits_for_the_jobs_that_it_needs():
     with freeze(app, "2026-03-01T00:00:00Z") as time:
         time.advance(days=2)
         assert calls == ["stock", "report"] * 2
-        assert (time.last("early").state, time.last("early").reason) == ("failed", "needs")
+        assert time.last("early").state == "failed"
+        assert time.last("early").reason == "needs"
 
 
 def test_a_function_is_judged_by_what_it_prints_and_returns():

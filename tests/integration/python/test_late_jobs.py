@@ -70,7 +70,8 @@ async def test_its_wait_counts_from_the_first_start_without_it(program):
     async with program().running() as app:
         second = await late_jobs.read(app.services.store, (await stored(app)).project_id, "shop")
 
-    assert first == second != {"backup": late_jobs.PRESENT}
+    assert first == second
+    assert second != {"backup": late_jobs.PRESENT}
 
 
 async def test_it_is_retired_if_it_is_really_gone(program, monkeypatch):

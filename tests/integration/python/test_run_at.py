@@ -23,9 +23,11 @@ def test_calls_arrive_at_their_times_with_their_arguments():
         time.perform(asked[3].cancel())
         with pytest.raises(ValidationError, match="is not a time"):
             time.perform(remind.run_at("soon"))
-        assert time.runs(remind) == time.perform(remind.runs()) == []
+        assert time.runs(remind) == []
+        assert time.perform(remind.runs()) == []
         time.advance(days=3)
         assert time.ran(remind) == ["2027-01-02T08:00:00Z", "2027-01-03T00:00:00Z"]
         time.advance(days=37)
         run = time.last(remind)
-        assert (run.slot, run.result) == ("2027-02-10T00:00:00Z", [0, "w"])
+        assert run.slot == "2027-02-10T00:00:00Z"
+        assert run.result == [0, "w"]

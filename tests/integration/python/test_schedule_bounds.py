@@ -99,7 +99,8 @@ def test_the_parents_end_also_applies():
         schedules.set_sync(2, COURSE.until(date.max))
         time.advance(days=9)
 
-        assert days(time, 1) == days(time, 2) == [3, 4]
+        assert days(time, 1) == [3, 4]
+        assert days(time, 2) == [3, 4]
 
 
 @pytest.mark.parametrize(
@@ -211,7 +212,8 @@ def test_a_start_that_moves_the_next_run_warns(caplog):
     with freeze(app, NOW):
         schedules.set_sync(1, every(3).days.starting("2026-02-24"))
         same = schedules.set_sync(1, every(3).days.starting("2026-02-27"))
-        assert (same.next_run.day, warnings(caplog)) == (2, [])
+        assert same.next_run.day == 2
+        assert warnings(caplog) == []
 
         moved = schedules.set_sync(1, every(3).days.starting("2026-02-28"))
 

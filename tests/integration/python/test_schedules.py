@@ -26,7 +26,9 @@ def test_a_schedule_is_added_paused_replaced_and_removed():
     with freeze(app, "2026-03-01T00:00:00Z") as time:
         added = schedules.set_sync(42, MONDAYS.in_zone(ZoneInfo("Asia/Tokyo")), user=42)
         schedules.set_sync("anna", MONDAYS, user="anna", style="long")
-        assert (added.key, added.name, added.kwargs) == ("42", "digest:42", {"user": 42})
+        assert added.key == "42"
+        assert added.name == "digest:42"
+        assert added.kwargs == {"user": 42}
         assert added.next_run == datetime(2026, 3, 1, 23, tzinfo=UTC)
         time.advance(days=2)
         assert time.last(added).result == [42, "short"]
@@ -52,7 +54,8 @@ def test_the_text_of_users_stays_text():
     with freeze(app) as time:
         added = schedules.set_sync("ö/%_ '", timedelta(hours=1), user=texts)
         time.advance(hours=1)
-        assert added.kwargs["user"] == time.last(added).result[0] == texts
+        assert added.kwargs["user"] == texts
+        assert time.last(added).result[0] == texts
 
 
 def test_bad_input_is_explained_and_changes_nothing():
@@ -113,8 +116,10 @@ async def test_schedules_are_retired_restored_and_updated_with_their_job(program
     app.add(digest, kwargs={"style": "long"}, retry=2)
     async with app.running():
         first, second = await eventually(lambda: are_retired(False), within_s=60, poll_s=0.05)
-    assert (first.enabled, second.enabled) == (True, False)
-    assert (first.definition.timezone, first.definition.retry.max) == ("Asia/Tokyo", 2)
+    assert first.enabled is True
+    assert second.enabled is False
+    assert first.definition.timezone == "Asia/Tokyo"
+    assert first.definition.retry.max == 2
     assert first.definition.action.kwargs == {"user": 1, "style": "long"}
     assert second.definition.action.kwargs == {"style": "short"}
 

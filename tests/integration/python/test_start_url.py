@@ -24,4 +24,6 @@ async def test_a_function_gets_the_body_and_keeps_its_url_over_restarts(tmp_path
                 delivery = start_urls.Delivery(b"", {"to": "${secret.KEY}"}, None, "")
                 await start_urls.start(app.services, LOCAL, job, delivery)
                 assert await received.get() == delivery.data
-    assert (urls[0], urls[1], app.report.unchanged) == (None, urls[2], 1)
+    assert urls[0] is None
+    assert urls[1] == urls[2]
+    assert app.report.unchanged == 1

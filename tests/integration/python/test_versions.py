@@ -77,7 +77,8 @@ async def test_a_restarted_old_process_wins_only_while_its_version_lives(program
         app.add(where, every.hour, name=own)
     async with new.running():
         async with old.running():
-            assert (old.report.changed, old.report.retired) == (("both",), ())
+            assert old.report.changed == ("both",)
+            assert old.report.retired == ()
         await becomes(new, "removed", lambda job: not job.enabled)
         await becomes(new, "both", lambda job: job.definition.retry.max == 2)
         assert (await stored(new, "added")).version == 1

@@ -80,7 +80,8 @@ def test_backfill_needs_and_why_use_the_moved_slot():
     with freeze(app, "2026-12-20T00:00:00Z") as time:
         job = time.perform(app.jobs["pay"].stored())
         time.advance_to("2026-12-26T00:00:00Z")
-        assert days(time) == days(time, "report") == ["12-24"]
+        assert days(time) == ["12-24"]
+        assert days(time, "report") == ["12-24"]
         moved, planned = (
             time.perform(explain_run.why(time.services, job, us(f"2026-12-{day}T09:00Z")))
             for day in (24, 25)
@@ -151,10 +152,8 @@ def test_why_does_not_advise_to_run_a_due_slot_that_has_moved():
         assert "moves to 2027-03-25" in edit(time, app, exclude=("2027-03-24",))[0]
         job = time.perform(app.jobs["pay"].stored())
         why = time.perform(explain_run.why(time.services, job))
-        assert (why.slot.run.reason, why.hint) == (
-            "rescheduled",
-            "see what is planned: everbell job next pay",
-        )
+        assert why.slot.run.reason == "rescheduled"
+        assert why.hint == "see what is planned: everbell job next pay"
 
 
 @pytest.mark.parametrize(

@@ -94,9 +94,13 @@ class ChangesContract:
         assert await store.list_runs(RunFilter(), 10) == []
         await store.change_job(replace(job, next_slot_us=AHEAD + SEC), job.version, NOW, undecided)
         row, run = await store.list_runs(RunFilter(), 10)
-        assert (row.key, row.state) == (RunKey(AHEAD, job.id), "skipped")
-        assert (run.key, run.state) == (RunKey(NOW + SEC, job.id, "i1"), "queued")
-        assert (run.trigger, run.due_us, run.reason) == ("manual", NOW + SEC, "instead")
+        assert row.key == RunKey(AHEAD, job.id)
+        assert row.state == "skipped"
+        assert run.key == RunKey(NOW + SEC, job.id, "i1")
+        assert run.state == "queued"
+        assert run.trigger == "manual"
+        assert run.due_us == NOW + SEC
+        assert run.reason == "instead"
         assert await store.take_queued("n1", NOW, 10) == []
         assert len(await store.take_queued("n1", NOW + SEC, 10)) == 1
 
@@ -173,7 +177,9 @@ class ChangesContract:
         [answer] = await store.finish([end(run, code=3, state="failed")], NOW)
         assert answer.outcome == "stored"
         assert answer.run == await store.get_run(run.key)
-        assert (answer.run.state, answer.run.code, answer.run.token) == ("failed", 3, run.token)
+        assert answer.run.state == "failed"
+        assert answer.run.code == 3
+        assert answer.run.token == run.token
 
     async def test_not_if_the_slot_was_claimed_again(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
@@ -287,7 +293,8 @@ class ChangesContract:
     async def test_a_hold_keeps_when_it_ends_and_how(self, store: Store) -> None:
         timed = replace(hold(), until_us=NOW + SEC, then="each")
         added = await store.add_hold(timed)
-        assert await store.list_holds() == [replace(timed, id=added.id)] == [added]
+        assert await store.list_holds() == [added]
+        assert [replace(timed, id=added.id)] == [added]
 
     async def test_deleting_a_job_ends_its_hold(self, store: Store) -> None:
         job = await add_job(store)

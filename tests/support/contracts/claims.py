@@ -52,7 +52,10 @@ class ClaimsContract:
         await claimed(store, job)
         await store.enqueue(new_run(job), NOW)
         [due] = await store.due(NOW + 300 * SEC, 10)
-        assert (due.active, due.queued, due.version, due.project_id) == (2, 1, 1, 1)
+        assert due.active == 2
+        assert due.queued == 1
+        assert due.version == 1
+        assert due.project_id == 1
         assert due.next_slot_us == NOW + 120 * SEC
         await store.finish([end(run)], NOW)
         [due] = await store.due(NOW + 300 * SEC, 10)
@@ -75,7 +78,8 @@ class ClaimsContract:
         assert await store.due(NOW + SEC, 10) == []
         assert await store.next_due_us() is None
         [answer] = await store.decide("n1", [decision(current)], NOW)
-        assert (answer.outcome, answer.runs) == ("stale", ())
+        assert answer.outcome == "stale"
+        assert answer.runs == ()
         assert await store.list_runs(RunFilter(), 10) == []
 
     async def test_a_claim_is_a_run_with_attempt_1_and_a_token(self, store: Store) -> None:
@@ -98,7 +102,8 @@ class ClaimsContract:
         )
         assert await store.get_run(run.key) == run
         moved = await store.get_job(job.id)
-        assert (moved.next_slot_us, moved.version) == (NOW + 60 * SEC, 1)
+        assert moved.next_slot_us == NOW + 60 * SEC
+        assert moved.version == 1
 
     async def test_marks_are_stored_before_claims(self, store: Store) -> None:
         job = await add_job(store)
@@ -208,7 +213,8 @@ class ClaimsContract:
             claims=(claim(NOW, 1), claim(NOW + 1, 1)),
         )
         [answer] = await store.decide("n1", [given], NOW)
-        assert (answer.outcome, answer.runs) == ("blocked", ())
+        assert answer.outcome == "blocked"
+        assert answer.runs == ()
         assert await store.list_runs(RunFilter(), 10) == []
         assert (await store.get_job(job.id)).next_slot_us == NOW
         [answer] = await store.decide("n1", [decision(job, claims=(claim(NOW, 1),))], NOW)
@@ -227,7 +233,8 @@ class ClaimsContract:
         job = await store.change_job(back, 1, NOW)
         given = decision(job, unclaimed_slots=(unclaimed(NOW, "skipped"),), claims=(claim(NOW, 1),))
         [answer] = await store.decide("n2", [given], NOW)
-        assert (answer.outcome, answer.runs) == ("done", ())
+        assert answer.outcome == "done"
+        assert answer.runs == ()
         assert [it.state for it in await store.list_runs(RunFilter(), 10)] == ["succeeded"]
         assert (await store.get_job(job.id)).next_slot_us == NOW + 60 * SEC
 
@@ -237,7 +244,8 @@ class ClaimsContract:
         back = replace(await store.get_job(job.id), definition=definition("x"), next_slot_us=NOW)
         job = await store.change_job(back, 1, NOW)
         [answer] = await store.decide("n2", [decision(job, claims=(claim(NOW, 1),))], NOW)
-        assert (answer.outcome, answer.runs) == ("done", ())
+        assert answer.outcome == "done"
+        assert answer.runs == ()
 
     async def test_no_next_slot_means_none_is_planned(self, store: Store) -> None:
         job = await add_job(store)
@@ -260,7 +268,8 @@ class ClaimsContract:
             *(store.decide(f"n{i}", given, NOW) for i in range(10)),
         )
         won = [run.key for answer in answers for it in answer for run in it.runs]
-        assert len(won) == len(set(won)) == 20
+        assert len(won) == 20
+        assert len(set(won)) == 20
         for answer in zip(*answers, strict=True):
             assert sorted(it.outcome for it in answer) == ["done"] + ["stale"] * 9
 

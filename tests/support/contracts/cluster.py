@@ -85,7 +85,9 @@ class ClusterContract:
         await store.leave("unknown", NOW)
         assert not (await store.heartbeat(node())).accepted
         [left] = await store.list_nodes()
-        assert (left.state, left.lease_until_us, left.heartbeat_us) == ("left", NOW + 5, NOW + 5)
+        assert left.state == "left"
+        assert left.lease_until_us == NOW + 5
+        assert left.heartbeat_us == NOW + 5
         assert await store.declare_dead(NOW + 9) == []
 
     async def test_nodes_that_left_or_died_before_are_forgotten(self, store: Store) -> None:
@@ -151,7 +153,8 @@ class ClusterContract:
         await store.drain("n1", "update", NOW)
         await store.leave("n1", NOW)
         gone = await store.heartbeat(node())
-        assert (gone.accepted, gone.drained) == (False, "update")
+        assert gone.accepted is False
+        assert gone.drained == "update"
         assert await store.prune_nodes(NOW + 1) == 1
         assert (await store.heartbeat(replace(node("new"), name="n1"))).drained == "update"
         await store.leave("new", NOW)

@@ -23,7 +23,8 @@ class DefinitionsContract:
     async def test_a_project_gets_a_new_id(self, store: Store) -> None:
         first = await store.add_project(project("a"))
         second = await store.add_project(replace(project("b"), id=77))
-        assert (first.id, second.id) == (1, 2)
+        assert first.id == 1
+        assert second.id == 2
         assert await store.get_project(2) == replace(project("b"), id=2)
 
     async def test_names_of_projects_are_unique(self, store: Store) -> None:
@@ -56,9 +57,11 @@ class DefinitionsContract:
         for name in "cab":
             await store.add_project(project(name))
         listed, total = await store.list_projects(None, Page(limit=2, offset=1))
-        assert ([it.name for it in listed], total) == (["a", "b"], 3)
+        assert [it.name for it in listed] == ["a", "b"]
+        assert total == 3
         listed, total = await store.list_projects((3, 1, 99), Page())
-        assert ([it.id for it in listed], total) == ([1, 3], 2)
+        assert [it.id for it in listed] == [1, 3]
+        assert total == 2
         assert await store.list_projects((), Page()) == ([], 0)
 
     async def test_changing_a_project_stores_name_and_description(self, store: Store) -> None:
@@ -155,7 +158,8 @@ class DefinitionsContract:
         for name in "cab":
             await store.add_credential(credential(name))
         listed, total = await store.list_credentials(Page(limit=1, offset=2))
-        assert ([it.name for it in listed], total) == (["b"], 3)
+        assert [it.name for it in listed] == ["b"]
+        assert total == 3
 
     async def test_an_answer_is_remembered_once(self, store: Store) -> None:
         assert await store.remember("s", "k", b"one", NOW) is None

@@ -147,7 +147,8 @@ class ExecutorContract:
         moved = replace(assignment(rig.good), counted_slot_us=SLOT_US + DAY_US)
         await rig.executor.run(moved, asyncio.Event(), sink)
         received = rig.received(sink)
-        assert (received["id"], received["slot"]) == (f"17-{SLOT_US}", "2025-11-22T08:00:00Z")
+        assert received["id"] == f"17-{SLOT_US}"
+        assert received["slot"] == "2025-11-22T08:00:00Z"
 
     async def test_output_is_live(self, rig: Rig) -> None:
         cancel, sink = asyncio.Event(), ListSink()

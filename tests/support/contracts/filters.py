@@ -143,7 +143,8 @@ class FiltersContract:
             (Page(limit=0), []),
         ):
             found, total = await store.list_jobs(JobFilter(order="name"), page)
-            assert ([job.name for job in found], total) == (expected, 3)
+            assert [job.name for job in found] == expected
+            assert total == 3
         for most, total in ((1, 1), (2, 2), (9, 3)):
             page = Page(limit=2, offset=1, most_counted=most)
             assert await store.list_jobs(JobFilter(), page) == (
@@ -164,7 +165,8 @@ class FiltersContract:
             for offset in range(7):
                 page = Page(limit=2, offset=offset)
                 found, total = await store.list_jobs(JobFilter(order=order), page)
-                assert ("".join(it.name for it in found), total) == (expected[offset:][:2], 6)
+                assert "".join(it.name for it in found) == expected[offset:][:2]
+                assert total == 6
 
     async def test_what_runs_used_is_stored_and_added_up(self, store):
         job = await add_job(store)
@@ -178,7 +180,8 @@ class FiltersContract:
             used = replace(finish, failures=failures, cpu_ms=cpu_ms, memory_bytes=memory)
             await store.finish([used], NOW)
             stored = await store.get_run(run.key)
-            assert (stored.cpu_ms, stored.memory_bytes) == (cpu_ms, memory)
+            assert stored.cpu_ms == cpu_ms
+            assert stored.memory_bytes == memory
         await claimed(store, job)
         sums = await store.sum_runs(RunFilter(from_us=NOW))
         assert sums == {job.id: RunSums(3, 1, 3, 3 * SEC, 12, 2**33)}
@@ -254,7 +257,8 @@ class FiltersContract:
         assert await store.purge_credentials(NOW + 1) == 1
         assert await store.list_credentials(Page()) == ([key], 1)
         assert await store.list_credentials(Page(), "session") == ([session], 1)
-        assert (session.kind, session.origin) == ("session", "{}")
+        assert session.kind == "session"
+        assert session.origin == "{}"
 
     async def test_a_one_time_schedule_may_have_a_tab(self, store):
         await add_job(store, "a", cursor=None, schedule="@at\t2020-01-01T00:00:00Z")

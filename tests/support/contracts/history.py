@@ -280,9 +280,11 @@ class HistoryContract:
         await add_job(store, "c", data=nested)
         for tag, names in (("shop", ["a"]), ("shopping", ["b"]), ("sho", []), ('"', [])):
             found, total = await store.list_jobs(JobFilter(tag=tag), Page())
-            assert ([one.name for one in found], total) == (names, len(names))
+            assert [one.name for one in found] == names
+            assert total == len(names)
         found, total = await store.list_jobs(JobFilter(without_tag="shop"), Page())
-        assert ([one.name for one in found], total) == (["b", "c"], 2)
+        assert [one.name for one in found] == ["b", "c"]
+        assert total == 2
 
     async def test_the_newest_begun_and_the_newest_skipped_run_of_each_job(
         self, store: Store

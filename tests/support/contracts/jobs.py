@@ -74,7 +74,8 @@ class JobsContract:
         with pytest.raises(NotFoundError):
             await store.add_jobs([new_job("new"), new_job("x", 99)], NOW)
         jobs, total = await store.list_jobs(JobFilter(), Page())
-        assert ([job.name for job in jobs], total) == (["taken"], 1)
+        assert [job.name for job in jobs] == ["taken"]
+        assert total == 1
 
     async def test_names_of_jobs_are_unique_inside_their_project(self, store: Store) -> None:
         first = await add_job(store, "a")
@@ -166,7 +167,8 @@ class JobsContract:
     async def test_the_first_version_outlasts_a_change(self, store: Store) -> None:
         job = await add_job(store, schedule="@daily", data="password")
         [first] = await store.job_versions(job.id)
-        assert (first.definition.schedule, first.definition.data) == ("@daily", None)
+        assert first.definition.schedule == "@daily"
+        assert first.definition.data is None
         await store.change_job(replace(job, definition=definition(schedule="@hourly")), 1, NOW + 1)
         assert (await store.job_versions(job.id))[0] == first
 
@@ -237,7 +239,8 @@ class JobsContract:
         job = await add_job(store)
         await store.delete_job(job.id)
         [again] = await store.add_jobs([replace(new_job(), uuid="u2")], NOW)
-        assert (again.name, again.version) == (job.name, 1)
+        assert again.name == job.name
+        assert again.version == 1
         assert again.id > job.id
 
     async def test_a_quarantined_job_is_out_of_service_but_listed(self, store: Store) -> None:
@@ -245,11 +248,13 @@ class JobsContract:
         await store.decide("n1", [decision(job, quarantine="unreadable")], NOW)
         assert await store.due(NOW + SEC, 10) == []
         [listed], _ = await store.list_jobs(JobFilter(), Page())
-        assert (listed.quarantined, listed.version) == ("unreadable", 1)
+        assert listed.quarantined == "unreadable"
+        assert listed.version == 1
         changed = await store.change_job(replace(listed, quarantined=""), 1, NOW)
         assert [it.id for it in await store.due(NOW + SEC, 10)] == [changed.id]
 
     async def test_lists_continue_after_an_id(self, store: Store) -> None:
         jobs = await add_jobs(store, *(new_job(name) for name in "abc"))
         found, total = await store.list_jobs(JobFilter(after=jobs[0].id), Page(limit=1))
-        assert ([job.name for job in found], total) == (["b"], 2)
+        assert [job.name for job in found] == ["b"]
+        assert total == 2

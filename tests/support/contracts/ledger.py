@@ -81,7 +81,8 @@ class LedgerContract:
             output_bytes=12,
             truncated=True,
         )
-        assert (answer.outcome, answer.run) == ("stored", expected)
+        assert answer.outcome == "stored"
+        assert answer.run == expected
         assert await store.get_run(run.key) == expected
 
     async def test_an_end_without_a_reason_leaves_the_one_that_is_there(self, store: Store) -> None:
@@ -101,7 +102,8 @@ class LedgerContract:
             "key": replace(run, key=RunKey(NOW, 1, "other")),
         }[off]
         [answer] = await store.finish([end(wrong)], NOW)
-        assert (answer.outcome, answer.run) == ("stale", None)
+        assert answer.outcome == "stale"
+        assert answer.run is None
         assert await store.get_run(run.key) == run
 
     async def test_the_same_finish_again_is_stored_again(self, store: Store) -> None:
@@ -118,7 +120,8 @@ class LedgerContract:
         run = await claimed(store, await add_job(store))
         retry = end(run, state="failed", next_due_us=NOW + SEC)
         first, second = await store.finish([retry, retry], NOW)
-        assert await store.finish([retry], NOW) == [first] == [second]
+        assert await store.finish([retry], NOW) == [second]
+        assert [first] == [second]
         assert len(await store.attempts(run.key)) == 1
 
     async def test_the_next_attempt_of_a_run_has_a_new_token(self, store: Store) -> None:
@@ -181,7 +184,8 @@ class LedgerContract:
     async def test_a_queued_run_is_cancelled_at_once(self, store: Store) -> None:
         queued = await store.enqueue(new_run(await add_job(store)), NOW)
         run = await store.request_cancel(queued.key, NOW + 1)
-        assert (run.state, run.finished_us) == ("cancelled", NOW + 1)
+        assert run.state == "cancelled"
+        assert run.finished_us == NOW + 1
         assert run == await store.get_run(run.key)
         assert await store.take_queued("n1", NOW, 10) == []
 
@@ -189,7 +193,8 @@ class LedgerContract:
         job = await add_job(store, cursor=NOW + 60 * SEC)
         run = await claimed(store, job)
         flagged = await store.request_cancel(run.key, NOW)
-        assert (flagged.state, flagged.cancel_requested) == ("claimed", True)
+        assert flagged.state == "claimed"
+        assert flagged.cancel_requested is True
         assert await store.cancel_flags("n1") == [run.key]
 
     async def test_an_active_run_is_flagged_and_a_final_one_left(self, store: Store) -> None:

@@ -51,7 +51,9 @@ class NeedsContract:
         assert await store.advance([key, RunKey(5, job.id)], NOW + 7) == 1
         assert await store.advance([key], NOW + 9) == 0
         [run] = await store.take_queued("n1", NOW + 9, 10)
-        assert (run.key, run.due_us, run.reason) == (key, NOW + 7, "needs")
+        assert run.key == key
+        assert run.due_us == NOW + 7
+        assert run.reason == "needs"
         [run] = await store.take_queued("n1", NOW + HOUR, 10)
         assert run.key.slot_us == NOW + SEC
 

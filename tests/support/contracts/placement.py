@@ -71,7 +71,8 @@ class PlacementContract:
         assert await store.next_due_us(own_shards(a)) == NOW
         assert await store.next_due_us(own_shards(a, behind_us=SEC // 2)) == NOW - SEC // 2
         assert await store.next_due_us(own_shards(b)) == NOW - SEC
-        assert await store.next_due_us(own_shards(a, b)) == await store.next_due_us() == NOW - SEC
+        assert await store.next_due_us(own_shards(a, b)) == NOW - SEC
+        assert await store.next_due_us() == NOW - SEC
         await store.enqueue(new_run(a, due=NOW - SEC // 2), NOW)
         assert await store.next_due_us(own_shards(a)) == NOW - SEC // 2
         assert await store.next_due_us(own_shards()) == NOW - SEC // 2

@@ -221,7 +221,9 @@ class QueueContract:
         await store.change_job(replace(job, enabled=False), 1, NOW + 5)
         assert [run.trigger for run in await store.take_queued("n1", NOW, 10)] == ["manual"]
         ended = await store.get_run(new_run(job, "chain").key)
-        assert (ended.state, ended.reason, ended.finished_us) == ("skipped", "disabled", NOW + 5)
+        assert ended.state == "skipped"
+        assert ended.reason == "disabled"
+        assert ended.finished_us == NOW + 5
 
     async def test_a_claim_handed_back_after_its_job_was_disabled_ends(self, store: Store) -> None:
         job = await add_job(store)
@@ -229,7 +231,9 @@ class QueueContract:
         await store.change_job(replace(job, enabled=False, next_slot_us=None), 1, NOW)
         assert await store.hand_back([run], NOW + 5) == []
         ended = await store.get_run(run.key)
-        assert (ended.state, ended.reason, ended.finished_us) == ("skipped", "disabled", NOW + 5)
+        assert ended.state == "skipped"
+        assert ended.reason == "disabled"
+        assert ended.finished_us == NOW + 5
 
     async def test_a_returned_claim_ends_no_other_run_of_a_disabled_job(self, store: Store) -> None:
         job = await add_job(store)
@@ -257,7 +261,8 @@ class QueueContract:
         await store.recover([Verdict(run=run, state="queued", reason="node lost")], NOW)
         await store.change_job(replace(job, enabled=False, next_slot_us=None), 1, NOW)
         [again] = await store.take_queued("n2", NOW, 10)
-        assert (again.key, again.attempt) == (run.key, 2)
+        assert again.key == run.key
+        assert again.attempt == 2
 
     async def test_of_parked_jobs_only_manual_runs_are_taken(self, store: Store) -> None:
         job = await add_job(store, overlap="allow")
@@ -299,7 +304,8 @@ class QueueContract:
         held = await store.add_hold(replace(hold("job", job.id), created_us=NOW + 1))
         await store.release(held.id, "skip", NOW + SEC)
         [run] = await store.list_runs(RunFilter(states=("skipped",)), 10)
-        assert (run.key, run.reason) == (RunKey(NOW + 1, job.id), "held")
+        assert run.key == RunKey(NOW + 1, job.id)
+        assert run.reason == "held"
         assert run.finished_us == NOW + SEC
         assert len(await store.list_runs(RunFilter(states=("queued",)), 10)) == 8
 
@@ -351,7 +357,9 @@ class QueueContract:
         job = await add_job(store)
         await store.decide("n1", [decision(job, unclaimed_slots=(unclaimed(NOW, "queued"),))], NOW)
         [run] = await store.take_queued("n2", NOW, 10)
-        assert (run.key, run.trigger, run.node) == (RunKey(NOW, job.id), "schedule", "n2")
+        assert run.key == RunKey(NOW, job.id)
+        assert run.trigger == "schedule"
+        assert run.node == "n2"
 
     async def test_the_next_due_instant_is_the_earlier_of_slot_and_queue(
         self, store: Store
@@ -371,9 +379,13 @@ class QueueContract:
         assert await store.hand_back([waits, foreign], NOW) == []
         assert await store.get_run(other.key) == other
         back = await store.get_run(waits.key)
-        assert (back.state, back.node, back.attempt) == ("queued", "", 1)
+        assert back.state == "queued"
+        assert back.node == ""
+        assert back.attempt == 1
         [taken] = await store.take_queued("n2", NOW + SEC, 10)
-        assert (taken.key, taken.attempt, taken.token > waits.token) == (waits.key, 1, True)
+        assert taken.key == waits.key
+        assert taken.attempt == 1
+        assert taken.token > waits.token
         assert [it.outcome for it in await store.finish([end(waits)], NOW)] == ["stale"]
 
     async def test_hand_back_undoes_a_start_that_was_only_stored(self, store: Store) -> None:
@@ -382,7 +394,10 @@ class QueueContract:
         assert await store.hand_back([run], NOW) == []
         assert await store.mark_running([(run, NOW)], NOW, begins=True) == ["stale"]
         back = await store.get_run(run.key)
-        assert (back.state, back.node, back.attempt, back.started_us) == ("queued", "", 1, None)
+        assert back.state == "queued"
+        assert back.node == ""
+        assert back.attempt == 1
+        assert back.started_us is None
 
     async def test_of_many_that_take_each_run_goes_to_one(self, store: Store) -> None:
         job = await add_job(store, overlap="allow")
@@ -392,4 +407,5 @@ class QueueContract:
             *(store.take_queued(f"n{number}", NOW, 5) for number in range(10))
         )
         taken = [run.key for runs in answers for run in runs]
-        assert len(taken) == len(set(taken)) == 30
+        assert len(taken) == 30
+        assert len(set(taken)) == 30

@@ -44,8 +44,12 @@ class RecoveryContract:
         verdict = Verdict(run=run, state="queued", reason="node n1 is gone")
         assert await store.recover([verdict], NOW + 5) == 1
         waiting = await store.get_run(run.key)
-        assert (waiting.state, waiting.attempt, waiting.crashes) == ("queued", 2, 1)
-        assert (waiting.reason, waiting.node, waiting.started_us) == ("node n1 is gone", "", None)
+        assert waiting.state == "queued"
+        assert waiting.attempt == 2
+        assert waiting.crashes == 1
+        assert waiting.reason == "node n1 is gone"
+        assert waiting.node == ""
+        assert waiting.started_us is None
         [kept] = await store.attempts(run.key)
         assert kept == Attempt(
             attempt=1,
@@ -57,7 +61,9 @@ class RecoveryContract:
             error="node n1 is gone",
         )
         [taken] = await store.take_queued("n2", NOW + SEC, 10)
-        assert (taken.attempt, taken.token > run.token, taken.crashes) == (2, True, 1)
+        assert taken.attempt == 2
+        assert taken.token > run.token
+        assert taken.crashes == 1
         late = await store.finish([end(run), end(taken)], NOW)
         assert [it.outcome for it in late] == ["stale", "stored"]
 

@@ -76,13 +76,12 @@ class ResultsContract:
             run = stored[finish.run.key]
             assert answer.run == run
             if finish.next_due_us is None:
-                assert (run.error, run.reason, run.code) == (
-                    finish.error,
-                    finish.reason,
-                    finish.code,
-                )
+                assert run.error == finish.error
+                assert run.reason == finish.reason
+                assert run.code == finish.code
             else:
-                assert (run.attempt, run.due_us) == (2, finish.next_due_us)
+                assert run.attempt == 2
+                assert run.due_us == finish.next_due_us
         assert await store.sum_runs(RunFilter()) or path == "retry", "no sum overflows"
 
     async def test_any_text_and_time_of_a_follower_is_stored(self, store: Store) -> None:
@@ -102,7 +101,8 @@ class ResultsContract:
         await store.finish([finish], NOW)
         for new in finish.then:
             stored = await store.get_run(new.key)
-            assert (stored.reason, stored.due_us) == (new.reason, new.due_us)
+            assert stored.reason == new.reason
+            assert stored.due_us == new.due_us
 
     @pytest.mark.parametrize("path", PATHS)
     async def test_a_refused_result_loses_only_its_texts(self, store: Store, path: str) -> None:
@@ -123,10 +123,14 @@ class ResultsContract:
         noted = stored.pop(3)
         assert {(run.state, run.error) for run in stored} == {("failed", "as usual")}
         if path == "retry":
-            assert (noted.state, noted.attempt, noted.due_us) == ("claimed", 2, NOW + SEC)
+            assert noted.state == "claimed"
+            assert noted.attempt == 2
+            assert noted.due_us == NOW + SEC
             assert [attempt.error for attempt in await store.attempts(noted.key)] == [REFUSED_TEXT]
         else:
-            assert (noted.state, noted.code, noted.reason) == ("failed", 3, "expect")
+            assert noted.state == "failed"
+            assert noted.code == 3
+            assert noted.reason == "expect"
             assert noted.error == REFUSED_TEXT
         if then:
             assert (await store.get_run(follower.key)).state == "queued"

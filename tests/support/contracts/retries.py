@@ -45,8 +45,11 @@ class RetriesContract:
     async def test_it_keeps_its_time_its_attempt_and_its_cause(self, store, where):
         retry = await waiting_retry(store, await add_job(store), where)
         assert retry.state == ("claimed" if where == ON_NODE else "queued")
-        assert (retry.due_us, retry.attempt, retry.used_retries) == (DUE, 2, 1)
-        assert (retry.waited_for, retry.reason) == ("retry_after", "")
+        assert retry.due_us == DUE
+        assert retry.attempt == 2
+        assert retry.used_retries == 1
+        assert retry.waited_for == "retry_after"
+        assert retry.reason == ""
         assert [attempt.state for attempt in await store.attempts(retry.key)] == ["failed"]
 
     @wherever
@@ -56,7 +59,8 @@ class RetriesContract:
         await waiting_retry(store, job, where)
         job = await store.get_job(job.id)
         [due] = await store.due(DUE, 10)
-        assert (due.active, due.queued) == (1, 0)
+        assert due.active == 1
+        assert due.queued == 0
         unclaimed_slots = (unclaimed(NOW - SEC, "skipped"),) if with_mark else ()
         for max_active, outcome in ((1, "blocked"), (2, "done")):
             next_slot = decision(
@@ -106,7 +110,8 @@ class RetriesContract:
     async def test_a_queued_one_that_is_replaced_says_so(self, store):
         retry = await waiting_retry(store, await add_job(store), RETURNED)
         ended = await store.request_cancel(retry.key, NOW, "replaced")
-        assert (ended.state, ended.reason) == ("cancelled", "replaced")
+        assert ended.state == "cancelled"
+        assert ended.reason == "replaced"
 
     async def test_a_paused_retry_leaves_its_shared_limit_to_other_jobs(self, store):
         job, other = [await add_job(store, name, **LIMITED) for name in "ab"]
@@ -151,6 +156,8 @@ class RetriesContract:
             [answer] = await store.finish([result], NOW)
             run = answer.run
             assert run == await store.get_run(run.key)
-            assert (run.used_retries, run.crashes, run.waited_for) == (used_retries, 0, cause)
+            assert run.used_retries == used_retries
+            assert run.crashes == 0
+            assert run.waited_for == cause
         await store.finish([end(run, **start)], NOW)
         assert (await store.get_run(run.key)).interruptions == 2

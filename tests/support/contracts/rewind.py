@@ -106,7 +106,9 @@ class RewindContract:
         await store.change_job(disabled, 1, NOW + 3 * SEC + 1)
         assert await undo(store, NOW + 10 * SEC) == 1
         [kept] = await store.list_runs(RunFilter(), 10)
-        assert (kept.key.slot_us, kept.until_us, kept.count) == (NOW + SEC, NOW + 3 * SEC, 3)
+        assert kept.key.slot_us == NOW + SEC
+        assert kept.until_us == NOW + 3 * SEC
+        assert kept.count == 3
         assert await store.ahead_jobs(NOW + 10 * SEC, 10) == []
 
     async def test_a_range_is_split_between_the_versions_that_were_enabled(
@@ -148,8 +150,10 @@ class RewindContract:
         await store.finish([done], LATER + 2)
         await undo(store)
         [kept] = await store.list_runs(RunFilter(), 10)
-        assert (kept.key.slot_us, kept.state) == (slot + 60 * SEC, "succeeded")
-        assert (kept.started_us, kept.finished_us) == (NOW, NOW)
+        assert kept.key.slot_us == slot + 60 * SEC
+        assert kept.state == "succeeded"
+        assert kept.started_us == NOW
+        assert kept.finished_us == NOW
         back = await store.get_job(job.id)
         again = decision(back, claims=(claim(slot), claim(slot + 60 * SEC)), next_us=LATER)
         [answer] = await store.decide("n", [again], slot + 60 * SEC)
@@ -160,7 +164,8 @@ class RewindContract:
         await store.mark_running([(run, LATER)], LATER)
         await store.rewind([], NOW)
         running = await store.get_run(run.key)
-        assert (running.started_us, running.finished_us) == (NOW, None)
+        assert running.started_us == NOW
+        assert running.finished_us is None
 
     async def test_what_a_person_skipped_stays_skipped(self, store: Store) -> None:
         job = await add_job(store, schedule="* * * * *")
@@ -182,12 +187,14 @@ class RewindContract:
         assert await store.ahead_jobs(NOW, 10) == [AheadJob(job_id=made.id, first_us=None)]
         assert await undo(store) == 1
         back = await store.get_job(made.id)
-        assert (back.created_us, back.updated_us) == (NOW, NOW)
+        assert back.created_us == NOW
+        assert back.updated_us == NOW
         assert back.next_slot_us is not None
         assert NOW < back.next_slot_us <= NOW + 60 * SEC
         versions = await store.job_versions(made.id)
         assert [one.since_us for one in versions] == [NOW, NOW]
-        assert versions[-1].version == back.version == 2
+        assert versions[-1].version == 2
+        assert back.version == 2
         assert await store.ahead_jobs(NOW, 10) == []
 
     async def test_intervals_keep_their_phase_and_one_shots_their_only_run(

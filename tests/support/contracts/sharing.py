@@ -94,8 +94,10 @@ class SharingContract:
         assert [it.outcome for it in await store.finish([ending], NOW)] == ["stored"]
         assert [it.outcome for it in await store.finish([ending], NOW)] == ["stored"]
         [next_run] = await store.take_queued("n1", NOW, 10)
-        assert (next_run.key, next_run.trigger) == (follower(second).key, "chain")
-        assert (next_run.reason, next_run.parent) == ("after 1-1 succeeded", "1-1")
+        assert next_run.key == follower(second).key
+        assert next_run.trigger == "chain"
+        assert next_run.reason == "after 1-1 succeeded"
+        assert next_run.parent == "1-1"
 
     async def test_nothing_follows_an_end_that_is_refused(self, store: Store) -> None:
         first, second = await add_jobs(store, new_job("a"), new_job("b"))
@@ -129,4 +131,5 @@ class SharingContract:
         assert [it.outcome for it in await store.finish([ending], NOW)] == ["stored"]
         assert await store.take_queued("n1", NOW, 10) == []
         skipped = await store.get_run(RunKey(NOW, off.id, "then1-x"))
-        assert (skipped.state, skipped.reason) == ("skipped", "disabled")
+        assert skipped.state == "skipped"
+        assert skipped.reason == "disabled"

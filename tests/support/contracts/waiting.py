@@ -190,7 +190,9 @@ class WaitingContract:
         assert await store.recover(verdicts, NOW) == 2
         after = [await store.get_run(run.key) for run in runs]
         assert [run.state for run in after] == ["queued", "running", "skipped"]
-        assert (after[0].attempt, after[0].crashes, after[0].waited_for) == (1, 0, None)
+        assert after[0].attempt == 1
+        assert after[0].crashes == 0
+        assert after[0].waited_for is None
         assert await store.attempts(runs[0].key) == []
 
     async def test_a_thread_counts_for_overlap_while_its_node_lives(self, store):

@@ -98,8 +98,11 @@ class WorkContract:
 
         await ended(store, run.key, finished_us=NOW + 50)
         [again] = await store.list_failed(ALL, 10)
-        assert (again.key, again.run.key, again.failed_us) == (work, run.key, NOW + 2)
-        assert (again.is_retrying, again.input_bytes) == (False, len(INPUT.encode()))
+        assert again.key == work
+        assert again.run.key == run.key
+        assert again.failed_us == NOW + 2
+        assert again.is_retrying is False
+        assert again.input_bytes == len(INPUT.encode())
         cancelled, last = retry(job, "r5m", work), retry(job, "r6m", work)
         assert await store.retry_failed([cancelled]) == 1
         await store.request_cancel(cancelled.key, NOW)

@@ -107,7 +107,8 @@ class MachineBreaker:
         assert status == 503, (answer, alone.log()[-3000:])
         assert "this node is read-only" in answer["detail"]
         status, answer = alone.call("GET", job, seconds=BUSY_S)
-        assert (status, answer["data"]["enabled"]) == (200, True), answer
+        assert status == 200, answer
+        assert answer["data"]["enabled"] is True, answer
         for member in others:
             member.launch()
 

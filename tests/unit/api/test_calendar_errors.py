@@ -19,4 +19,5 @@ def test_one_mistake_is_one_problem(schedule, field, value, hint):
     with pytest.raises(ValidationError) as caught:
         to_draft(JOB | {"schedule": schedule, field: value})
     [problem] = caught.value.problems
-    assert (problem.pointer, hint in problem.hint) == (f"/{field}", True)
+    assert problem.pointer == f"/{field}"
+    assert hint in problem.hint

@@ -44,7 +44,8 @@ def test_scripts(bare_cli, shell):
 def test_bash_takes_the_script(bare_cli, tmp_path):
     assert bare_cli("completion", "bash") == 0
     done = subprocess.run(["bash", "-n"], input=bare_cli.out, text=True, capture_output=True)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
 
 
 @pytest.mark.parametrize(

@@ -77,7 +77,8 @@ def test_requests_name_the_program_and_its_key(bare_cli, server, monkeypatch):
     assert bare_cli("project", "list", "--server", server + "/api/v1/") == 0
     path, headers = Handler.seen[-1]
     assert path == "/api/v1/projects?limit=200"
-    assert (headers["x-api-key"], headers["x-secret-key"]) == ("k", "s")
+    assert headers["x-api-key"] == "k"
+    assert headers["x-secret-key"] == "s"
     assert headers["user-agent"].startswith("everbell-cli/")
 
 

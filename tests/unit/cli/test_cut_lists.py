@@ -9,7 +9,8 @@ def test_lists_the_status_and_exports_say_what_they_lack(cli, monkeypatch):
     for kind, total in (("job", " of 3"), ("run", "")):
         assert cli(kind, "list", "--limit", "2", "-o", "csv") == 0
         assert cli.err == f"note: the list stops after 2{total}; raise --limit to see more\n"
-        assert (cli(kind, "list", "--limit", "3"), cli.err) == (0, "")
+        assert cli(kind, "list", "--limit", "3") == 0
+        assert cli.err == ""
     assert cli("status") == 0
     assert "waiting  3\n" in cli.out
     assert "and more; `everbell run list --waiting` lists them" in cli.out

@@ -26,7 +26,8 @@ def document(cli, *command):
 
 @pytest.mark.parametrize("command", ["job list", "job next report", "status"])
 def test_active_and_planned_holds_are_named(cli, command):
-    assert cli("hold", "project", "default") == cli(*PLAN) == 0
+    assert cli("hold", "project", "default") == 0
+    assert cli(*PLAN) == 0
     assert cli(*command.split()) == 0
     assert "hold 1 pauses project `default`" in cli.out + cli.err
     assert "hold 2 will pause job `report` from" in cli.out + cli.err
@@ -55,7 +56,8 @@ def test_a_new_job_promises_no_run_under_a_hold(cli):
 
 
 def test_a_name_releases_only_the_active_hold(cli):
-    assert cli(*PLAN) == cli("hold", "job", "report") == 0
+    assert cli(*PLAN) == 0
+    assert cli("hold", "job", "report") == 0
     assert cli("hold", "release", "report", "--missed", "skip") == 0
     assert cli("hold", "release", "report", "--missed", "skip") == 5
     assert cli("hold", "release", "--missed", "skip") == 2
@@ -66,13 +68,15 @@ def test_a_name_releases_only_the_active_hold(cli):
 
 def test_an_ambiguous_name_releases_nothing(cli):
     assert cli("project", "create", "report") == 0
-    assert cli("hold", "job", "report") == cli("hold", "project", "report") == 0
+    assert cli("hold", "job", "report") == 0
+    assert cli("hold", "project", "report") == 0
     assert cli("hold", "release", "report", "--missed", "skip") == 2
     assert len(document(cli, "hold", "list")["data"]) == 2
 
 
 def test_only_a_plan_ends_without_a_choice(cli):
-    assert cli(*PLAN) == cli("hold", "all") == 0
+    assert cli(*PLAN) == 0
+    assert cli("hold", "all") == 0
     assert cli("hold", "release", "1") == 0
     assert cli("hold", "release", "2") == 2
     assert "missing option '--missed'" in cli.err
@@ -99,7 +103,8 @@ def test_a_release_shows_its_warnings(cli, monkeypatch):
         return ["the job misses a run"]
 
     monkeypatch.setattr("everbell.usecases.holds.release_warnings", warnings)
-    assert cli("hold", "all") == cli("hold", "release", "--missed", "skip") == 0
+    assert cli("hold", "all") == 0
+    assert cli("hold", "release", "--missed", "skip") == 0
     assert "note: the job misses a run" in cli.err
 
 
@@ -114,14 +119,17 @@ def test_a_plan_that_has_begun_without_a_node_is_released_and_not_cancelled(cli,
 
 
 def test_the_project_tells_namesakes_apart(cli):
-    assert cli("project", "create", "shop") == cli("hold", "job", "report") == 0
+    assert cli("project", "create", "shop") == 0
+    assert cli("hold", "job", "report") == 0
     assert cli("job", "create", "report", "-p", "shop", "--", "true") == 0
-    assert cli("hold", "job", "report", "-p", "shop") == cli("hold", "all") == 0
+    assert cli("hold", "job", "report", "-p", "shop") == 0
+    assert cli("hold", "all") == 0
     release = ("hold", "release", "--missed", "skip", "-p", "shop")
 
     assert [row["id"] for row in document(cli, "hold", "list", "-p", "shop")["data"]] == [2, 3]
     assert cli(*release, "report") == 0
-    assert cli(*release, "report") == cli(*release, "1") == 5
+    assert cli(*release, "report") == 5
+    assert cli(*release, "1") == 5
     assert cli(*release) == 2
 
     assert [row["project"] for row in document(cli, "hold", "list")["data"]] == ["default", None]
@@ -139,7 +147,8 @@ def test_the_window_is_also_shown_in_another_zone_of_the_job(cli, zone):
 
 def test_enabling_several_jobs_reads_the_holds_once_and_prints_the_same(cli, monkeypatch):
     assert cli("job", "create", "other", "--every", "1h", "--", "true") == 0
-    assert cli("hold", "project", "default") == cli("hold", "job", "report") == 0
+    assert cli("hold", "project", "default") == 0
+    assert cli("hold", "job", "report") == 0
     assert cli("hold", "job", "other", "--from", "30m", "--until", "2h", "--then", "skip") == 0
     separately = ""
     for name in ("report", "other"):

@@ -117,7 +117,8 @@ def test_simulate(cli_with_job):
     assert report["outages"][0]["to"] == "2027-03-28T03:00:00Z"
     fates = {one["slot"]: one for one in report["jobs"][0]["fates"]}
     late = fates["2027-03-28T01:00:00Z"]
-    assert (late["what"], late["local"]) == ("catch_up", "2027-03-28T03:00:00+02:00")
+    assert late["what"] == "catch_up"
+    assert late["local"] == "2027-03-28T03:00:00+02:00"
     assert "doesn't exist that day" in late["note"]
     assert fates["2027-03-29T00:30:00Z"]["what"] == "runs"
     assert cli("simulate", *night) == 0

@@ -77,13 +77,19 @@ def test_a_job_from_birth_to_death(cli):
     )
     job = data(cli)
     assert job["action"]["argv"] == ["echo", "-c", "hi"]
-    assert (job["schedule"], job["timeout"], job["retry"]["max"]) == ("@every 10s", 90, 2)
-    assert (job["data"], job["tags"], job["project"]) == ({"a": 1}, ["t"], "ops")
+    assert job["schedule"] == "@every 10s"
+    assert job["timeout"] == 90
+    assert job["retry"]["max"] == 2
+    assert job["data"] == {"a": 1}
+    assert job["tags"] == ["t"]
+    assert job["project"] == "ops"
     assert cli("job", "create", "nightly", *body, "--", "true") == 6
     assert cli("job", "edit", "nightly", "--cron", "0 2 * * *", "--tz", "Asia/Tokyo", "--json") == 0
     assert cli("job", "get", "nightly", "--json") == 0
     job = data(cli)
-    assert (job["schedule"], job["timezone"], job["data"]) == ("0 2 * * *", "Asia/Tokyo", {"a": 1})
+    assert job["schedule"] == "0 2 * * *"
+    assert job["timezone"] == "Asia/Tokyo"
+    assert job["data"] == {"a": 1}
     assert cli("job", "next", "nightly", "-n", "3", "--json") == 0
     assert len(data(cli)) == 3
     assert cli("job", "disable", "nightly") == 0
@@ -140,7 +146,8 @@ def test_holds(cli):
     cli("job", "create", "x", "--every", "1h", "--", "true")
     assert cli("hold", "job", "x", "--reason", "maintenance", "--json") == 0
     hold = data(cli)
-    assert (hold["scope"], hold["reason"]) == ("job", "maintenance")
+    assert hold["scope"] == "job"
+    assert hold["reason"] == "maintenance"
     assert cli("hold", "job", "x") == 6
     assert cli("hold", "all") == 0
     assert cli("hold", "list", "--json") == 0
@@ -197,7 +204,8 @@ def test_a_foreign_secret_key_does_not_open_the_database(cli):
     assert cli("credential", "init", "--generate", "--force", "--yes") == 0
     (old,) = Path().glob(".everbell.old-*")
     assert f"kept the old secrets as {old.absolute()}" in cli.err
-    assert (old.read_bytes(), old.stat().st_mode & 0o777) == (before, 0o600)
+    assert old.read_bytes() == before
+    assert old.stat().st_mode & 0o777 == 0o600
     assert cli("job", "list") == 2
     assert "secret key" in cli.err
 

@@ -107,7 +107,8 @@ def old_names(monkeypatch, cli):
 def test_an_exact_name_wins_over_an_id(cli, monkeypatch):
     old_names(monkeypatch, cli)
     assert cli("job", "get", "1", "--json") == 0
-    assert (data(cli)["id"], data(cli)["name"]) == (2, "1")
+    assert data(cli)["id"] == 2
+    assert data(cli)["name"] == "1"
     assert cli("job", "edit", "1", "--every", "3h") == 0, "it can still be changed"
     assert cli("hold", "project", "1", "--json") == 0
     assert data(cli)["target_id"] == 2

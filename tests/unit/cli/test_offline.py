@@ -192,7 +192,8 @@ def test_config_show_check_path_schema(bare_cli):
     assert "secrets: none yet" in bare_cli.out
     assert bare_cli("config", "show", "--json", "--set", "server.port=9") == 0
     rows = {row["name"]: row for row in json.loads(bare_cli.out)["data"]}
-    assert (rows["server.port"]["value"], rows["server.port"]["origin"]) == (9, "flag")
+    assert rows["server.port"]["value"] == 9
+    assert rows["server.port"]["origin"] == "flag"
     assert bare_cli("config", "schema") == 0
     assert "$defs" in json.loads(bare_cli.out)
     Path("everbell.yml").write_text("servr: {}\n")

@@ -49,6 +49,7 @@ def test_a_pipe_gets_nothing(cli, monkeypatch):
     monkeypatch.setattr(module, "AFTER_S", 0)
     assert cli("job", "create", "a", "--", "true") == 0
     assert cli("compact", "--json") == 0
-    assert (json.loads(cli.out)["data"]["bytes"] > 0, cli.err) == (True, "")
+    assert json.loads(cli.out)["data"]["bytes"] > 0
+    assert cli.err == ""
     assert cli("export") == 0
     assert cli.err == "exported 1 job\n"

@@ -41,7 +41,9 @@ def test_every_takes_any_duration(cli, given, schedule):
 def test_durations_of_a_job(cli):
     options = ["--timeout", "5 min", "--retry-delay", "1m", "--misfire-window", "2d"]
     made = create(cli, "--every", "1h", "--jitter", "1m30s", *options)
-    assert (made["timeout"], made["retry"]["delay"], made["jitter"]) == (300, 60, 90)
+    assert made["timeout"] == 300
+    assert made["retry"]["delay"] == 60
+    assert made["jitter"] == 90
     assert made["misfire"] == {"policy": "latest", "window": 172_800, "max_catch_up": 100}
 
 
@@ -76,7 +78,9 @@ def test_files_and_requests_read_the_same(cli):
     assert cli("apply", "-f", "jobs.yaml") == 0, cli.err
     assert cli("job", "get", "j", "--json") == 0
     made = json.loads(cli.out)["data"]
-    assert (made["timeout"], made["retry"]["delay"], made["then"][0]["delay"]) == (300, 60, 90)
+    assert made["timeout"] == 300
+    assert made["retry"]["delay"] == 60
+    assert made["then"][0]["delay"] == 90
     assert made["start_at"] == "2026-01-01T00:00:00Z"
     assert cli("apply", "-f", "jobs.yaml", "--plan") == 0, "nothing to change"
 

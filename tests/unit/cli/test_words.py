@@ -126,7 +126,8 @@ def test_a_program_that_only_the_node_has_is_accepted(cli):
 def test_parts_of_an_action_are_changed_alone(cli):
     assert cli("job", "edit", "backup", "--env", "A=1", "--json") == 0
     action = json.loads(cli.out)["data"]["action"]
-    assert (action["argv"], action["env"]) == (["true"], {"A": "1"})
+    assert action["argv"] == ["true"]
+    assert action["env"] == {"A": "1"}
 
 
 def test_an_unexpected_error_shows_no_trace(cli, monkeypatch):

@@ -25,4 +25,5 @@ def test_the_first_responses_of_several_threads_do_not_crash_the_process():
 
     process = subprocess.run(command, capture_output=True, text=True, check=False)
 
-    assert (process.returncode, process.stderr) == (0, "")
+    assert process.returncode == 0
+    assert process.stderr == ""

@@ -110,7 +110,8 @@ def test_endless_events_cover_whole_years_as_far_as_they_fit():
     assert found.entries == [f"{year}-01-01" for year in range(2026, 2038)]
     assert read_holidays(yearly, date(2027, 12, 31)) == found
     found = read_holidays(calendar(f"{DAY}\nRRULE:FREQ=DAILY"), TODAY)
-    assert (found.last_day, "from 2030 on" in found.notes[0]) == (date(2029, 12, 31), True)
+    assert found.last_day == date(2029, 12, 31)
+    assert "from 2030 on" in found.notes[0]
 
 
 def test_observances_and_moments_are_left_out_with_a_note():

@@ -76,7 +76,8 @@ def test_a_task_that_runs_once():
     at = datetime(2027, 2, 1, tzinfo=UTC)
     found = body(clocked_time=at, one_off=True, expire_seconds=60)
     assert found["schedule"] == "@at 2027-02-01T00:00:00+00:00"
-    assert (found["repeat"], found["misfire"]) == (False, {"window": 60})
+    assert found["repeat"] is False
+    assert found["misfire"] == {"window": 60}
 
 
 @pytest.mark.parametrize(

@@ -63,11 +63,18 @@ def load(tmp_path, name, text):
 def test_the_configuration_of_scheduler0(tmp_path):
     loaded = load(tmp_path, "config.yml", SCHEDULER0)
     s = loaded.settings
-    assert (s.log.level, s.server.port, s.node.name) == ("DEBUG", 9191, "node-1")
-    assert (s.node.max_memory, s.node.max_cpu) == (5000, 0)
-    assert (s.execution.http_timeout, s.execution.process_timeout) == (30, 30)
-    assert (s.execution.retry_delay, s.execution.retry_max) == (1, 10)
-    assert (s.engine.max_workers, s.engine.max_queue, s.callbacks.payload_max_mb) == (1, 1, 2)
+    assert s.log.level == "DEBUG"
+    assert s.server.port == 9191
+    assert s.node.name == "node-1"
+    assert s.node.max_memory == 5000
+    assert s.node.max_cpu == 0
+    assert s.execution.http_timeout == 30
+    assert s.execution.process_timeout == 30
+    assert s.execution.retry_delay == 1
+    assert s.execution.retry_max == 10
+    assert s.engine.max_workers == 1
+    assert s.engine.max_queue == 1
+    assert s.callbacks.payload_max_mb == 2
     workers_note, idle_note = loaded.notes
     assert "callbacks.max_connections" in workers_note
     assert idle_note.startswith("config.yml:6: 8 keys have no effect: `MaxCPU`, `Bootstrap`, ")
@@ -80,13 +87,13 @@ def test_the_replicas_of_scheduler0_form_a_cluster(tmp_path):
     settings = load(tmp_path, "config.yml", SCHEDULER0 + other).settings
     cluster = settings.cluster
     assert cluster.members == ("127.0.0.1:7071", "127.0.0.1:7072")
-    assert (cluster.address, cluster.apply_timeout, cluster.connect_timeout) == (
-        "127.0.0.1:7071",
-        2,
-        1,
-    )
-    assert (cluster.snapshot_interval, cluster.snapshot_threshold) == (1, 1)
-    assert (settings.database.url, settings.node.name) == ("rqlite://127.0.0.1:8071", "node-1")
+    assert cluster.address == "127.0.0.1:7071"
+    assert cluster.apply_timeout == 2
+    assert cluster.connect_timeout == 1
+    assert cluster.snapshot_interval == 1
+    assert cluster.snapshot_threshold == 1
+    assert settings.database.url == "rqlite://127.0.0.1:8071"
+    assert settings.node.name == "node-1"
 
 
 @pytest.mark.parametrize("form", ["toml", "yaml"])
@@ -105,7 +112,8 @@ def test_a_setting_that_a_note_advises_does_not_hide_scheduler0s_file(tmp_path, 
 
     settings = load(tmp_path, "config.yml", SCHEDULER0 + line).settings
 
-    assert (settings.server.port, settings.callbacks.max_connections) == (9191, 1)
+    assert settings.server.port == 9191
+    assert settings.callbacks.max_connections == 1
 
 
 @pytest.mark.parametrize(
@@ -137,8 +145,10 @@ def test_the_configuration_of_djinn_scheduler(tmp_path):
     assert settings.crypto.salt == "sea"
     assert settings.database.url == ("postgresql://djinn-scheduler:se%22cret@localhost:5432/djinn")
     assert settings.database.tls.cert == "node.pem"
-    assert (settings.redis.addr, settings.redis.password) == ("localhost:6379", "hush")
-    assert (settings.log.level, settings.log.file) == ("DEBUG", "/var/log/djinn.log")
+    assert settings.redis.addr == "localhost:6379"
+    assert settings.redis.password == "hush"
+    assert settings.log.level == "DEBUG"
+    assert settings.log.file == "/var/log/djinn.log"
     assert [note.partition(" has")[0] for note in loaded.notes] == [
         "djinn-scheduler.conf:2: `pidfile`"
     ]
@@ -193,8 +203,10 @@ def test_the_flags_of_the_distributed_scheduler(tmp_path):
     assert settings.server.port == 9191
     redis = settings.redis
     assert redis.addr == "redis.example.com:6380"
-    assert (redis.channel, redis.process_store) == ("c", "ps")
-    assert (redis.job_store, redis.job_processed) == ("js", "jp")
+    assert redis.channel == "c"
+    assert redis.process_store == "ps"
+    assert redis.job_store == "js"
+    assert redis.job_processed == "jp"
 
 
 @pytest.mark.parametrize(
@@ -230,4 +242,5 @@ def test_the_addresses_of_pgeu_system_get_mail(tmp_path, name):
     file = tmp_path / "everbell.toml"
     file.write_text(f'{name} = "ops@example.com"\nSCHEDULED_JOBS_EMAIL_SENDER = "a@example.com"\n')
     found = load_settings(file, {}, {}).settings.notifications
-    assert (found.to, found.sender) == (("ops@example.com",), "a@example.com")
+    assert found.to == ("ops@example.com",)
+    assert found.sender == "a@example.com"

@@ -69,7 +69,8 @@ def test_the_names_of_djinn_scheduler_work_as_they_are(tmp_path, text, name):
     assert settings.crypto.salt == "sweet and salty"
     assert settings.database.url == URL
     assert settings.database.tls.key == "node.key"
-    assert (settings.redis.addr, settings.redis.password) == ("localhost:6379", "hush")
+    assert settings.redis.addr == "localhost:6379"
+    assert settings.redis.password == "hush"
 
 
 def test_the_same_names_by_environment_and_flags(tmp_path):
@@ -155,7 +156,8 @@ def test_a_cluster_has_its_own_database_and_names_the_node(tmp_path):
 def test_the_address_of_an_rqlite_cluster(tmp_path):
     at = rqlite_address("rqlites://me:p%40ss@one,[::1]:4011/")
     assert at.nodes == ("https://one:4001", "https://[::1]:4011")
-    assert (at.username, at.password) == ("me", "p@ss")
+    assert at.username == "me"
+    assert at.password == "p@ss"
 
 
 def test_no_message_shows_a_secret(tmp_path):

@@ -28,9 +28,12 @@ def refused(tmp_path, text, name="config.yml", env=None):
 
 def test_defaults_without_any_file(tmp_path):
     loaded = load(tmp_path)
-    assert (loaded.settings.server.host, loaded.settings.server.port) == ("127.0.0.1", 9091)
+    assert loaded.settings.server.host == "127.0.0.1"
+    assert loaded.settings.server.port == 9091
     assert set(loaded.origins.values()) == {"default"}
-    assert (loaded.path, loaded.directory, loaded.notes) == (None, str(tmp_path), [])
+    assert loaded.path is None
+    assert loaded.directory == str(tmp_path)
+    assert loaded.notes == []
 
 
 @pytest.mark.parametrize("name", ["config.yml", "everbell.toml", "everbell.yaml"])
@@ -263,7 +266,9 @@ def test_tls_files_are_read_from_table_variable_and_dotted_key(tmp_path):
     env = {"EVERBELL_DATABASE_TLS_CA": "a"}
     loaded = load_settings(None, env, cwd=tmp_path)
     tls = loaded.settings.database.tls
-    assert (tls.ca, tls.cert, tls.key) == ("a", "c", "k")
+    assert tls.ca == "a"
+    assert tls.cert == "c"
+    assert tls.key == "k"
     assert loaded.origins["database.tls.ca"] == "env EVERBELL_DATABASE_TLS_CA"
     assert loaded.origins["database.tls.key"].endswith(":3")
 
@@ -289,7 +294,9 @@ def test_durations_are_written_as_everywhere(tmp_path, text, seconds):
     (tmp_path / "everbell.toml").write_text(f"[execution]\nprocess_timeout = {text}\n")
     env = {"EVERBELL_EXECUTION_KILL_GRACE": "2s", "EVERBELL_EXECUTION_HTTP_TIMEOUT": "1m"}
     found = load_settings(None, env, cwd=tmp_path).settings.execution
-    assert (found.process_timeout, found.kill_grace, found.http_timeout) == (seconds, 2, 60)
+    assert found.process_timeout == seconds
+    assert found.kill_grace == 2
+    assert found.http_timeout == 60
 
 
 @pytest.mark.parametrize(

@@ -59,7 +59,8 @@ def test_explicit_settings_and_the_environment_win(monkeypatch):
     monkeypatch.setenv("EVERBELL_ENGINE_MAX_WORKERS", "3")
     with override_settings(EVERBELL={"engine.history_days": 7, "database.url": "sqlite:///a.db"}):
         found = conf.load().settings
-    assert (found.engine.history_days, found.engine.max_workers) == (7, 3)
+    assert found.engine.history_days == 7
+    assert found.engine.max_workers == 3
     assert found.database.url == "sqlite:///a.db"
 
 
@@ -132,7 +133,8 @@ def test_the_command_line_explains_a_missing_database(capsys):
     with pytest.raises(CommandError) as failed:
         call_command("everbell", "job", "list")
     assert isinstance(failed.value, SystemExit)  # what programs for earlier versions catch
-    assert failed.value.returncode == failed.value.code == 2
+    assert failed.value.returncode == 2
+    assert failed.value.code == 2
     assert "`manage.py migrate` creates it" in capsys.readouterr().err
 
 

@@ -35,15 +35,21 @@ def test_a_command_keeps_the_meaning_of_its_scheduled_job():
     jobs = declared()
     assert jobs.problems == []
     orders, report = definition(jobs, "send_orders"), definition(jobs, "report")
-    assert (orders.schedule, orders.timezone) == ("interval 00:10:00", "Europe/Paris")
-    assert (orders.action.mode, orders.action.args) == ("subprocess", ("send_orders",))
+    assert orders.schedule == "interval 00:10:00"
+    assert orders.timezone == "Europe/Paris"
+    assert orders.action.mode == "subprocess"
+    assert orders.action.args == ("send_orders",)
     assert orders.timeout_s == 120, "the default of pgeu-system is two minutes"
     assert [(one.job, one.on) for one in orders.then] == [("report", "always")]
-    assert (orders.tags, orders.description) == (("mail-output",), "Send the orders")
-    assert (report.schedule, report.timeout_s) == ("times 23:05:00,07:30:15", None)
-    assert (report.action.mode, report.check is not None) == ("thread", True)
+    assert orders.tags == ("mail-output",)
+    assert orders.description == "Send the orders"
+    assert report.schedule == "times 23:05:00,07:30:15"
+    assert report.timeout_s is None
+    assert report.action.mode == "thread"
+    assert report.check is not None
     refund = definition(jobs, "refund")
-    assert (refund.schedule, refund.timeout_s) == (None, 300)
+    assert refund.schedule is None
+    assert refund.timeout_s == 300
     assert [one.job for one in refund.then] == ["report", "send_orders"]
 
 
@@ -246,7 +252,8 @@ def test_a_command_can_expect_a_text(monkeypatch):
     command = command_with(expect={"no_text": "ERROR", "min_duration": timedelta(seconds=5)})
     monkeypatch.setattr("everbell.django.sources.load_command_class", command)
     expect = definition(declared(), "send_orders").expect
-    assert (expect.no_text, expect.min_duration_s) == (("ERROR",), 5)
+    assert expect.no_text == ("ERROR",)
+    assert expect.min_duration_s == 5
 
 
 def test_a_command_can_need_others(monkeypatch):

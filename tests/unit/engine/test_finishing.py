@@ -50,5 +50,6 @@ async def test_a_finishing_node_leaves_the_retry_of_its_run_to_the_new_node(smal
     assert [(it.state, it.attempt) for it in await small.rows(job)] == [("queued", 2)]
     small.boot(1)
     [run] = await small.ended(job)
-    assert (run.state, run.node != engine.heartbeat.node_id) == ("succeeded", True)
+    assert run.state == "succeeded"
+    assert run.node != engine.heartbeat.node_id
     await finishing

@@ -82,7 +82,8 @@ async def test_slots_are_skipped_again_after_the_recovery(small):
     small.boot()
     await passes(14)
     newest = (await small.rows(job))[-1]
-    assert (newest.state, newest.reason) == ("skipped", "overlap")
+    assert newest.state == "skipped"
+    assert newest.reason == "overlap"
     assert newest.key.slot_us >= small.clock.now_us() - 2 * US
 
 

@@ -58,7 +58,9 @@ def test_work_that_has_ended_leaves_no_task_and_is_not_interrupted_later(takes_s
             SharedTimer(), timeout_s=1, cancel_s=1, takes_s=takes_s
         )
         await passes(0.3)
-        assert (result, timed_out, asyncio.all_tasks()) == ("done", False, before)
+        assert result == "done"
+        assert timed_out is False
+        assert asyncio.all_tasks() == before
         await passes(5)
 
     virtually(story())

@@ -57,4 +57,5 @@ def test_the_hint_for_an_unknown_kind_names_every_kind():
 def test_a_number_as_argument_of_a_shell_line_is_refused():
     definition = draft_of("command", argv=["sh", "-c", 'backup "$@"', "sh"]).definition
     [problem] = input_problems(definition, RunInput(args=("full", 7)))
-    assert (problem.pointer, problem.message) == ("/args/1", "is not a string")
+    assert problem.pointer == "/args/1"
+    assert problem.message == "is not a string"

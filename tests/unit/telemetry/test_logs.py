@@ -36,12 +36,10 @@ def test_json_lines_with_fields_and_exceptions():
     except ValueError:
         get_logger("a").exception("bad")
     first, second = (json.loads(line) for line in sink.getvalue().splitlines())
-    assert (first["event"], first["level"], first["logger"], first["job"]) == (
-        "run 7",
-        "info",
-        "a.b",
-        1,
-    )
+    assert first["event"] == "run 7"
+    assert first["level"] == "info"
+    assert first["logger"] == "a.b"
+    assert first["job"] == 1
     assert "ValueError: no" in second["exception"]
 
 
@@ -123,7 +121,9 @@ def test_a_line_carries_the_ids_of_what_is_worked_on():
         contextvars.copy_context().run(work, subject)
     get_logger("a").info("said")
     of_run, other, of_request, _, plain = map(json.loads, sink.getvalue().splitlines())
-    assert (of_run["run_id"], of_run["job_id"], of_run["attempt"]) == ("7-5000000", 7, 2)
+    assert of_run["run_id"] == "7-5000000"
+    assert of_run["job_id"] == 7
+    assert of_run["attempt"] == 2
     assert other["run_id"] == "another"
     assert of_request["request_id"] == "req_1"
     assert not {"run_id", "request_id"} & plain.keys()
@@ -184,7 +184,8 @@ def test_lines_of_a_run_do_not_show_its_secrets(form):
     get_logger("a").info("another swordfish")
     first, _, last = sink.getvalue().rpartition("another")
     assert first.count("***") == 4
-    assert ("swordfish" in first, "swordfish" in last) == (False, True)
+    assert "swordfish" not in first
+    assert "swordfish" in last
 
 
 def test_the_token_of_a_ping_url_is_not_logged(monkeypatch, caplog):

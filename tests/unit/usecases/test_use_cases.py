@@ -138,7 +138,9 @@ async def test_parked_jobs_keep_their_cursor_when_resolved(services):
     await services.store.change_job(parked, job.version, services.clock.us)
     services.clock.us = T0 + 10 * MINUTE
     done = await jobs.resolve(services, LOCAL, job.id)
-    assert (done.parked, done.failures, done.next_slot_us) == ("", 0, T0 + MINUTE)
+    assert done.parked == ""
+    assert done.failures == 0
+    assert done.next_slot_us == T0 + MINUTE
 
 
 async def test_a_change_is_retried_after_a_concurrent_change(services, monkeypatch):
@@ -222,11 +224,9 @@ async def test_a_plan_survives_the_crash_between_its_steps(services):
     # The process dies here; the client repeats its request.
     services.clock.us += MINUTE
     again = await idempotency.plan(services, LOCAL, asked, b"body")
-    assert (again.uuids, again.slot_us, again.trigger_id) == (
-        first.uuids,
-        first.slot_us,
-        first.trigger_id,
-    )
+    assert again.uuids == first.uuids
+    assert again.slot_us == first.slot_us
+    assert again.trigger_id == first.trigger_id
     assert again.replayed
     assert await idempotency.answered(services, again) is None
     with pytest.raises(KeyReused):
@@ -265,7 +265,8 @@ async def test_slots_that_waited_for_an_upgrade_stay_due(services, step):
     else:
         fixed = await jobs.resolve(services, LOCAL, job.id)
 
-    assert (fixed.quarantined, fixed.next_slot_us) == ("", T0 + MINUTE)
+    assert fixed.quarantined == ""
+    assert fixed.next_slot_us == T0 + MINUTE
     assert await rows_of(services, job) == []
 
 
@@ -284,7 +285,8 @@ async def test_slots_of_a_definition_that_cannot_be_read_are_accounted_for(servi
     with monkeypatch.context() as patch:
         patch.setattr(services.store, "get_job", get_job)
         fixed = await jobs.change(services, LOCAL, job.id, lambda job: draft(schedule="@every 10m"))
-    assert (fixed.quarantined, fixed.next_slot_us) == ("", T0 + 10 * MINUTE)
+    assert fixed.quarantined == ""
+    assert fixed.next_slot_us == T0 + 10 * MINUTE
     assert await rows_of(services, job) == [
         (T0 + minute * MINUTE, "skipped", "quarantined") for minute in (1, 2)
     ]

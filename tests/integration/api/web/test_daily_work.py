@@ -23,7 +23,8 @@ async def test_a_key_of_one_project_sees_only_its_next_runs(world, admin, with_k
     assert (await tenant.get(f"/next-runs?job={other['id']}")).status == 404
     person = await with_key(name="b", project="shop", scopes=["read"])
     text = (await person.open("next")).text
-    assert ("invoices" in text, "backup" in text) == (True, False)
+    assert "invoices" in text
+    assert "backup" not in text
     assert "backup" in (await admin.open("next")).text
     assert "before now" in (await admin.open("next?to=2020-01-01T00:00")).text
 
@@ -34,7 +35,8 @@ async def test_a_cut_list_has_the_soonest_runs_of_all_pages(world, admin, monkey
     for minute in (40, 30, 50, 20, 55, 58, 10):
         await world.job(name=f"at-{minute}", schedule=f"{minute} 23 * * *")
     period = (await world.local.get("/next-runs?n=2")).data
-    assert ([run["job"] for run in period["runs"]], period["is_cut"]) == (["at-10", "at-20"], True)
+    assert [run["job"] for run in period["runs"]] == ["at-10", "at-20"]
+    assert period["is_cut"] is True
     assert "The list stops after 2" in (await admin.open("next")).text
 
 

@@ -78,7 +78,8 @@ async def test_a_field_that_both_have_changed_is_saved_only_the_second_time(worl
     await world.local.request(form.method, form.resource, form.theirs)
     theirs = await shown(world, form)
     page = await admin.press(form.button, **dict(form.typed), **{form.field: form.mine})
-    assert (CHANGED in page.text, "It is now" in page.text) == (True, True)
+    assert CHANGED in page.text
+    assert "It is now" in page.text
     assert await shown(world, form) == theirs
     assert (await admin.press(form.button)).status == 200
     assert form.mine in str(await shown(world, form))
@@ -91,7 +92,9 @@ async def test_a_typing_mistake_loses_no_change_of_a_colleague(world, admin):
     await world.local.patch("/jobs/2", {"action": {"after": 4}})
     await admin.press("Save", quiet="22:00-07:00")
     action = (await world.local.get("/jobs/2")).data["action"]
-    assert (action["jobs"], action["after"], action["quiet"]) == (["theirs"], 4, "22:00-07:00")
+    assert action["jobs"] == ["theirs"]
+    assert action["after"] == 4
+    assert action["quiet"] == "22:00-07:00"
     assert action["tags"] == ["team billing"]
 
 
@@ -115,7 +118,8 @@ async def test_another_command_as_check_keeps_its_user(world, admin):
     await admin.open("jobs/1/edit")
     await admin.press("Save", check="test -f /x")
     stored = (await world.local.get("/jobs/1")).data["check"]
-    assert (stored["argv"], stored["user"]) == (["test", "-f", "/x"], "nobody")
+    assert stored["argv"] == ["test", "-f", "/x"]
+    assert stored["user"] == "nobody"
 
 
 async def test_a_list_can_be_typed_as_json(world, admin):

@@ -70,7 +70,8 @@ async def test_a_key_of_one_project_finds_nothing_of_another(world):
     await printed(world, await world.job(name="disk full"), b"disk full\n")
     client = await world.client(project="mine")
     for url in ("/runs?grep=disk", "/jobs?text=disk"):
-        assert (len((await world.local.get(url)).data), (await client.get(url)).data) == (1, [])
+        assert len((await world.local.get(url)).data) == 1
+        assert (await client.get(url)).data == []
 
 
 async def test_the_dashboard_shows_the_line_as_text(world, admin, monkeypatch):
@@ -87,4 +88,5 @@ async def test_the_dashboard_shows_the_line_as_text(world, admin, monkeypatch):
     page = await admin.open("runs?grep=disk")
     assert "disk again Search older runs Searched back to Mon 2 Feb 03:40:02." in page.text
     page = await admin.click("Search older runs")
-    assert ("full" in page.text, "Searched back" in page.text) == (True, False)
+    assert "full" in page.text
+    assert "Searched back" not in page.text

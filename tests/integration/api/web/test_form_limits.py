@@ -30,14 +30,16 @@ async def test_a_form_is_not_decoded_for_a_person_who_may_not_send_it(with_key, 
     for route in POSTED:
         if route.path not in FOR_READERS:
             page = await reader.send("POST", f"/ui/{route.path.format(id=1)}", {"name": "x"})
-            assert (page.status, "This API key can't" in page.text) == (403, True), route.path
+            assert page.status == 403, route.path
+            assert "This API key can't" in page.text, route.path
 
 
 async def test_every_form_refuses_a_long_text_in_an_ordinary_field(roomy):
     for route in POSTED:
         fields = {"reason": "x" * (forms.MAX_FIELD_CHARS + 1)}
         page = await roomy.send("POST", f"/ui/{route.path.format(id=1)}", fields)
-        assert (page.status, "16,385 characters long" in page.text) == (413, True), route.path
+        assert page.status == 413, route.path
+        assert "16,385 characters long" in page.text, route.path
 
 
 async def test_the_job_form_keeps_a_text_that_is_too_long(roomy):
@@ -55,5 +57,6 @@ async def test_a_job_with_longer_texts_than_the_form_takes_can_still_be_edited(w
     await roomy.open(f"jobs/{job['id']}/edit")
     assert "Saved" in (await roomy.press("Save", description="edited")).text
     saved = (await world.local.get(f"/jobs/{job['id']}")).data
-    assert (saved["action"], saved["check"]) == (job["action"], job["check"])
+    assert saved["action"] == job["action"]
+    assert saved["check"] == job["check"]
     assert saved["description"] == "edited"

@@ -74,7 +74,8 @@ async def test_the_form_sets_refuses_and_removes_needs(world, admin):
         return await admin.press("Save", **typed), (await world.local.get("/jobs/2")).data["needs"]
 
     page, stored = await save(needs="a")
-    assert (page.invalid, stored) == (["needs"], None)
+    assert page.invalid == ["needs"]
+    assert stored is None
     assert "forms a cycle: b needs a needs b" in page.text.lower()
     page, stored = await save(needs="<x>\r\n\r\ny", needs_wait="2h")
     assert stored == {"jobs": ["<x>", "y"], "wait": 7200}

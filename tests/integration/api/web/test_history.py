@@ -45,13 +45,15 @@ async def test_a_colleague_sees_who_changed_the_script_and_undoes_it(world, with
     assert "also removes" not in person.page.text
     await person.press("Undo")
     job = (await world.local.get("/jobs/1")).data
-    assert (job["action"]["text"], job["action"]["cwd"]) == (SCRIPT["text"], "/srv")
+    assert job["action"]["text"] == SCRIPT["text"]
+    assert job["action"]["cwd"] == "/srv"
     assert job["timeout"] == 3600
 
     await person.open("jobs/1/restore?version=2")
     assert "Restored version 2" in (await person.press("Restore")).text
     job = (await world.local.get("/jobs/1")).data
-    assert ("rm" in job["action"]["text"], job["action"]["cwd"]) == (True, None)
+    assert "rm" in job["action"]["text"]
+    assert job["action"]["cwd"] is None
 
     reader = await with_key(scopes=["read"])
     assert "action or data" in (await reader.open("jobs/1/history")).text
@@ -75,7 +77,8 @@ async def test_the_page_restores_only_what_it_has_shown(world, admin):
     assert "-meanwhile" in (await admin.press("Restore, but keep today's action")).text
     await admin.press("Restore, but keep today's action")
     job = (await world.local.get("/jobs/1")).data
-    assert (job["schedule"], job["action"]["text"]) == ("*/5 * * * *", "true")
+    assert job["schedule"] == "*/5 * * * *"
+    assert job["action"]["text"] == "true"
 
 
 async def test_each_version_comes_back_as_it_was_or_is_refused(world):

@@ -33,7 +33,8 @@ async def test_an_alert_is_created_edited_and_tested(world, admin):
     await admin.open()
     await admin.click("Set up an alert")
     page = await admin.press("Create", name="ops", to="ops@example.com\r\nnonsense")
-    assert (page.status, page.invalid) == (422, ["to"])
+    assert page.status == 422
+    assert page.invalid == ["to"]
     page = await admin.press("Create", to=f"ops@example.com\r\n{HOOK}", jobs="nightly")
     assert "No message yet" in page.text
     assert "short" in (await data(world, "/jobs/ops"))["action"]["on"]
@@ -41,13 +42,12 @@ async def test_an_alert_is_created_edited_and_tested(world, admin):
     assert "swordfish" not in page.html
     await admin.press("Save", on=["missed"], after="3")
     action = (await data(world, "/jobs/ops"))["action"]
-    assert (action["to"], action["on"], action["after"]) == (
-        ["ops@example.com", HOOK],
-        ["missed"],
-        3,
-    )
+    assert action["to"] == ["ops@example.com", HOOK]
+    assert action["on"] == ["missed"]
+    assert action["after"] == 3
     page = await admin.press("Send a test message")
-    assert ("Test message queued" in page.text, len(await data(world, "/runs"))) == (True, 1)
+    assert "Test message queued" in page.text
+    assert len(await data(world, "/runs")) == 1
     assert (await admin.open("jobs/1")).links["ops"] == "/ui/alerts/2"
     assert (await admin.open("jobs/2/edit")).url == "/ui/alerts/2/edit"
     assert "Set up an alert" not in (await admin.open()).links
@@ -136,7 +136,8 @@ async def test_an_api_key_shows_its_secret_once(world, admin):
     await admin.press("Save", scopes=["admin"])
     await admin.click("Rotate ci")
     second = await admin.press("Rotate", grace="0")
-    assert (await status(first), await status(second)) == (401, 200)
+    assert await status(first) == 401
+    assert await status(second) == 200
     await admin.click("Done")
     await admin.click("Revoke ci")
     await admin.press("Revoke")
@@ -157,7 +158,8 @@ async def test_the_audit_log_has_filters_and_pages(world, admin):
     assert "nightly" not in (await admin.open("audit")).text
     assert "created nightly" in (await admin.click("Older changes")).text
     page = await admin.open("audit?kind=job&target=nightly&who=local")
-    assert ("created nightly" in page.text, "l54" in page.text) == (True, False)
+    assert "created nightly" in page.text
+    assert "l54" not in page.text
     assert "No change matches" in (await admin.open("audit?who=ann")).text
 
 
@@ -172,7 +174,8 @@ async def test_settings_have_no_secret_values(world):
     services = dataclasses.replace(world.services, settings=settings)
     admin = await Visitor(create_app(services, extra_routes=routes(services))).sign_in(services)
     page = await admin.open("settings")
-    assert ("postgresql://u:***@db/x" in page.text, "swordfish" in page.html) == (True, False)
+    assert "postgresql://u:***@db/x" in page.text
+    assert "swordfish" not in page.html
 
 
 @pytest.mark.parametrize(
@@ -188,7 +191,8 @@ async def test_people_see_only_their_tabs_and_projects(world, with_key, key, all
     for number, tab in enumerate(tabs):
         page = await person.open(tab)
         is_allowed = number < allowed
-        assert (f"/ui/{tab}" in links, page.status) == (is_allowed, 200 if is_allowed else 403)
+        assert (f"/ui/{tab}" in links) == is_allowed
+        assert page.status == (200 if is_allowed else 403)
         assert "project" not in key or "hidden" not in page.text
 
 
@@ -209,7 +213,8 @@ async def test_a_crontab_is_shown_before_its_jobs_are_created(world, admin):
     assert (await data(world, "/jobs"))[-1]["action"]["argv"][-1] == "/bin/poll"
     await admin.open("jobs/crontab")
     page = await admin.press("Show the jobs", text=later, timezone="Europe/Berlin")
-    assert (page.text.count("exists already"), "0 new jobs" in page.text) == (2, True)
+    assert page.text.count("exists already") == 2
+    assert "0 new jobs" in page.text
     assert "changes schedule" in (await admin.press("Show the jobs", text=CRONTAB)).text
     assert "Changed 1 job." in (await admin.press("Change 1 job without 1 line")).text
 
@@ -235,14 +240,17 @@ async def test_an_agent_is_added_shown_as_offline_and_removed(world, admin):
     await admin.open("nodes")
     await admin.click("Add an agent")
     page = await admin.press("Add", name="web1", labels="role=web nonsense")
-    assert (page.status, page.invalid) == (422, ["labels"])
+    assert page.status == 422
+    assert page.invalid == ["labels"]
     page = await admin.press("Add", labels="role=web, zone=a")
     token = Token.parse(re.search(r"EVERBELL_JOIN=(\S+) everbell agent start", page.text)[1])
     assert "Not joined yet" in (await admin.open("nodes")).text
     await agents.join(world.services, token.key, token.secret, "s" * 40, "")
     await world.store.heartbeat(replace(node("a1"), name="web1", roles=AGENT_ROLES))
     page = await admin.open("nodes")
-    assert ("1 offline" in page.text, "role=web zone=a" in page.text) == (True, True)
+    assert "1 offline" in page.text
+    assert "role=web zone=a" in page.text
     await admin.open("nodes/remove-agent?agent=web1")
     assert "Agent web1 removed" in (await admin.press("Remove")).text
-    assert await data(world, "/agents") == await data(world, "/nodes") == []
+    assert await data(world, "/agents") == []
+    assert await data(world, "/nodes") == []

@@ -84,7 +84,8 @@ async def test_a_job_is_created_held_and_released(world, admin):
     await admin.click("New job")
     page = await admin.press("Create job", name="dump", argv="pg_dump | gzip", day=["mon", "fri"])
     job = await stored(world)
-    assert (job["schedule"], job["action"]["argv"][:2]) == ("0 4 * * mon,fri", ["/bin/sh", "-c"])
+    assert job["schedule"] == "0 4 * * mon,fri"
+    assert job["action"]["argv"][:2] == ["/bin/sh", "-c"]
     assert "Created dump" in page.text
     await admin.click("Hold…")
     assert "On hold by local: moving" in (await admin.press("Hold", reason="moving")).text
@@ -128,7 +129,8 @@ async def test_a_form_with_an_error_marks_the_field_and_keeps_the_rest(world, ad
     await admin.open("jobs/new")
     given = {"name": "new", "argv": "true", "description": '"<b>', **typed}
     page = await admin.press("Create job", **given)
-    assert (page.status, page.invalid) == (422, [field])
+    assert page.status == 422
+    assert page.invalid == [field]
     kept = dict(next(it for it in page.forms if "Create job" in it["buttons"])["fields"])
     assert {name: kept[name] for name in given} == given
 
@@ -167,14 +169,16 @@ async def test_the_form_sets_umask_background_and_body(world, admin, typed, expe
     await admin.open("jobs/1/edit")
     await admin.press("Save", name="b")
     job = await stored(world)
-    assert (job["name"], {name: job["action"][name] for name in expected}) == ("b", expected)
+    assert job["name"] == "b"
+    assert {name: job["action"][name] for name in expected} == expected
 
 
 async def test_a_secret_never_becomes_shell_code(world, admin):
     await world.local.request("PUT", "/secrets/PASS", {"value": "a&b"})
     await admin.open("jobs/new")
     page = await admin.press("Create job", name="a", argv="echo ${secret.PASS} | wc")
-    assert (page.invalid, "under Variables" in page.text) == (["argv"], True)
+    assert page.invalid == ["argv"]
+    assert "under Variables" in page.text
     await admin.press("Create job", argv="login --password=${secret.PASS}")
     assert (await stored(world))["action"]["argv"] == ["login", "--password=${secret.PASS}"]
 
@@ -297,7 +301,8 @@ async def test_runs_are_filtered_and_paged(world, admin):
 async def test_an_unknown_job_gets_similar_names(world, admin):
     await world.job()
     page = await admin.open("jobs/nihgtly")
-    assert (page.status, page.links["nightly"]) == (404, "/ui/jobs/1")
+    assert page.status == 404
+    assert page.links["nightly"] == "/ui/jobs/1"
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,8 @@ async def test_a_reader_changes_nothing(world, admin, with_key):
     for path in ("delete", "tag", "release"):
         await person.open(f"selected/{path}?job=1")
         assert "lacks the scope" in (await person.post(tags="a", missed="skip")).text
-    assert (await tags(world), len(await world.store.list_holds())) == ({"nightly": []}, 1)
+    assert await tags(world) == {"nightly": []}
+    assert len(await world.store.list_holds()) == 1
 
 
 async def test_releasing_asks_about_passed_runs_and_leaves_other_holds(world, admin):

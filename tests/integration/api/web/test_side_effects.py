@@ -148,7 +148,8 @@ async def test_an_edit_warns_of_its_side_effects_and_its_repetition_has_none(
         world.clock.us += 60_000_000
         await send(world, site, way, job_id, body, field)
         again = await world.store.get_job(job_id)
-        assert (again.definition, again.next_slot_us) == (job.definition, job.next_slot_us), field
+        assert again.definition == job.definition, field
+        assert again.next_slot_us == job.next_slot_us, field
         await world.store.delete_job(job_id)
 
 
@@ -183,7 +184,8 @@ async def test_a_one_time_job_keeps_its_occurrence(world, schedule, way, stays, 
     await world.local.patch("/jobs/j", {"exclude": []})
     world.clock.us = noon_us
     late = await world.local.patch("/jobs/j", holiday)
-    assert (late.data["next_run"], "stays on" in late.json()["notes"][0]) == (stays, True)
+    assert late.data["next_run"] == stays
+    assert "stays on" in late.json()["notes"][0]
     await world.local.post("/jobs/j/disable")
     assert (await world.local.post("/jobs/j/enable")).data["next_run"] == stays
     await decide_next_slot(world, job["id"])

@@ -43,7 +43,8 @@ def test_a_refusal_changes_nothing(tmp_path, files, words, said):
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     done = everbell(tmp_path, ENV, *words)
-    assert (done.returncode, said in done.stderr) == (2, True), done.stderr
+    assert done.returncode == 2, done.stderr
+    assert said in done.stderr, done.stderr
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == files
 
 

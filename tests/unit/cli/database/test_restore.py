@@ -35,7 +35,8 @@ def test_only_a_person_ends_the_hold_whatever_hold_the_backup_has(cli, monkeypat
     [(since_us, until_us, pauses_retries, reason)] = sql(
         "SELECT created_us, until_us, pause_retries, reason FROM holds"
     )
-    assert (until_us, pauses_retries) == (None, 1)
+    assert until_us is None
+    assert pauses_retries == 1
     if until == "1m":
         assert sql("SELECT from_us, until_us, choice FROM releases") == [
             (began_us, ends_us, "once")

@@ -142,5 +142,6 @@ def test_a_job_that_cron_would_run_differently_is_omitted(argv, more, why):
 
 def test_a_command_stays_on_its_line():
     text, commands = exported(["/bin/sh", "-c", "\necho x\n"])
-    assert (commands, text.splitlines()[-1]) == (["echo x"], "0 3 1 1 * echo x")
+    assert commands == ["echo x"]
+    assert text.splitlines()[-1] == "0 3 1 1 * echo x"
     assert exported(["a=b", "c"])[1] == ["'a=b' c"]

@@ -70,8 +70,10 @@ def test_a_crontab_is_imported_once(bare_cli, here):
     stored = jobs(bare_cli)
     assert set(stored) == {"every-night", "mail-s-report-ops"}
     backup = stored["every-night"]
-    assert (backup["schedule"], backup["timezone"]) == ("30 2 * * *", "Europe/Stockholm")
-    assert (backup["description"], backup["owner"]) == ("Every night", owner("", here / "mine"))
+    assert backup["schedule"] == "30 2 * * *"
+    assert backup["timezone"] == "Europe/Stockholm"
+    assert backup["description"] == "Every night"
+    assert backup["owner"] == owner("", here / "mine")
     assert backup["action"]["argv"] == ["/bin/sh", "-c", "backup --all > /dev/null"]
     assert (
         backup["action"]["env"].items() >= {"MAILTO": "ops@example.com", "SHELL": "/bin/sh"}.items()
@@ -288,11 +290,13 @@ def test_a_line_for_the_boot_becomes_a_tag(bare_cli, here):
     assert bare_cli("job", "edit", "warm-up", "--tag", "@reboot", "--tag", "cache") == 0
     assert bare_cli("import", "crontab", "boot") == 0
     job = jobs(bare_cli)["warm-up"]
-    assert (job["schedule"], job["tags"]) == (None, ["@reboot", "cache"])
+    assert job["schedule"] is None
+    assert job["tags"] == ["@reboot", "cache"]
     (here / "boot").write_text("@daily warm-up\n")
     assert bare_cli("import", "crontab", "boot") == 0
     job = jobs(bare_cli)["warm-up"]
-    assert (job["schedule"], job["tags"]) == ("@daily", ["cache"])
+    assert job["schedule"] == "@daily"
+    assert job["tags"] == ["cache"]
 
 
 def test_a_missing_file_is_reported(bare_cli, here):

@@ -77,7 +77,8 @@ def test_text_fields_stay_as_typed(read):
         "timeout": 30,
         "action": {"kind": "command", "argv": words, "umask": "022", "env": {"ON": "1"}},
     }
-    assert (file.body, file.warnings) == ({"owner": "007", "jobs": [job]}, [])
+    assert file.body == {"owner": "007", "jobs": [job]}
+    assert file.warnings == []
 
 
 def test_data_keeps_the_meaning_of_yaml_with_a_warning(read):

@@ -440,11 +440,13 @@ def test_a_real_command_is_started(cli, monkeypatch):
     broken = "import os; os.pipe = lambda p=[os.pipe]: p.pop()(); "  # works only once
     monkeypatch.setattr(connection, "PROGRAM", broken + connection.PROGRAM)
     [found] = [it for it in findings(cli, 1) if it[1] == "launcher"]
-    assert (found[0], "IndexError: pop from empty list" in found[2]) == ("bad", True)
+    assert found[0] == "bad"
+    assert "IndexError: pop from empty list" in found[2]
 
 
 def test_a_node_that_a_full_disk_has_silenced_is_not_called_crashed(cli, monkeypatch):
-    assert cli("job", "create", "tick", "--", "true") == cli("job", "run", "tick") == 0
+    assert cli("job", "create", "tick", "--", "true") == 0
+    assert cli("job", "run", "tick") == 0
     with Interfaces(cli, ()) as interfaces:
         interfaces.run(
             interfaces.services.store.heartbeat(

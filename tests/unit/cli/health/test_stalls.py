@@ -45,7 +45,8 @@ def test_a_retry_keeps_the_slot_and_fills_it(cli):
         sql("UPDATE runs SET state = ? WHERE state = 'queued'", state)
         assert cli("run", "retry", last["id"], "--json") == 0
         last = data(cli)
-        assert (last["slot"], last["trigger"]) == (first["slot"], "retry")
+        assert last["slot"] == first["slot"]
+        assert last["trigger"] == "retry"
         assert cli("run", "list", "--json") == 0
         assert data(cli)[0]["id"] == last["id"]
     sql("UPDATE runs SET state = 'succeeded' WHERE state = 'queued'")

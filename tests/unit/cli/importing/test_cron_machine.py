@@ -93,7 +93,8 @@ def test_what_a_job_will_lack_is_a_warning(cli, machine, line, words, warning):
 )
 def test_a_comment_about_something_else_gives_no_name(comments):
     [entry] = parse_crontab(f"{comments}0 2 * * * backup\n", Source(name="c")).entries
-    assert (entry.name, entry.description) == ("backup", "")
+    assert entry.name == "backup"
+    assert entry.description == ""
 
 
 def test_a_line_with_a_stray_character_is_not_blamed_on_seconds():
@@ -157,4 +158,5 @@ def test_an_export_keeps_users_and_variables_apart(cli):
     )
     assert cli("export", "--crontab", "--user", "daemon") == 0
     assert cli.out.endswith("\nPATH=/opt\nTOKEN=a\n@daily first\n")
-    assert (cli("export", "--crontab", "--user", "nobody"), cli.out) == (2, "")
+    assert cli("export", "--crontab", "--user", "nobody") == 2
+    assert cli.out == ""

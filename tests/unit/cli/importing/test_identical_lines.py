@@ -115,7 +115,8 @@ def test_each_command_runs_once_with_its_variables(machine, seed):
         if rng.random() < 0.5:
             file.write_text(f"EDIT{round_number}=1\n{file.read_text()}")
     machine(*UNINSTALL)
-    assert (in_cron(file.read_text()), in_everbell(machine)) == (expected, Counter())
+    assert in_cron(file.read_text()) == expected
+    assert in_everbell(machine) == Counter()
 
 
 def test_a_line_that_stays_is_left_active(machine):
@@ -153,10 +154,13 @@ def test_an_unclear_line_is_reported_and_never_guessed(machine):
     disable(machine, "old")
     edited = f"DB=x\n{OFF}{PURGE}"
     file.write_text(edited)
-    assert (machine.cli(*CHECK), "it is unclear" in machine.cli.err) == (1, True)
+    assert machine.cli(*CHECK) == 1
+    assert "it is unclear" in machine.cli.err
     assert "can't be told from" in machine(*MOVE)
-    assert (machine.cli(*UNINSTALL), "nothing was changed" in machine.cli.err) == (6, True)
-    assert (file.read_text(), in_everbell(machine).total()) == (edited, 1)
+    assert machine.cli(*UNINSTALL) == 6
+    assert "nothing was changed" in machine.cli.err
+    assert file.read_text() == edited
+    assert in_everbell(machine).total() == 1
     file.write_text(f"DB=x\n{PURGE}")
     machine(*UNINSTALL)
 
@@ -191,7 +195,8 @@ def test_a_move_by_1_4_is_undone(machine):
     name = next(name for name, job in machine.jobs().items() if work_of(job)[1] == "old")
     machine("job", "disable", name)
     # That release has also switched off the last line, which has no job.
-    assert (machine.cli(*UNINSTALL), "echo-report" in machine.cli.err) == (6, True)
+    assert machine.cli(*UNINSTALL) == 6
+    assert "echo-report" in machine.cli.err
     file.write_text(file.read_text().replace(MARK + REPORT, REPORT))
     machine(*UNINSTALL)
     assert file.read_text() == f"DB=old\n{OFF}DB=new\n{PURGE}{REPORT}RANDOM_DELAY=10\n{REPORT}"

@@ -29,8 +29,10 @@ def imported(cli, text, *more):
 def test_a_line_gets_the_settings_of_cron(cli):
     jobs, _ = imported(cli, "# Nightly dump, für alle\n0 1 * * * dump &\n".encode("latin-1"))
     job, me = jobs["nightly-dump"], pwd.getpwuid(os.getuid())
-    assert (job["delivery"], job["description"]) == ("at_most_once", "Nightly dump, für alle")
-    assert (job["action"]["umask"], job["action"]["keep_background"]) == ("022", True)
+    assert job["delivery"] == "at_most_once"
+    assert job["description"] == "Nightly dump, für alle"
+    assert job["action"]["umask"] == "022"
+    assert job["action"]["keep_background"] is True
     assert job["action"]["env"] == {
         "SHELL": "/bin/sh",
         "PATH": "/usr/bin:/bin",
@@ -46,7 +48,9 @@ def test_an_edited_command_keeps_its_job_and_what_was_added(cli):
     assert cli("job", "edit", "1", *added) == 0, cli.err
     jobs, printed = imported(cli, "0 1 * * * echo backup --keep 14\n")
     (job,) = jobs.values()
-    assert (job["name"], job["timeout"], job["retry"]["max"]) == ("db", 3600, 2)
+    assert job["name"] == "db"
+    assert job["timeout"] == 3600
+    assert job["retry"]["max"] == 2
     assert job["delivery"] == "at_least_once"
     assert "db: action.argv: " in printed
     assert job["action"]["argv"][2] == "echo backup --keep 14"
@@ -70,7 +74,8 @@ def test_a_command_that_another_job_runs_gets_a_warning(cli):
 def test_encodings_and_line_endings(encoding, end):
     text = decoded(f"# Café{end}0 1 * * * tool{end}".encode(encoding))
     (entry,) = parse_crontab(text, Source(name="c")).entries
-    assert (entry.description, entry.command) == ("Café", "tool")
+    assert entry.description == "Café"
+    assert entry.command == "tool"
 
 
 @pytest.mark.parametrize(("days", "is_noted"), [("6L", True), ("2-6", True), ("FRIL", False)])
@@ -97,7 +102,8 @@ def test_mailto_becomes_an_alert_that_follows_the_file(cli):
     assert jobs["two"]["tags"] == []
     assert cli("job", "get", tag, "--json") == 0
     action = json.loads(cli.out)["data"]["action"]
-    assert (action["to"], action["tags"]) == (["a@example.com", "root@localhost"], [tag])
+    assert action["to"] == ["a@example.com", "root@localhost"]
+    assert action["tags"] == [tag]
     assert "output" in action["on"]
     assert imported(cli, "@daily one\n@daily two\n")[0]["one"]["tags"] == []
 
@@ -123,12 +129,14 @@ def test_watch_leaves_the_command_its_input_and_exit_code(cli):
     assert printed.startswith("A=1\n# Report\n0 1 * * * /")
     assert cli("job", "list", "--json") == 0
     (job,) = json.loads(cli.out)["data"]
-    assert (job["action"]["kind"], job["schedule"]) == ("external", "0 1 * * *")
+    assert job["action"]["kind"] == "external"
+    assert job["schedule"] == "0 1 * * *"
     (entry,) = parse_crontab(printed, Source(name="c")).entries
     before, _, command = entry.command.partition(" -- ")
     assert before.endswith(f" ping {job['ping_url']}")
     done = subprocess.run(["sh", "-c", command], input=entry.stdin, capture_output=True, text=True)
-    assert (done.returncode, done.stdout) == (3, "in\n5%\n")
+    assert done.returncode == 3
+    assert done.stdout == "in\n5%\n"
     Path("tab").write_text(printed)
     assert cli("import", "crontab", "tab", "--watch") == 2
     assert "every line reports to Everbell already" in cli.err
@@ -164,7 +172,8 @@ def test_the_encoding_of_a_command_is_not_guessed():
 )
 def test_dialects(dialect, when, schedule):
     (entry,) = parse_crontab(f"{when} date +%F\n", Source(name="c", dialect=dialect)).entries
-    assert (entry.schedule, entry.command) == (schedule, "date +%F")
+    assert entry.schedule == schedule
+    assert entry.command == "date +%F"
 
 
 @pytest.mark.parametrize(

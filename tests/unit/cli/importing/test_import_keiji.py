@@ -67,7 +67,8 @@ def test_tasks_become_jobs_with_the_same_ids(bare_cli, home, jobs):
         "off": ("@every 30s", False),
     }
     pull = found["pull"]
-    assert (pull["uuid"], pull["timezone"]) == (UUID.format(0), "Europe/Berlin")
+    assert pull["uuid"] == UUID.format(0)
+    assert pull["timezone"] == "Europe/Berlin"
     assert pull["action"]["argv"] == [f"{home}/.keiji/exec/tasks/pull.bin", "--run"]
     assert pull["description"] == "fetches"
 

@@ -41,7 +41,8 @@ def test_one_plan_has_every_source_and_changes_nothing_outside(machine):
     assert sorted(users) == ["daemon", "daemon", "root", "root", "root"]
     for text in ("crontab -e -u daemon", "remove line 3", "disable --now backup.timer"):
         assert text in said
-    assert (machine.files(), record.directory().exists()) == (before, False)
+    assert machine.files() == before
+    assert not record.directory().exists()
     jobs = machine.jobs()
     for name in (f"{SPOOL}/root", f"{SPOOL}/daemon", "etc/cron.d/shop"):
         assert "0 added, 0 changed" in machine("import", "crontab", str(machine.root / name))
@@ -72,7 +73,8 @@ def test_it_finds_the_jobs_of_a_single_import(machine, words):
         "import", "systemd", *words.split()[1:] * ("old" in words)
     )
     jobs = machine.jobs().values()
-    assert (len(jobs), first <= {it["id"] for it in jobs}) == (5, True)
+    assert len(jobs) == 5
+    assert first <= {it["id"] for it in jobs}
 
 
 def test_what_cron_ignores_or_packages_installed_stays(running):
@@ -94,7 +96,8 @@ def test_what_cron_ignores_or_packages_installed_stays(running):
     said = running(*MOVE, "--exclude", "mine")
     assert "would give daemon a secret" in said
     assert "php, rotate.timer (installed by packages" in said
-    assert (running.jobs(), running.files()) == ({}, before)
+    assert running.jobs() == {}
+    assert running.files() == before
     assert running.cli(*MOVE, "--include", "pph") == 2
     for _ in range(2):
         running(*MOVE, "--include", "php", "--include", "rotate", "--exclude", "mine")
@@ -114,7 +117,8 @@ def test_a_move_needs_a_node(machine):
     before = machine.files()
     assert machine.cli(*MOVE) == 6
     assert "no node or agent is running" in machine.cli.err
-    assert (machine.jobs(), machine.files()) == ({}, before)
+    assert machine.jobs() == {}
+    assert machine.files() == before
 
 
 def test_other_lines_stay_and_later_imports_keep_the_moved_jobs(running):
@@ -123,7 +127,8 @@ def test_other_lines_stay_and_later_imports_keep_the_moved_jobs(running):
     assert running.cli(*MOVE) == 2
     running(*MOVE, "--skip-bad")
     assert file.read_bytes() == text.replace("0 1 *", f"{MARK}0 1 *").encode("latin-1")
-    assert (file.stat().st_uid, file.stat().st_mode) == (pwd.getpwnam("daemon").pw_uid, 0o100600)
+    assert file.stat().st_uid == pwd.getpwnam("daemon").pw_uid
+    assert file.stat().st_mode == 0o100600
     [copy] = record.directory().glob(f"copies/*/{SPOOL}/daemon")
     assert copy.read_bytes() == text.encode("latin-1")
     assert record.directory().stat().st_mode & 0o077 == 0
@@ -135,7 +140,8 @@ def test_other_lines_stay_and_later_imports_keep_the_moved_jobs(running):
     assert "0 removed" in running("import", "crontab", str(file), "--prune", "--yes")
     running(*MOVE)
     assert "0 removed" in running("import", "crontab", str(file), "--prune", "--yes")
-    assert (running.jobs()["dump"], len(running.jobs())) == (moved, 2)
+    assert running.jobs()["dump"] == moved
+    assert len(running.jobs()) == 2
 
     file.write_bytes(file.read_bytes().replace(MARK.encode(), b""))
     running.cli("doctor")
@@ -143,7 +149,8 @@ def test_other_lines_stay_and_later_imports_keep_the_moved_jobs(running):
     running(*MOVE)
     running.cli("doctor")
     assert "jobs that name a user run as that user: daemon" in running.cli.out
-    assert ("may run twice" in running.cli.out, len(running.jobs())) == (False, 2)
+    assert "may run twice" not in running.cli.out
+    assert len(running.jobs()) == 2
 
 
 def test_a_move_that_is_killed_at_any_step_is_reported_and_finished(running, monkeypatch):
@@ -183,7 +190,8 @@ def test_a_move_that_is_killed_at_any_step_is_reported_and_finished(running, mon
         assert is_open or len(enabled) == 2 * step
         assert ("was interrupted" in running(*MOVE)) == is_open
         assert [it["enabled"] for it in running.jobs().values()] == [True] * 2 * step
-        assert (file.read_text(), link.exists()) == (f"{MARK}@daily root true\n", False)
+        assert file.read_text() == f"{MARK}@daily root true\n"
+        assert not link.exists()
         assert [it.is_done for it in record.load()] == [True] * 2 * step
     assert step > 10
 
@@ -193,10 +201,8 @@ def test_a_crontab_that_is_edited_during_the_move_stays_in_cron(running, monkeyp
     with monkeypatch.context() as patch:
         patch.setattr(originals, "wait_for_quiet", lambda: file.write_text("@weekly root true\n"))
         assert running.cli(*MOVE) == 1
-    assert (file.read_text(), running.jobs()["shop-true"]["enabled"]) == (
-        "@weekly root true\n",
-        False,
-    )
+    assert file.read_text() == "@weekly root true\n"
+    assert running.jobs()["shop-true"]["enabled"] is False
     running(*MOVE)
     assert [(it["schedule"], it["enabled"]) for it in running.jobs().values()] == [
         ("@weekly", True)
@@ -249,7 +255,8 @@ def test_a_moved_line_that_is_deployed_again_at_another_time_changes_its_job(run
     assert "may run twice" not in running.cli.out
     running(*MOVE)
     schedules = {name: it["schedule"] for name, it in running.jobs().items() if it["enabled"]}
-    assert (schedules.pop("queue-worker"), [*schedules.values()]) == ("*/5 * * * *", ["@daily"])
+    assert schedules.pop("queue-worker") == "*/5 * * * *"
+    assert [*schedules.values()] == ["@daily"]
 
 
 def test_the_lines_of_an_expired_account_stay_and_limits_are_named(running):
@@ -284,7 +291,8 @@ def test_the_installed_cron_decides_which_files_run(machine, is_cronie, runs):
 def test_a_timer_whose_condition_cannot_be_tested_stays(running):
     link = running.timer("sync", "OnCalendar=daily\n[Unit]\nConditionEnvironment=A")
     assert "stays: sync.timer (can't test ConditionEnvironment=A" in running(*MOVE)
-    assert (running.jobs(), link.exists()) == ({}, True)
+    assert running.jobs() == {}
+    assert link.exists()
 
 
 def test_a_user_without_lines_does_not_stop_the_import_of_the_spool(machine):

@@ -56,7 +56,8 @@ def test_projects_jobs_and_api_keys_are_imported(bare_cli, directory):
     assert bare_cli("init", ".") == 0
     assert bare_cli("import", "scheduler0", directory, "--dry-run") == 0
     assert "plan: 3 added" in bare_cli.out
-    assert (listed(bare_cli, "job"), len(listed(bare_cli, "project"))) == ([], 1)
+    assert listed(bare_cli, "job") == []
+    assert len(listed(bare_cli, "project")) == 1
 
     assert bare_cli("import", "scheduler0", directory, "--tz", "Asia/Tokyo") == 0
     assert "3 added" in bare_cli.out
@@ -75,10 +76,13 @@ def test_projects_jobs_and_api_keys_are_imported(bare_cli, directory):
         "scheduler0-4": ("mail", "0 30 2 * * MON", "Asia/Tokyo"),
     }
     first = jobs["scheduler0-1"]
-    assert (first["data"], first["callback_url"]) == ('{"a": 1}', URL)
-    assert (first["action"]["batch"], first["action"]["format"]) == (True, "scheduler0")
+    assert first["data"] == '{"a": 1}'
+    assert first["callback_url"] == URL
+    assert first["action"]["batch"] is True
+    assert first["action"]["format"] == "scheduler0"
     *_, credential = listed(bare_cli, "credential")
-    assert (credential["api_key"], credential["scopes"]) == (KEY, ["read", "run", "write"])
+    assert credential["api_key"] == KEY
+    assert credential["scopes"] == ["read", "run", "write"]
 
 
 def test_a_second_import_changes_nothing_even_after_a_job_was_renamed(bare_cli, directory):

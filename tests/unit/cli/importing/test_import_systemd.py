@@ -45,10 +45,15 @@ def test_a_timer_becomes_a_job_and_the_rest_is_listed(cli):
     )
     jobs, said = imported(cli)
     job, action = jobs["dump"], jobs["dump"]["action"]
-    assert (job["schedule"], job["timezone"]) == ("0 2 * * mon-fri", "Europe/Berlin")
-    assert (job["jitter"], job["timeout"], job["misfire"]["window"]) == (600, 3600, 300)
+    assert job["schedule"] == "0 2 * * mon-fri"
+    assert job["timezone"] == "Europe/Berlin"
+    assert job["jitter"] == 600
+    assert job["timeout"] == 3600
+    assert job["misfire"]["window"] == 300
     assert action["argv"] == ["/bin/dump", "shop one", "dump"]
-    assert (action["cwd"], action["umask"], action["env"]["DB"]) == ("/srv", "0077", "shop one")
+    assert action["cwd"] == "/srv"
+    assert action["umask"] == "0077"
+    assert action["env"]["DB"] == "shop one"
     assert job["check"]["argv"][4:] == ["ConditionACPower=true"]
     for text in (
         "WakeSystem=yes",
@@ -82,7 +87,8 @@ def test_several_steps_run_in_order_until_one_fails(cli):
     )
     script = imported(cli)[0]["dump"]["action"]["text"]
     done = subprocess.run(["/bin/sh", "-c", script], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout) == (1, "$HOME\n$(id) `id`\n")
+    assert done.returncode == 1
+    assert done.stdout == "$HOME\n$(id) `id`\n"
 
 
 def test_files_of_variables_are_read_as_systemd_reads_them():
@@ -103,7 +109,8 @@ def test_files_of_variables_are_read_as_systemd_reads_them():
 def test_each_kind_of_time_is_carried_over(cli, timer, schedules, tags):
     units(timer)
     jobs, _ = imported(cli)
-    assert ([it["schedule"] for it in jobs.values()], jobs["dump"]["tags"]) == (schedules, tags)
+    assert [it["schedule"] for it in jobs.values()] == schedules
+    assert jobs["dump"]["tags"] == tags
 
 
 def test_installed_timers_have_drop_ins_instances_and_a_state(cli, monkeypatch):
@@ -140,7 +147,9 @@ def test_importing_again_follows_the_timer_and_keeps_additions(cli):
     units("OnCalendar=daily\nPersistent=true")
     jobs, _ = imported(cli)
     job = jobs["dump"]
-    assert (job["exclude"], job["tags"], job["misfire"]["window"]) == (["--12-25"], ["db"], 604_800)
+    assert job["exclude"] == ["--12-25"]
+    assert job["tags"] == ["db"]
+    assert job["misfire"]["window"] == 604_800
     assert imported(cli)[0] == jobs
 
 
@@ -210,7 +219,8 @@ def test_good_exit_codes_are_carried_over_and_other_rules_stay(cli):
     assert cli("job", "edit", "dump", "--fail-on-text", "ERROR") == 0
     units(service=f"{TRUE}\nSuccessExitStatus=NOTRUNNING")
     expect = imported(cli)[0]["dump"]["expect"]
-    assert (expect["codes"], expect["no_text"]) == ([0, 7], ["ERROR"])
+    assert expect["codes"] == [0, 7]
+    assert expect["no_text"] == ["ERROR"]
 
 
 @pytest.mark.parametrize(
@@ -273,7 +283,8 @@ def test_conditions_decide_as_in_systemd(cli, setting, check, code, output):
     units(service=f"ExecStart=/bin/echo ran\n[{section}]\n{setting}")
     job = imported(cli)[0]["dump"]
     assert (job["check"] and run(job["check"]).returncode) == check
-    assert (run(job["action"]).returncode, run(job["action"]).stdout) == (code, output)
+    assert run(job["action"]).returncode == code
+    assert run(job["action"]).stdout == output
     units()
     assert imported(cli)[0]["dump"]["check"] is None
 
@@ -290,7 +301,8 @@ def test_the_check_names_the_conditions_that_are_not_met(cli, paths, unmet):
     units(service="\nConditionPathExists=".join([f"{TRUE}\n[Unit]", *paths.split()]))
     argv = imported(cli)[0]["dump"]["check"]["argv"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (1, f"ConditionPathExists={unmet} not met\n")
+    assert done.returncode == 1
+    assert done.stderr == f"ConditionPathExists={unmet} not met\n"
     assert cli("job", "get", "dump") == 0
     assert f"systemd's {', '.join(argv[4:])}\n" in cli.out
 
@@ -299,7 +311,8 @@ def test_a_timer_of_an_unknown_user_can_be_skipped(cli):
     units(service=f"{TRUE}\nUser=no-such-user")
     units(name="good")
     assert cli("import", "systemd", "units", "--skip-bad") == 0
-    assert ("no user 'no-such-user'" in cli.err, "1 added" in cli.out) == (True, True)
+    assert "no user 'no-such-user'" in cli.err
+    assert "1 added" in cli.out
 
 
 @pytest.fixture
@@ -337,9 +350,11 @@ def test_a_users_timer_runs_as_that_user_with_their_environment(cli, home, monke
     (directory.parents[1] / "environment.d/a.conf").write_text("TOOLS=${NONE:-/opt}/$USER\n")
     jobs = jobs_of(cli, directory / below)
     action, name, runtime = jobs["dump"]["action"], account.pw_name, f"/run/user/{account.pw_uid}"
-    assert (action["user"], action["cwd"]) == (name, account.pw_dir)
+    assert action["user"] == name
+    assert action["cwd"] == account.pw_dir
     words = [name, account.pw_dir, f"{account.pw_dir}/.cache", runtime, f"/opt/{name}"]
-    assert (action["argv"][1:], action["env"]["XDG_RUNTIME_DIR"]) == (words, runtime)
+    assert action["argv"][1:] == words
+    assert action["env"]["XDG_RUNTIME_DIR"] == runtime
     assert [name for name, job in jobs.items() if job["enabled"]] == ["dump"]
 
 
@@ -384,7 +399,8 @@ def test_a_path_that_the_sandbox_hides_is_reported(cli, monkeypatch):
 def test_a_condition_in_the_wrong_section_is_ignored_as_in_systemd(cli):
     units(service=f"{TRUE}\nConditionPathExists=/none\nAssertPathExists=/none")
     jobs, said = imported(cli)
-    assert (jobs["dump"]["check"], jobs["dump"]["action"].get("argv")) == (None, ["/bin/true"])
+    assert jobs["dump"]["check"] is None
+    assert jobs["dump"]["action"].get("argv") == ["/bin/true"]
     assert "[Service] ConditionPathExists=/none" in said
 
 

@@ -122,7 +122,8 @@ class Life:
         self.monkeypatch.setattr(service_uninstall_plan, "_stop_steps", lambda *_, **__: [stop])
         self.monkeypatch.setattr(service_uninstall_plan, "_remove_steps", lambda *_, **__: [])
         self.said = self.machine("service", "uninstall", "--yes")
-        assert (self.outside(), self.inside()) == (expected, Counter())
+        assert self.outside() == expected
+        assert self.inside() == Counter()
         assert at_the_stop == [expected], "no slot is lost while the node waits for its runs"
 
 

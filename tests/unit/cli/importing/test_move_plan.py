@@ -87,7 +87,8 @@ def test_a_move_that_would_stop_the_remaining_lines_changes_nothing(machine):
     assert "32,768 bytes" in machine(*PLAN)
     assert machine.cli(*MOVE) != 0
     assert "32,768 bytes" in machine.cli.err
-    assert (machine.files(), machine.jobs()) == (before, {})
+    assert machine.files() == before
+    assert machine.jobs() == {}
     file.write_text(STAYING + nearly_full_crontab())
     assert "`crontab -e` will refuse" in machine(*MOVE)
     assert MARK in file.read_text()

@@ -139,7 +139,8 @@ def test_doctor_offers_the_job_for_an_earlier_move(machine):
     assert list(machine.jobs()) == ["report"]
     machine(*MOVE)
     action = machine.jobs()[WATCHER]["action"]
-    assert (action["user"], (machine.root / DROP_IN).exists()) == ("root", True)
+    assert action["user"] == "root"
+    assert (machine.root / DROP_IN).exists()
     assert "needs attention" in machine(*action["argv"][1:])
     machine("job", "edit", WATCHER, "--name", "mine")
     machine.timer("report")
@@ -171,7 +172,9 @@ def test_managed_files_are_named_with_the_options_that_exclude_them(machine):
     machine.timer("report", "# This file is managed by Puppet\nOnCalendar=daily")
     options = " ".join(re.findall(r"or add (--exclude .*)", machine(*PLAN))).split()
     said = machine(*PLAN, *options)
-    assert ("plan: 1 added" in said, "f6:2" in said, "manages" in said) == (True, True, False)
+    assert "plan: 1 added" in said
+    assert "f6:2" in said
+    assert "manages" not in said
 
 
 def test_the_differences_from_cron_are_named_before_the_question(machine):
@@ -190,7 +193,8 @@ def test_the_differences_from_cron_are_named_before_the_question(machine):
         assert words in machine.cli.err
     assert "cron's behavior" not in machine(*MOVE, "--overlap", "allow", "--misfire", "skip")
     [job] = [job for name, job in machine.jobs().items() if name.startswith("echo")]
-    assert (job["overlap"], job["misfire"]["policy"]) == ("allow", "skip")
+    assert job["overlap"] == "allow"
+    assert job["misfire"]["policy"] == "skip"
 
 
 def test_originals_find_their_jobs_after_the_machine_was_renamed(machine, monkeypatch):
@@ -250,7 +254,8 @@ def test_stored_jobs_that_may_differ_are_named_and_not_changed(machine):
     assert sorted(re.findall(r"  (\S+) may differ", doctor(machine))) == ["slash", "week"]
     machine(*CHECK)
     machine("import", "machine", "--accept", "week")
-    assert ("week may differ" in doctor(machine), machine.jobs()) == (False, stored)
+    assert "week may differ" not in doctor(machine)
+    assert machine.jobs() == stored
 
 
 def test_cronie_runs_the_system_lines_of_root_with_an_expired_password(machine):

@@ -158,7 +158,8 @@ def test_the_api_returns_the_same_jobs_and_warnings(interfaces, imported, name, 
     assert sorted(warned) == sorted(said)
     again = previewed(interfaces, text, **fields)
     lines = [it["name"] for it in found["jobs"] if it["action"]["kind"] == "command"]
-    assert (again["jobs"], again["existing"]) == ([], lines)
+    assert again["jobs"] == []
+    assert again["existing"] == lines
 
 
 def test_the_api_leaves_out_only_lines_that_run_here_already(interfaces, imported):
@@ -187,7 +188,8 @@ def test_a_reader_learns_nothing_about_the_machine(interfaces, cron_root):
 def test_a_paste_gets_the_home_directory_and_zone_of_the_machine_but_no_account(interfaces):
     pasted(interfaces, "@daily date\n")
     job = stored(interfaces, "page")["date"]
-    assert (job["action"]["cwd"], job["action"]["user"]) == (ME.pw_dir, None)
+    assert job["action"]["cwd"] == ME.pw_dir
+    assert job["action"]["user"] is None
     assert job["timezone"] == "America/Lima"
 
 
@@ -240,8 +242,11 @@ def test_a_key_of_one_project_gets_no_account(interfaces, text, typed):
     assert "credential of one project can't" in shown(interfaces, text, **typed).text
     pasted(interfaces, "@daily id")
     job = stored(interfaces, "page")["id"]
-    assert (job["action"]["user"], job["action"]["cwd"], job["run_on"]) == (None, None, "")
-    assert (job["owner"], set(job["action"]["env"])) == ("crontab:::stdin", {"SHELL", "PATH"})
+    assert job["action"]["user"] is None
+    assert job["action"]["cwd"] is None
+    assert job["run_on"] == ""
+    assert job["owner"] == "crontab:::stdin"
+    assert set(job["action"]["env"]) == {"SHELL", "PATH"}
 
 
 def test_an_import_warns_about_programs_and_a_repeated_one_about_new_boot_lines(
@@ -249,7 +254,8 @@ def test_an_import_warns_about_programs_and_a_repeated_one_about_new_boot_lines(
 ):
     lines = "@daily cd /srv && if test -d a; then LANG=C dbdump 2>&1 | cat; fi\n"
     lines += "@daily . ~/.profile; report\n@reboot /bin/true\n"
-    assert (imported(lines), interfaces.cli.err.count("warning")) == (0, 1)
+    assert imported(lines) == 0
+    assert interfaces.cli.err.count("warning") == 1
     assert imported(f"{lines}@reboot /bin/false\n") == 0
     boot, program = re.findall(r"warning: (.*)", interfaces.cli.err)
     assert boot == "`false` is a new job for an @reboot line, so its command may start twice"

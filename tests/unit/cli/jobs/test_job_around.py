@@ -42,12 +42,15 @@ def test_an_edit_changes_and_clears_them(cli):
     edited = ("--check-url", "http://example.com/work", "--then", "c", "--limit", "net")
     assert cli("job", "edit", "a", *edited) == 0, cli.err
     changed = job(cli)
-    assert (changed["check"]["url"], changed["check"]["method"]) == (edited[1], "GET")
+    assert changed["check"]["url"] == edited[1]
+    assert changed["check"]["method"] == "GET"
     assert [one["job"] for one in changed["then"]] == ["c"]
     assert changed["limits"] == ["net"]
     assert cli("job", "edit", "a", "--no-check", "--no-then", "--no-limit") == 0
     changed = job(cli)
-    assert (changed["check"], changed["then"], changed["limits"]) == (None, [], [])
+    assert changed["check"] is None
+    assert changed["then"] == []
+    assert changed["limits"] == []
 
 
 def test_a_check_that_needs_a_shell_gets_a_warning(cli):
@@ -86,7 +89,9 @@ def test_limits_are_set_listed_and_forgotten(cli):
     assert create(cli, "--limit", "db") == 0
     assert cli("limit", "list", "--json") == 0
     [listed] = json.loads(cli.out)["data"]
-    assert (listed["name"], listed["most"], listed["jobs"]) == ("db", 1, 1)
+    assert listed["name"] == "db"
+    assert listed["most"] == 1
+    assert listed["jobs"] == 1
     assert cli("limit", "set", "db", "3") == 0, cli.err
     assert cli("limit", "get", "db", "--json") == 0
     assert json.loads(cli.out)["data"]["most"] == 3

@@ -26,11 +26,15 @@ def test_every_rule_reaches_the_job(cli):
     ]  # fmt: skip
     assert create(cli, *options) == 0, cli.err
     made = job(cli)
-    assert (made["schedule"], made["override"]) == ("30 2 * * *", "times 04:00,05:00")
+    assert made["schedule"] == "30 2 * * *"
+    assert made["override"] == "times 04:00,05:00"
     assert made["exclude"] == ["--12-25", "sat,sun 22:00-06:00"]
     assert made["dst"] == {"gap": "skip", "overlap": "both"}
-    assert (made["week_start"], made["jitter"], made["repeat"]) == ("sunday", 300, False)
-    assert made["start_at"] == made["anchor_at"] == "2400-01-01T00:00:00Z"
+    assert made["week_start"] == "sunday"
+    assert made["jitter"] == 300
+    assert made["repeat"] is False
+    assert made["start_at"] == "2400-01-01T00:00:00Z"
+    assert made["anchor_at"] == "2400-01-01T00:00:00Z"
     assert made["end_at"] == "2401-01-01T00:00:00Z"
 
 
@@ -43,7 +47,9 @@ def test_an_edit_changes_one_rule_and_clears_others(cli):
     assert changed["dst"] == {"gap": "skip", "overlap": "second"}
     assert cli("job", "edit", "a", "--no-override", "--no-exclude", "--repeat") == 0
     changed = job(cli)
-    assert (changed["override"], changed["exclude"], changed["repeat"]) == (None, [], True)
+    assert changed["override"] is None
+    assert changed["exclude"] == []
+    assert changed["repeat"] is True
     assert cli("job", "edit", "a", "--times", "02:00") == 0
     assert job(cli)["schedule"] == "times 02:00"
 

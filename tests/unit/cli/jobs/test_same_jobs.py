@@ -406,7 +406,8 @@ def test_errors_are_the_same(interfaces, name):
         assert plain(problem["message"].partition(" (at position")[0]) in plain(text)
         hint = problem["hint"].replace("--project api", f"--project {project}")
         assert plain(hint) in plain(text)
-    assert (page.status, len(page.invalid)) == (422, 1)
+    assert page.status == 422
+    assert len(page.invalid) == 1
     assert not any(map(interfaces.jobs, interfaces.projects))
 
 

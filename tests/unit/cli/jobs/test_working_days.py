@@ -77,12 +77,14 @@ def test_every_interface_warns_about_a_run_that_stays(cli):
         for name in ("command", "api", "form"):
             assert cli("job", "edit", name, "--exclude=--12-25") == 0
             assert warning not in cli.err
-        assert (cli("job", "restore", "command", "2"), warning in cli.err) == (0, True)
+        assert cli("job", "restore", "command", "2") == 0
+        assert warning in cli.err
         assert warning in interfaces.open(f"jobs/{get(cli, 'form')['id']}/undo?version=3").text
         assert warning in interfaces.press("Undo").text
         assert cli("job", "disable", "api") == 0
         assert cli("job", "edit", "api", f"--exclude={closed}") == 0
-        assert (cli("job", "enable", "api"), warning in cli.err) == (0, True)
+        assert cli("job", "enable", "api") == 0
+        assert warning in cli.err
         preview = {"schedule": "0 9 25 * *", "exclude": ["--12-25"], "on_day_off": "next"}
         first = interfaces.api("POST", "/schedules/preview", preview).data["next"][0]
         assert first["note"] == "moved from Fri 25 Dec, which is excluded"
@@ -98,7 +100,8 @@ def test_a_job_for_each_machine_warns_for_its_copies_which_keep_their_own_pins(c
         for _ in range(2):
             interfaces.run(machines.update_copies(interfaces.services))
         copy = get(cli, "pay@web1")
-        assert (copy["version"], copy["next_run"]) == (2, "2026-12-24T09:00:00Z")
+        assert copy["version"] == 2
+        assert copy["next_run"] == "2026-12-24T09:00:00Z"
 
 
 def test_the_start_of_every_two_weeks_is_a_date_in_the_zone_of_the_schedule(cli):

@@ -12,7 +12,8 @@ def test_the_schedule_is_copied_with_the_exclusions_of_both(cli):
     assert "warning" not in cli.err
     assert cli("job", "get", "b", "--json") == 0
     job = json.loads(cli.out)["data"]
-    assert (job["schedule"], job["timezone"]) == ("0 2 * * *", "Europe/Oslo")
+    assert job["schedule"] == "0 2 * * *"
+    assert job["timezone"] == "Europe/Oslo"
     assert job["exclude"] == ["--12-25", "sun"]
 
 

@@ -71,7 +71,8 @@ def test_jobs_from_a_crontab_keep_their_user(cli, monkeypatch):
         Path(name).write_text(f"0 1 * * * {name}\n")
         assert cli("import", "crontab", name, *words) == 0
         said = f"run as {me}, like the crontab; with --as-node, they run as nobody" in cli.err
-        assert (action(cli, name)["user"], said) == (user, user is not None)
+        assert action(cli, name)["user"] == user
+        assert said == (user is not None)
 
 
 @pytest.mark.requires("root")

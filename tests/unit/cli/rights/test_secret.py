@@ -197,7 +197,8 @@ def test_after_a_leak_nothing_of_the_old_file_works(cli, tmp_path, monkeypatch, 
     valid = [one["api_key"] for one in json.loads(cli.out)["data"] if not one["archived"]]
     assert valid == [new.cli.api_key]
     for kind in ("person", "agent"):
-        assert (cli(kind, "list", "--json"), json.loads(cli.out)["data"]) == (0, [])
+        assert cli(kind, "list", "--json") == 0
+        assert json.loads(cli.out)["data"] == []
     assert not (tmp_path / ".everbell.new").exists()
     min(tmp_path.glob(".everbell.old-*")).replace(tmp_path / ".everbell")
     assert load_secrets(tmp_path).key == old.key

@@ -61,14 +61,16 @@ def test_the_list_has_the_slots_that_simulate_finds(cli):
     [job] = data(cli, "simulate", "--down", "02:00-04:00", "--date", str(DAY))["jobs"]
     # It adds the slots before and after the outage.
     simulated = sum(job["counts"].values()) - 2
-    assert len(data(cli, "job", "next", *NIGHT)) == simulated == 4
+    assert len(data(cli, "job", "next", *NIGHT)) == 4
+    assert simulated == 4
 
 
 def test_a_skipped_slot_is_marked_and_a_wrong_period_is_refused(cli):
     create(cli, "once", "--at", f"{DAY} 03:00")
     data(cli, "job", "skip-next", "once", "--reason", "audit")
     [row] = data(cli, "job", "next", *NIGHT)
-    assert (row["state"], row["note"]) == ("skipped", "skipped by hand: audit")
+    assert row["state"] == "skipped"
+    assert row["note"] == "skipped by hand: audit"
     assert cli("job", "next", "--since", f"{DAY} 02:00", "--until", "tomorrow") != 0
     assert "before" in cli.err
     assert cli("job", "next", "--until", "2h ago") != 0

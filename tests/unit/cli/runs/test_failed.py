@@ -46,7 +46,8 @@ def test_tags_can_be_added_and_removed_without_losing_others(cli):
     assert cli("job", "create", "j", "--tag", "@reboot", "--tag", "old", "--", "true") == 0
     assert cli("job", "edit", "j", "--add-tag", "prod", "--remove-tag", "old", "--json") == 0
     answer = json.loads(cli.out)
-    assert (answer["data"]["tags"], answer.get("notes")) == (["@reboot", "prod"], None)
+    assert answer["data"]["tags"] == ["@reboot", "prod"]
+    assert answer.get("notes") is None
     assert cli("job", "edit", "j", "--tag", "a", "--add-tag", "b") == 2
     assert cli("job", "edit", "j", "--tag", "prod") == 0
     assert "no longer runs when its machine starts" in cli.err

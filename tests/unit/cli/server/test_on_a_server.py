@@ -48,8 +48,12 @@ def test_storing_jobs_without_a_node_says_so(cli):
 
 def test_the_only_hold_is_released_without_its_id(cli):
     release = ("hold", "release", "--missed", "skip")
-    assert cli("hold", "all") == cli("hold", "project", "default") == 0
-    assert (cli(*release), "there are 2 holds" in cli.err) == (2, True)
-    assert cli(*release, "1") == cli(*release) == 0
+    assert cli("hold", "all") == 0
+    assert cli("hold", "project", "default") == 0
+    assert cli(*release) == 2
+    assert "there are 2 holds" in cli.err
+    assert cli(*release, "1") == 0
+    assert cli(*release) == 0
     assert "hold 2 released" in cli.err
-    assert (cli(*release), "nothing is on hold" in cli.err) == (2, True)
+    assert cli(*release) == 2
+    assert "nothing is on hold" in cli.err

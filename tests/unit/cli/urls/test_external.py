@@ -43,7 +43,8 @@ def test_only_jobs_that_run_elsewhere_have_a_ping_url(bare_cli):
 @pytest.mark.parametrize("target", ["typo", "http://[", "http://a:b/", "ftp://a/ping/1"])
 def test_a_command_runs_even_if_it_can_not_be_reported(cli, tmp_path, target):
     done = program.run(["ping", target, "--", "sh", "-c", "echo ran; exit 9"], tmp_path)
-    assert (done.returncode, done.stdout) == (9, "ran\n")
+    assert done.returncode == 9
+    assert done.stdout == "ran\n"
     assert target in done.stderr
     assert "Traceback" not in done.stderr
 
@@ -53,7 +54,8 @@ def test_a_command_ends_even_if_its_output_can_not_be_written(monkeypatch):
     full = Mock(**{"buffer.write.side_effect": OSError("no space left")})
     monkeypatch.setattr(ping_command, "sys", Mock(stdout=full))
     code, text = ping_command.execute(("seq", "100000"))
-    assert (code, text[-7:]) == (0, b"100000\n")
+    assert code == 0
+    assert text[-7:] == b"100000\n"
 
 
 @pytest.mark.parametrize("end", ["?create=1", "/?create=1&rid=old#top"])
@@ -89,7 +91,8 @@ def test_a_revoked_ping_url_stays_revoked(cli, tmp_path):
     current = url()
     assert "1 unchanged" in applied({"kind": "external"})
     applied({"kind": "external", "url_number": 1, "grace": 60})
-    assert url() == current != revoked
+    assert url() == current
+    assert current != revoked
     applied({"kind": "command", "argv": ["true"]})
     applied({"kind": "external"})
     assert url() != revoked

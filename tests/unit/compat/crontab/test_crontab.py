@@ -49,7 +49,9 @@ def test_the_crontab_of_debian():
     assert read.errors == ()
     hourly, daily = read.entries
     assert hourly.name == "run-parts-report-etc-cron.hourly"
-    assert (hourly.schedule, hourly.user, hourly.shell) == ("17 * * * *", "root", "/bin/sh")
+    assert hourly.schedule == "17 * * * *"
+    assert hourly.user == "root"
+    assert hourly.shell == "/bin/sh"
     assert hourly.command == "cd / && run-parts --report /etc/cron.hourly"
     assert hourly.env["PATH"].startswith("/usr/local/sbin:")
     assert hourly.description == ""
@@ -76,8 +78,10 @@ def test_settings(line, name, value):
 
 def test_settings_hold_for_the_lines_below_them():
     first, second = user("A=1\n0 1 * * * one\nA=2\nSHELL=/bin/bash\n0 2 * * * two\n").entries
-    assert (first.env, first.shell) == ({"A": "1"}, "/bin/sh")
-    assert (second.env, second.shell) == ({"A": "2", "SHELL": "/bin/bash"}, "/bin/bash")
+    assert first.env == {"A": "1"}
+    assert first.shell == "/bin/sh"
+    assert second.env == {"A": "2", "SHELL": "/bin/bash"}
+    assert second.shell == "/bin/bash"
 
 
 def test_the_name_of_the_user_can_not_be_set():
@@ -156,7 +160,9 @@ def test_nicknames_are_kept_and_reboot_is_explained():
 def test_a_bad_line_is_reported_with_its_position(line, code, column, near):
     read = user(f"0 1 * * * good\n{line}\n0 2 * * * better\n")
     (found,) = read.errors
-    assert (found.line, found.code, found.column) == (2, code, column)
+    assert found.line == 2
+    assert found.code == code
+    assert found.column == column
     assert found.text[found.column - 1 :].startswith(near)
     assert found.message
     assert [one.command for one in read.entries] == ["good", "better"]

@@ -48,7 +48,8 @@ def test_what_an_earlier_version_imported_is_taken_over_once():
     assert assigned(WEB, "backup", backup="crontab:crontab") == (("backup",), True, ())
     was = {"backup": Stored("crontab:crontab", Line(("another", "command")))}
     found = assign_names([("backup", Line(("sh",)))], was, WEB)
-    assert (found.names, found.adopted) == (("backup-web1",), False)
+    assert found.names == ("backup-web1",)
+    assert found.adopted is False
 
 
 def test_the_same_crontab_under_another_owner_is_reported():
@@ -71,9 +72,11 @@ def test_a_file_of_cron_d_may_get_another_name_and_so_another_prefix():
     line = Line(("sh", "-c", "clean"))
     old, new = Owner("web1", "", "/etc/cron.d/old"), Owner("web1", "", "/etc/cron.d/new")
     found = assign_names([("new-clean", line)], {"old-clean": Stored(str(old), line)}, new)
-    assert (found.names, found.same) == (("old-clean",), ("old-clean",))
+    assert found.names == ("old-clean",)
+    assert found.same == ("old-clean",)
     found = assign_names([("new-clean", line)], {"old-clean": Stored(str(new), line)}, new)
-    assert (found.names, found.same) == (("old-clean",), ()), "after --take-over"
+    assert found.names == ("old-clean",), "after --take-over"
+    assert found.same == (), "after --take-over"
 
 
 def test_an_owner_is_never_longer_than_a_name():

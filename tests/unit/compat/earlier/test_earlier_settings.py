@@ -51,10 +51,15 @@ def test_the_whole_language_of_a_conf_file(load):
     }
     loaded = load(files, {"SECRET": "s3"})
     it = loaded.settings
-    assert (it.database.password, it.redis.password) == ("s3-${UNSET}", "true")
-    assert (it.engine.batch_size, it.engine.poll, it.engine.look_ahead) == (50, 0.25, 0.5)
-    assert (it.api.max_body, it.api.body_timeout) == (2 << 20, 90)
-    assert (it.queues.drivers, it.log.level) == (("qemu", "docker"), "WARN")
+    assert it.database.password == "s3-${UNSET}"
+    assert it.redis.password == "true"
+    assert it.engine.batch_size == 50
+    assert it.engine.poll == 0.25
+    assert it.engine.look_ahead == 0.5
+    assert it.api.max_body == 2 << 20
+    assert it.api.body_timeout == 90
+    assert it.queues.drivers == ("qemu", "docker")
+    assert it.log.level == "WARN"
     assert loaded.origins["database.addr"] == "database.conf:2"
     assert "`engine.look_ahead` is reduced" in " ".join(loaded.notes)
 
@@ -68,7 +73,9 @@ def test_variables_of_other_schedulers(load):
     loaded = load({}, {**SERVERS, "SCHEDULER0_MAX_WORKERS": "3"})
     it = loaded.settings
     assert it.database.url.startswith("postgresql://db:5432/jobs")
-    assert (it.redis.addr, it.server.port, it.engine.max_workers) == ("cache:6379", 8000, 3)
+    assert it.redis.addr == "cache:6379"
+    assert it.server.port == 8000
+    assert it.engine.max_workers == 3
     assert "using PGDATABASE, PGHOST" in loaded.notes[-1]
     assert load({}, {"PGHOST": "db", "PORT": "8000"}).origins["server.port"] == "default"
 

@@ -177,7 +177,8 @@ async def test_missed_runs_are_reported_with_their_number(small):
     [first, _] = await small.rows(alert)
     [value] = [value for _, _, value in await small.store.recall([scope_of(first.key)])]
     event = decode_event(value)
-    assert (event.job, event.failures) == ("a", sum(run.count for run in missed))
+    assert event.job == "a"
+    assert event.failures == sum(run.count for run in missed)
 
 
 @on_small_cluster()
@@ -218,7 +219,8 @@ async def test_a_job_that_stays_late_is_reported_once(small):
         await passes(45)
         await report_runs(small.services)
     first, waited, *_ = await small.rows(job)
-    assert (first.state, waited.state) == ("succeeded", "succeeded")
+    assert first.state == "succeeded"
+    assert waited.state == "succeeded"
     assert await parents(small, alert) == [waited.id]
 
 
@@ -503,7 +505,10 @@ async def test_a_run_that_a_shutdown_cuts_off_is_repeated_or_reported(small, del
     small.boot()
     [run] = await small.ended(job)
     if delivery == "at_least_once":
-        assert (run.state, run.attempt, await small.rows(alert)) == ("succeeded", 2, [])
+        assert run.state == "succeeded"
+        assert run.attempt == 2
+        assert await small.rows(alert) == []
     else:
-        assert (run.state, run.error) == ("failed", "its node shut down before the run ended")
+        assert run.state == "failed"
+        assert run.error == "its node shut down before the run ended"
         assert await parents(small, alert) == [run.id]

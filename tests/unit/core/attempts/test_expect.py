@@ -24,9 +24,12 @@ async def test_a_broken_rule_is_a_failure_for_everything_but_retries(small):
     report = await small.job("report", needs=Needs(jobs=("dump",)), **once)
     await passes(30)
     [failed], [waiting] = await small.rows(dump), await small.rows(report)
-    assert (failed.state, failed.reason, failed.attempt) == ("failed", "expect", 1)
+    assert failed.state == "failed"
+    assert failed.reason == "expect"
+    assert failed.attempt == 1
     assert failed.error == "exit code 0, but it took 1 s, less than 10 s"
-    assert (waiting.state, waiting.reason) == ("queued", "needs")
+    assert waiting.state == "queued"
+    assert waiting.reason == "needs"
     assert [len(await small.rows(it)) for it in after] == [1, 0]
     dump = await small.store.get_job(dump.id)
     [problem] = await Examiner(small.store, small.clock.now_us()).problems(dump)

@@ -41,10 +41,12 @@ async def test_a_run_keeps_its_parameters_when_it_is_retried_or_taken_over(small
     await small.ended(job, 3)
     assert [work.run.attempt for work in small.given] == [1, 2, 3, 1, 1]
     for work in small.given[:4]:
-        assert (work.action.argv, work.action.env) == (("work", "-v"), {"LEVEL": "9"})
+        assert work.action.argv == ("work", "-v")
+        assert work.action.env == {"LEVEL": "9"}
         assert work.data == {"month": 1}
     assert small.given[3].run.key == again.key
-    assert (small.given[4].action, small.given[4].data) == (WORK, "of the job")
+    assert small.given[4].action == WORK
+    assert small.given[4].data == "of the job"
 
 
 @on_small_cluster()
@@ -133,10 +135,12 @@ def test_parameters_that_an_action_can_not_take_are_refused(action, given, point
 
 def test_parameters_are_merged_into_those_of_the_job():
     queue = with_input(make_job(action=QueueAction(driver="a", data=1)).definition, GIVEN)
-    assert (queue.action.data, queue.data) == (None, {"month": 1})
+    assert queue.action.data is None
+    assert queue.data == {"month": 1}
     python = PythonAction(function="a:b", args=(1,), kwargs={"a": 1, "b": 1})
     called = with_input(make_job(action=python).definition, RunInput(args=(2,), kwargs={"b": 2}))
-    assert (called.action.args, called.action.kwargs) == ((1, 2), {"a": 1, "b": 2})
+    assert called.action.args == (1, 2)
+    assert called.action.kwargs == {"a": 1, "b": 2}
 
 
 @on_small_cluster()

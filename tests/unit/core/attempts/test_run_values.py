@@ -208,7 +208,9 @@ async def test_only_a_template_is_filled_and_only_its_url_is_encoded(small, temp
 
     filled = f"{iso(run.key.slot_us)}/{run.id}/${{run.slot}}/${{other}}" if template else text
     [work] = small.given
-    assert (work.action.body, work.action.headers, work.data) == (filled, {"x-a": filled}, text)
+    assert work.action.body == filled
+    assert work.action.headers == {"x-a": filled}
+    assert work.data == text
     assert work.action.url == "https://a.example/" + filled.replace(":", "%3A")
 
 
@@ -247,7 +249,8 @@ def test_a_note_comes_only_with_the_change_that_causes_it(changes, expected):
     new = replace(old, **changes)
 
     assert expected in template_notes(old, new)[0]
-    assert template_notes(None, old) == template_notes(new, new) == []
+    assert template_notes(None, old) == []
+    assert template_notes(new, new) == []
 
 
 def test_a_job_on_each_machine_can_have_periods():

@@ -94,7 +94,8 @@ class Watched:
         listed, _ = await jobs.list_all(services, LOCAL, JobFilter(failing=True), Page())
         [shown] = await job_details.show(services, LOCAL, [job], ["attention"])
         is_named = any("1 failing: a" in it.found for it in await examine(services, LOCAL))
-        assert (found.total, found.problems) == (len(own), own)
+        assert found.total == len(own)
+        assert found.problems == own
         assert bool(listed) == bool(shown.attention) == is_named == bool(own)
         return own[0] if own else None
 
@@ -108,8 +109,11 @@ async def test_retention_ends_no_failure_and_repeats_no_alert(small, state):
         assert await it.check() == ["failure"]
         await it.purge()
         problem = await it.problem()
-        assert (problem.code, problem.since_us, problem.failures) == (state, first_us, count)
-        assert (problem.run, problem.hint != f"everbell logs {it.job.name}") == (None, True)
+        assert problem.code == state
+        assert problem.since_us == first_us
+        assert problem.failures == count
+        assert problem.run is None
+        assert problem.hint != f"everbell logs {it.job.name}"
         said = await why(small.services, problem.job)
         assert f"the job {problem.text}" in said.facts
         await it.ends(state if count == 1 else "succeeded")
@@ -128,7 +132,8 @@ async def test_a_missed_slot_outlasts_its_row_until_a_person_accepts_it(small):
     await it.purge()
     assert (await it.problem()).code == "missed"
     await jobs.resolve(small.services, LOCAL, it.job.id)
-    assert (await it.problem(), await it.check()) == (None, ["missed"])
+    assert await it.problem() is None
+    assert await it.check() == ["missed"]
     await small.start(it.job)
     assert await it.check() == ["missed", "recovered"]
 
@@ -144,7 +149,8 @@ async def test_a_miss_that_release_1_0_reported_is_not_reported_again(small, mon
     await passes(1)
     missed = replace(it.job, next_slot_us=it.now() - 700 * US)
     await small.store.change_job(missed, 1, it.job.created_us)
-    assert (await it.check(), (await it.problem()).code) == ([], "missed")
+    assert await it.check() == []
+    assert (await it.problem()).code == "missed"
 
 
 @on_small_cluster()
@@ -197,9 +203,11 @@ async def test_a_person_ends_a_failure(small, how, state):
         draft = Draft(definition=replace(it.job.definition, run_on=run_on))
         await jobs.change(small.services, LOCAL, it.job.id, lambda _, draft=draft: draft)
         assert await it.problem() is None
-    assert (await it.check(), await it.problem()) == (["failure"], None)
+    assert await it.check() == ["failure"]
+    assert await it.problem() is None
     await it.ends(state)
-    assert (await it.check(), (await it.problem()).failures) == (["failure"] * 2, 1)
+    assert await it.check() == ["failure"] * 2
+    assert (await it.problem()).failures == 1
 
 
 @on_small_cluster()
@@ -221,7 +229,8 @@ async def test_a_disabled_job_is_in_every_view_while_its_run_waits(small):
     assert await it.problem() is None
     assert {one.level for one in await examine(small.services, LOCAL)} <= {"ok", "warn"}
     await passes(300)
-    assert (await it.check(), (await it.problem()).code) == (["missed"], "no_machine")
+    assert await it.check() == ["missed"]
+    assert (await it.problem()).code == "no_machine"
     job = await jobs.resolve(small.services, LOCAL, it.job.id)
     [warning] = await job_warnings.of_resolved(small.services, LOCAL, job)
     assert "`a` still is stalled" in warning
@@ -237,12 +246,14 @@ async def test_a_success_beside_hanging_runs_is_no_recovery(small):
     await passes(610)
     assert await it.check() == ["missed"]
     await small.start(it.job)
-    assert (await it.check(), (await it.problem()).code) == (["missed"], "hanging")
+    assert await it.check() == ["missed"]
+    assert (await it.problem()).code == "hanging"
     hold = await holds.add(small.services, LOCAL, "job", "a")
     assert await it.check() == ["missed"]
     await holds.release(small.services, LOCAL, hold.id, "skip")
     await passes(160)
-    assert (await it.check(), await it.problem()) == (["missed", "recovered"], None)
+    assert await it.check() == ["missed", "recovered"]
+    assert await it.problem() is None
 
 
 @on_small_cluster()
@@ -269,7 +280,8 @@ async def test_cancelling_one_of_the_waiting_runs_repeats_no_alert(small):
     await small.start(it.job)
     await passes(600)
     await small.store.request_cancel(first.key, it.now())
-    assert (await it.check(), (await it.problem()).is_stall) == (["missed"], True)
+    assert await it.check() == ["missed"]
+    assert (await it.problem()).is_stall is True
 
 
 @pytest.mark.parametrize("park_after", [1, 2])

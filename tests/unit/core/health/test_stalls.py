@@ -69,7 +69,8 @@ async def test_a_first_run_that_hangs_is_reported_once_and_a_later_stall_again(s
     hanging, first = (await small.rows(job))[:2]
     job = await small.store.get_job(job.id)
     stall = await stall_of(small.store, job, small.clock.now_us())
-    assert (stall.first, stall.hint) == (first.key, f"everbell run cancel {hanging.id}")
+    assert stall.first == first.key
+    assert stall.hint == f"everbell run cancel {hanging.id}"
     for _ in range(2):
         await asyncio.gather(report_stalls(small.services), report_stalls(small.services))
         await passes(130)

@@ -94,7 +94,9 @@ def test_the_beginning_of_a_value_at_the_end_of_a_cut_text_is_hidden(cut):
 def test_errors_and_reasons_are_covered():
     outcome = Outcome(state="failed", error="no swordfish", reason="swordfish is wrong")
     got = Redaction(["swordfish"]).outcome(outcome)
-    assert (got.error, got.reason, got.state) == ("no ***", "*** is wrong", "failed")
+    assert got.error == "no ***"
+    assert got.reason == "*** is wrong"
+    assert got.state == "failed"
 
 
 def test_a_result_stays_json():

@@ -66,7 +66,9 @@ def test_a_good_code_is_a_success_without_an_error():
 
 def test_a_good_code_does_not_hide_that_helpers_were_stopped():
     found = judge(Expect(codes=(24,)), TRUE, exited(24, flaw="stopped gzip"), 0, ())
-    assert (found.state, found.error, found.retryable) == ("failed", "stopped gzip", False)
+    assert found.state == "failed"
+    assert found.error == "stopped gzip"
+    assert found.retryable is False
 
 
 def test_colour_codes_do_not_hide_a_text():

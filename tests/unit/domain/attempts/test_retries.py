@@ -66,7 +66,8 @@ def test_retries_end_after_max_and_count_as_one_failure():
     definition = job(retry=Retry(max=2), on_failure=OnFailure(park_after=3))
     decision = decide_retry(run(3), FAILED, definition, DEFAULTS, NOW)
     assert decision.next_due_us is None
-    assert (decision.failures, decision.park_after) == ("count", 3)
+    assert decision.failures == "count"
+    assert decision.park_after == 3
 
 
 def test_crashes_use_up_no_retry():
@@ -100,7 +101,8 @@ def test_messages_are_retried_every_ten_minutes_for_hours():
     ) is not None:
         waits.append((next_us - NOW) / US)
         attempt += 1
-    assert (max(waits), sum(waits) > 12 * 3600) == (600, True)
+    assert max(waits) == 600
+    assert sum(waits) > 12 * 3600
 
 
 @given(st.floats(0, 1), st.integers(1, 50), st.integers(0, 10**15))
@@ -141,10 +143,13 @@ def test_retry_after_lengthens_the_wait_and_is_bounded():
 
 def test_success_resets_the_failures_and_a_cancel_keeps_them():
     done = decide_retry(run(), Outcome(state="succeeded"), job(), DEFAULTS, NOW)
-    assert (done.state, done.failures) == ("succeeded", "reset")
+    assert done.state == "succeeded"
+    assert done.failures == "reset"
     for state in ("cancelled", "skipped"):
         ended = decide_retry(run(), Outcome(state=state), job(retry=Retry(max=5)), DEFAULTS, NOW)
-        assert (ended.state, ended.failures, ended.next_due_us) == (state, "keep", None)
+        assert ended.state == state
+        assert ended.failures == "keep"
+        assert ended.next_due_us is None
 
 
 def test_at_most_once_is_never_tried_again():

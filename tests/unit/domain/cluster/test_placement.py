@@ -336,7 +336,9 @@ def test_nodes_of_one_host_share_what_they_measured_and_a_new_one_believes_the_o
     far = node(id="d", name="d", host="far", machine_cpu=0.0)
     dead = node(id="e", name="e", state="dead", machine_cpu=0.0)
     found = {it.id: it.capacity for it in capacities_of([old, other, new, far, dead], NOW)}
-    assert found["a"] == found["b"] == found["c"] == capacity(node(machine_cpu=92.0))
+    assert found["a"] == found["b"]
+    assert found["b"] == found["c"]
+    assert found["c"] == capacity(node(machine_cpu=92.0))
     assert found["d"] == capacity(node(machine_cpu=0.0))
     assert found["e"] == 0
 

@@ -132,7 +132,8 @@ def test_a_run_that_has_happened_does_not_move_and_an_undo_removes_its_pin():
         " 2027-03-24 09:00:00 UTC"
     )
     assert it.change(exclude=("2027-03-24", "2027-12-25")) == (), "it has said that already"
-    assert (it.change(exclude=()), it.job.definition.pins) == ((), ())
+    assert it.change(exclude=()) == ()
+    assert it.job.definition.pins == ()
     assert it.advance("2027-05-01T00:00").ran == ["03-24T09:00", "04-26T09:00"]
 
 
@@ -270,7 +271,8 @@ def test_a_quarantined_job_continues_from_now_and_can_always_be_disabled(zone):
     assert replans(old, replace(old, quarantined=""))
     assert not replans(old, old) and not replans(new, new)
     job, left, notes = carry_over(old, new, Past(), now_us)
-    assert (job.next_slot_us, notes) == (us("2027-01-10T03:00"), ())
+    assert job.next_slot_us == us("2027-01-10T03:00")
+    assert notes == ()
     assert (
         [one.reason for one in left.unclaimed_slots] == ["quarantined"] * 2
         if zone == "UTC"
@@ -330,10 +332,8 @@ def test_a_calendar_edit_names_its_cursor_so_that_a_claim_meanwhile_refuses_it(
     now_us = old.next_slot_us - US // 4  # not due yet, but a node can claim it
     new = replace(old, definition=replace(old.definition, timezone="America/New_York"))
     carried = carry_over(old, new, Past(now_us - REACH_US, set(), model.versions), now_us)
-    assert (carried.undecided.cursor_us, carried.undecided.unclaimed_slots) == (
-        old.next_slot_us,
-        (),
-    )
+    assert carried.undecided.cursor_us == old.next_slot_us
+    assert carried.undecided.unclaimed_slots == ()
 
 
 def test_rewriting_a_misread_schedule_does_not_repeat_the_run_of_the_first_day():

@@ -24,7 +24,8 @@ def shell(text, **fields):
     ],
 )
 def test_pipes(text, hides):
-    assert hides_failures(shell(text)) == hides_failures(ScriptAction(text=text)) == hides
+    assert hides_failures(shell(text)) == hides
+    assert hides_failures(ScriptAction(text=text)) == hides
     assert not hides_failures(CommandAction(argv=("bash", "-o", "pipefail", "-c", text)))
     assert not hides_failures(CommandAction(argv=("echo", text)))
     assert not hides_failures(ScriptAction(text=f"#!/usr/bin/env python3\n{text}"))

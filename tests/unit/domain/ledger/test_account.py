@@ -190,6 +190,7 @@ def test_a_run_whose_times_were_corrected_with_those_of_its_versions_is_explaine
     versions = (version(), version(2, schedule=None))
     corrected = replace(FULL[4], claimed_us=T0, started_us=T0, finished_us=T0)
     [found] = findings([corrected], *versions)
-    assert (found.kind, found.why) == ("no_slot", "it ran before the clock was set back")
+    assert found.kind == "no_slot"
+    assert found.why == "it ran before the clock was set back"
     on_time = replace(corrected, started_us=corrected.key.slot_us)
     assert [one.why for one in findings([on_time], *versions)] == [""]

@@ -59,7 +59,8 @@ def test_misfire_policy_decides_what_passed(policy, between):
     assert [one[0] for one in found] == ["01:00", "02:00", "03:00", "04:00", "05:00"]
     assert [one[1] for one in found[1:4]] == between
     assert {one[2] for one in found[1:4]} <= {None, "04:30"}
-    assert (found[0], found[-1]) == (BEFORE, ("05:00", "runs", "05:00"))
+    assert found[0] == BEFORE
+    assert found[-1] == ("05:00", "runs", "05:00")
 
 
 def test_a_slot_at_the_first_moment_of_the_outage_is_down_and_one_at_the_last_is_not():

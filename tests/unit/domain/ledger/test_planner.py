@@ -273,7 +273,8 @@ def hand_on(now_s: float, job: Definition | None = None, **of_due) -> SlotPlan:
 
 def test_a_node_that_runs_nothing_queues_slots_at_their_instant():
     early, made = hand_on(-0.1), hand_on(0)
-    assert (early.decision, early.wait_until_us) == (None, T0)
+    assert early.decision is None
+    assert early.wait_until_us == T0
     assert claims(made) == []
     assert unclaimed_slots(made) == [(0, "queued", "worker")]
     assert made.decision.next_slot_us == T0 + US
@@ -303,7 +304,8 @@ def test_max_running_bounds_the_claims_and_is_handed_to_the_store():
     made = decide(0.9, definition(max_running=2), active=1)
     assert claims(made) == [0]
     assert made.decision.claims[0].max_active == 2
-    assert made.wait_until_us == made.decision.next_slot_us == T0 + US
+    assert made.wait_until_us == T0 + US
+    assert made.decision.next_slot_us == T0 + US
 
 
 def test_a_busy_job_is_not_decided_before_the_slots_time():
@@ -330,7 +332,9 @@ def test_ten_thousand_missed_minutes_cost_little_and_make_one_range():
     assert cpu_cost(lambda: plan(due(first), job, MINUTES, now, LIMITS)) < 60
     made = plan(due(first), job, MINUTES, now, LIMITS)
     [mark] = made.decision.unclaimed_slots
-    assert (mark.slot_us, mark.count, mark.state) == (first, 10_000, "missed")
+    assert mark.slot_us == first
+    assert mark.count == 10_000
+    assert mark.state == "missed"
     assert mark.until_us == now - 60 * US
     assert [one.slot_us for one in made.decision.claims] == [now]
     singles = plan(
@@ -447,7 +451,9 @@ def test_the_same_situation_gives_the_same_plan(situation):
 def test_a_decision_carries_what_it_was_made_on():
     changed = msgspec.structs.replace(due(), version=9, project_id=4)
     decision = plan(changed, definition(), EVERY_S, T0, LIMITS).decision
-    assert (decision.job_id, decision.version, decision.project_id) == (1, 9, 4)
+    assert decision.job_id == 1
+    assert decision.version == 9
+    assert decision.project_id == 4
 
 
 @pytest.mark.parametrize(

@@ -34,7 +34,9 @@ def test_keys_are_stable_distinct_and_count_their_links():
     parent = RunKey(1_700_000_000_000_000, 7)
     key = follower_key(parent, ON_SUCCESS, 9)
     assert key == follower_key(parent, ON_SUCCESS, 9)
-    assert (key.slot_us, key.job_id, links(key)) == (parent.slot_us, 9, 1)
+    assert key.slot_us == parent.slot_us
+    assert key.job_id == 9
+    assert links(key) == 1
     others = {
         follower_key(parent, ALWAYS, 9),
         follower_key(RunKey(parent.slot_us, 8), ON_SUCCESS, 9),

@@ -40,7 +40,8 @@ def test_only_callbacks_and_messages_need_no_worker(action, check, expected):
 
 def test_a_project_alone_may_use_everything():
     capacity = Capacity(workers=5, connections=3)
-    assert (fill(capacity, A), fill(capacity, A_CALLS)) == (5, 3)
+    assert fill(capacity, A) == 5
+    assert fill(capacity, A_CALLS) == 3
 
 
 @pytest.mark.parametrize(
@@ -48,7 +49,8 @@ def test_a_project_alone_may_use_everything():
 )
 def test_beside_others_a_project_leaves_some_workers_free(workers, first, second):
     capacity = Capacity(workers=workers, connections=0, is_contested=lambda: True)
-    assert (fill(capacity, A), fill(capacity, B)) == (first, second)
+    assert fill(capacity, A) == first
+    assert fill(capacity, B) == second
 
 
 def test_ten_greedy_projects_still_leave_a_worker_for_a_new_one():

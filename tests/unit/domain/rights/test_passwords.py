@@ -13,7 +13,8 @@ def refusal(password, name="Sam"):
         passwords.check(password, name)
     except ValidationError as error:
         [problem] = error.problems
-        assert (problem.pointer, problem.hint[:18]) == ("/password", "use a few unrelate")
+        assert problem.pointer == "/password"
+        assert problem.hint[:18] == "use a few unrelate"
         return problem.message
     return ""
 

@@ -80,7 +80,9 @@ def test_no_limit_is_exceeded_and_all_is_given_back(events):
     for permit in permits:
         admission.release(permit)
     capacity = admission.capacity
-    assert (capacity.free_workers, capacity.free_connections, capacity.taken(1)) == (3, 4, 0)
+    assert capacity.free_workers == 3
+    assert capacity.free_connections == 4
+    assert capacity.taken(1) == 0
     assert all(destination.rate.reserved == 0 for destination in admission.destinations.values())
 
 
@@ -96,7 +98,10 @@ def test_the_reserve_grows_with_the_destinations_of_ten_minutes_up_to_half():
     for number in range(30):
         admission.release(admission.admit(RunKey(0, 1), to(f"host{number}")[0], 0.0))
         sizes.append(admission.capacity.reserve())
-    assert (sizes[0], sizes[5], sizes[24], sizes[29]) == (10, 12, 50, 50)
+    assert sizes[0] == 10
+    assert sizes[5] == 12
+    assert sizes[24] == 50
+    assert sizes[29] == 50
     assert len(fill(admission, to("slow"), CALLED_S)) == 90
 
 
@@ -136,7 +141,8 @@ def test_a_project_leaves_a_part_of_the_reserve_to_others():
 
 def test_a_check_counts_for_the_destination_that_it_calls():
     check, action = steps(ACTIONS[0], check=HttpAction(url="http://a/check"))
-    assert check.connection == action.connection == callback_lane(1, "http://a")
+    assert check.connection == action.connection
+    assert action.connection == callback_lane(1, "http://a")
     assert action.connection == lane_of(1, definition(action=ACTIONS[0]))
 
 
@@ -218,7 +224,8 @@ def test_stuck_threads_are_replaced_up_to_twice_the_limit(stuck, free):
     assert admission.startable_soon(function, 0.0) == (free + 2 if free else 0)
     for _ in range(2):
         permits = fill(admission, function)
-        assert (len(permits), admission.refusal(function, 0.0).wait) == (free, Wait.THREADS)
+        assert len(permits) == free
+        assert admission.refusal(function, 0.0).wait == Wait.THREADS
         for permit in permits:
             admission.release(permit)
 

@@ -43,7 +43,8 @@ CASES = [
 
 @pytest.mark.parametrize(("built", "text"), CASES, ids=[text for _, text in CASES])
 def test_what_is_built_is_a_text_of_the_dialect(built, text):
-    assert built.text == str(built) == text
+    assert built.text == text
+    assert str(built) == text
     parse_schedule(built.text, "Europe/Stockholm", start_us=0)
 
 

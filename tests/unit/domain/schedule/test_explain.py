@@ -95,8 +95,10 @@ def test_the_next_two_clock_changes_are_explained(text, options, spring, autumn)
     assert len(found.changes) == 2
     first, second = found.changes
     assert datetime.fromtimestamp(first.at_us // 10**6, UTC) == datetime(2026, 3, 29, 1, tzinfo=UTC)
-    assert (first.before_s, first.after_s) == (3600, 7200)
-    assert (second.before_s, second.after_s) == (7200, 3600)
+    assert first.before_s == 3600
+    assert first.after_s == 7200
+    assert second.before_s == 7200
+    assert second.after_s == 3600
     assert spring in first.note
     assert autumn in second.note
 
@@ -127,5 +129,6 @@ def test_excluded_instants_are_shown_beside_the_slots():
 
 def test_over_is_over():
     found = explanation("@at 2020-01-01T00:00Z")
-    assert (found.slots, found.excluded) == ((), ())
+    assert found.slots == ()
+    assert found.excluded == ()
     assert "once, at 2020" in found.words

@@ -209,7 +209,8 @@ def test_equal_arguments_give_equal_cached_schedules():
     assert len({first, parse_schedule("0 9 * * 1-5", "Europe/Stockholm")}) == 1
     with pytest.raises(AttributeError):
         first.text = "other"
-    assert (first.text, first.tz) == ("0 9 * * 1-5", "Europe/Stockholm")
+    assert first.text == "0 9 * * 1-5"
+    assert first.tz == "Europe/Stockholm"
 
 
 def test_the_zone_prefix_wins():

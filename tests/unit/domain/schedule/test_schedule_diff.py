@@ -47,7 +47,9 @@ def move(before, after, now="2026-05-06T12:00", days=7, since=LONG_AGO):
 
 def test_equal_schedules_in_other_words_move_nothing():
     found = move("0 2 * * *", "0 2 * * 0-6")
-    assert (found.gone, found.new, found.kept) == (0, 0, 7)
+    assert found.gone == 0
+    assert found.new == 0
+    assert found.kept == 7
     assert found.edit_gap is None
     assert found.whole
 
@@ -111,7 +113,9 @@ def test_a_clock_change_in_the_window_moves_what_the_zone_moves():
     new = parse_schedule("30 2 * * *", "Europe/Stockholm", dst_gap="skip")
     found = moves(old, new, now, now + 2 * DAY)
     local = datetime.fromtimestamp(found.gone_us[0] / 1e6, ZoneInfo("Europe/Stockholm"))
-    assert (found.gone, found.new, found.kept) == (1, 0, 1)
+    assert found.gone == 1
+    assert found.new == 0
+    assert found.kept == 1
     assert local.isoformat() == "2026-03-29T03:00:00+02:00"
 
 
@@ -185,14 +189,18 @@ def test_load_counts_per_hour_and_names_the_busiest_minute():
     hourly = [parse_schedule("0 * * * *")] * 3
     spread = [parse_schedule(f"{minute} * * * *") for minute in (0, 20, 40)]
     before, after = loads(hourly, spread, now, now + DAY)
-    assert before.per_hour == after.per_hour == pytest.approx(3.0)
-    assert (before.peak, after.peak) == (3, 1)
+    assert before.per_hour == after.per_hour
+    assert after.per_hour == pytest.approx(3.0)
+    assert before.peak == 3
+    assert after.peak == 1
     assert before.peak_us == us("2026-05-06T00:00")
 
 
 def test_load_of_nothing_is_nothing():
     before, after = loads([], [], 0, DAY)
-    assert (before.per_hour, before.peak, before.peak_us) == (0.0, 0, None)
+    assert before.per_hour == 0.0
+    assert before.peak == 0
+    assert before.peak_us is None
     assert after == before
 
 
@@ -209,5 +217,6 @@ def test_a_share_bounds_each_side_of_one_comparison():
     hourly, half = parse_schedule("0 * * * *"), parse_schedule("*/30 * * * *")
     found = moves(hourly, half, now, now + 7 * DAY, LONG_AGO, most=10)
     assert not found.whole
-    assert (found.kept, found.new) == (5, 5)
+    assert found.kept == 5
+    assert found.new == 5
     assert found.until_us == now + 5 * HOUR

@@ -100,7 +100,8 @@ def test_similar_syntax_of_other_languages_is_allowed(text):
 def test_a_reference_in_the_text_of_a_script_is_a_problem_unless_it_is_javascript():
     text = "echo ${secret.A}"
     (found,) = reference_problems(job(ScriptAction(text=text)))
-    assert (found.pointer, "env" in found.hint) == ("/action/text", True)
+    assert found.pointer == "/action/text"
+    assert "env" in found.hint
     assert not list(reference_problems(job(ScriptAction(text=text, interpreter="node"))))
     assert not list(reference_problems(job(ScriptAction(text=f"#!/usr/bin/env node\n{text}"))))
 
@@ -172,7 +173,8 @@ def test_a_value_is_encrypted_and_bound_to_where_it_belongs():
 def test_escaped_text_arrives_as_it_was_written(text):
     plain = job(HttpAction(url=f"https://a.example/{text}", headers={"x": text}), data=[text])
     stored = escaped(plain)
-    assert (names_in(stored), list(reference_problems(stored))) == (frozenset(), [])
+    assert names_in(stored) == frozenset()
+    assert list(reference_problems(stored)) == []
     assert has_references(stored)
     assert fill(stored, {}) == plain
     assert escaped(stored) == stored

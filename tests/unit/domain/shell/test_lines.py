@@ -46,8 +46,10 @@ def test_where_we_are_unsure_nothing_is_appended_and_hints_say_nothing(text):
     line = f"x | y > log\n{text}" if text != "a >" else text
     action = CommandAction(argv=("sh", "-c", line))
     assert deliver(("sh", "-c", text), ["x"]).unread == ("x",)
-    assert (hides_failures(action), silence_hint(action, "failed")) == (False, "")
-    assert (programs(line), without_shell_warning(line)) == ([], "")
+    assert hides_failures(action) is False
+    assert silence_hint(action, "failed") == ""
+    assert programs(line) == []
+    assert without_shell_warning(line) == ""
 
 
 @pytest.mark.parametrize(

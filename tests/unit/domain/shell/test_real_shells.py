@@ -191,7 +191,8 @@ def test_arguments_come_after_the_programs_own(shells, words, received):
         argv[0] = shutil.which(argv[0])
         delivery = deliver(argv, ARGUMENTS)
         [call] = shells.calls(delivery.argv)
-        assert (delivery.unread, call.arguments) == ((), [*received, *ARGUMENTS])
+        assert delivery.unread == ()
+        assert call.arguments == [*received, *ARGUMENTS]
 
 
 @pytest.mark.parametrize("line", ["rec a; rec b", "rec a & rec b", "false || rec", "rec # c"])

@@ -43,11 +43,13 @@ def test_a_clock_that_is_wrong_for_a_while_changes_nothing(
     machine.wall += step_us
     assert clock.now_us() == begin_us
     watch(clock, machine, lasts_s)
-    assert clock.now_us() == clock.certain_us() == begin_us + lasts_s * US
+    assert clock.now_us() == begin_us + lasts_s * US
+    assert clock.certain_us() == begin_us + lasts_s * US
     assert "the machine's clock is" in clock.difference()
     machine.wall -= step_us
     watch(clock, machine, 1)
-    assert clock.now_us() == machine.wall == begin_us + (lasts_s + 1) * US
+    assert clock.now_us() == begin_us + (lasts_s + 1) * US
+    assert machine.wall == begin_us + (lasts_s + 1) * US
     assert clock.difference() == ""
     assert clock.times_set_back == (step_us > 0), "a command may have planned by the wrong time"
 
@@ -61,12 +63,14 @@ def test_a_new_time_counts_after_ten_minutes_or_when_ntp_confirms_it(
     watch(clock, machine, 599)
     assert clock.now_us() == machine.wall - step_us
     watch(clock, machine, 2)
-    assert clock.now_us() == clock.certain_us() == machine.wall
+    assert clock.now_us() == machine.wall
+    assert clock.certain_us() == machine.wall
     assert clock.times_set_back == (step_us < 0)
     machine.wall += step_us
     machine.ntp = True
     watch(clock, machine, 0.5)
-    assert clock.now_us() == clock.certain_us() == machine.wall
+    assert clock.now_us() == machine.wall
+    assert clock.certain_us() == machine.wall
 
 
 @pytest.mark.parametrize("gap_us", [HOUR, 40 * DAY])
@@ -93,7 +97,8 @@ def test_on_a_new_database_the_last_change_is_the_time_that_it_is_at_least(
     assert clock.certain_us() == machine.wall - 40 * DAY
     machine.wall -= 40 * DAY
     watch(clock, machine, 4)
-    assert clock.now_us() == clock.certain_us() == machine.wall
+    assert clock.now_us() == machine.wall
+    assert clock.certain_us() == machine.wall
 
 
 def test_a_long_outage_is_certain_after_ten_minutes(machine: HandClock) -> None:
@@ -101,7 +106,8 @@ def test_a_long_outage_is_certain_after_ten_minutes(machine: HandClock) -> None:
     watch(clock, machine, 599)
     assert clock.certain_us() == machine.wall - 8 * HOUR
     watch(clock, machine, 2)
-    assert (clock.certain_us(), clock.unconfirmed()) == (machine.wall, "")
+    assert clock.certain_us() == machine.wall
+    assert clock.unconfirmed() == ""
 
 
 def test_a_clock_behind_the_last_heartbeat_continues_from_the_heartbeat(machine: HandClock) -> None:
@@ -118,7 +124,8 @@ def test_what_an_unconfirmed_clock_decided_ahead_is_undone_at_the_next_start(
 ) -> None:
     clock = NodeClock(machine, 0.1)
     clock.resume(machine.wall - US, machine.wall + HOUR)
-    assert (clock.times_set_back, clock.now_us()) == (1, machine.wall)
+    assert clock.times_set_back == 1
+    assert clock.now_us() == machine.wall
 
 
 def test_a_clock_that_stands_still_is_not_followed(machine: HandClock) -> None:
@@ -154,7 +161,8 @@ def test_a_database_on_another_machine_judges_the_clock_from_the_first_heartbeat
     assert not clock.agrees_with_database()
     machine.wall -= 3 * US
     assert ask(clock, machine, 0.02) == ""
-    assert (clock.agrees_with_database(), clock.lag_us()) == (True, 0)
+    assert clock.agrees_with_database() is True
+    assert clock.lag_us() == 0
     assert clock.now_us() == machine.wall
 
 

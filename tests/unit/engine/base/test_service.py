@@ -47,7 +47,8 @@ def test_a_service_retries_while_the_store_is_unavailable():
         assert not service.healthy
         await passes(5)
         assert service.healthy
-        assert (service.failures, service.items) == ([], [])
+        assert service.failures == []
+        assert service.items == []
         await service.stop()
 
     virtually(story())

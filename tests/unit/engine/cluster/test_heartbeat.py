@@ -167,17 +167,21 @@ async def test_a_drained_node_says_so_and_hands_back_at_each_beat(machine: HandC
 
     one._claims.return_all = drain
     await one.step()
-    assert (store.seen[-1].state, one.drained, handed) == ("up", "", [])
+    assert store.seen[-1].state == "up"
+    assert one.drained == ""
+    assert handed == []
     store.reply = HeartbeatReply(accepted=True, drained="new kernel", schema=7)
     machine.go(2)
     await one.step()
     await one.step()
-    assert (store.seen[-1].state, store.seen[-1].reason) == ("draining", "new kernel")
+    assert store.seen[-1].state == "draining"
+    assert store.seen[-1].reason == "new kernel"
     assert len(handed) == 2
     store.reply = HeartbeatReply(accepted=True, schema=7)
     await one.step()
     await one.step()
-    assert (store.seen[-1].state, store.seen[-1].reason) == ("up", "")
+    assert store.seen[-1].state == "up"
+    assert store.seen[-1].reason == ""
     assert len(handed) == 2
 
 
@@ -187,7 +191,9 @@ async def test_a_lost_reply_after_a_rest_ends_the_trust_in_its_long_lease(machin
     one.pause_polls()
     pause_s = await one.step()
     machine.go(10)
-    assert (pause_s, one.lease_holds(), one.lease_age_s()) == (30, True, 0)
+    assert pause_s == 30
+    assert one.lease_holds() is True
+    assert one.lease_age_s() == 0
 
     async def stored_without_reply(node):
         store.seen.append(node)
@@ -246,7 +252,8 @@ async def test_a_newer_schema_is_reported_and_the_node_continues(machine: HandCl
     await one.step()
     assert one.newer_schema == "the database has schema 8, but this program expects 7: upgrade it"
     await one.step()
-    assert (store.seen[-1].state, store.seen[-1].schema) == ("up", 7)
+    assert store.seen[-1].state == "up"
+    assert store.seen[-1].schema == 7
     assert store.seen[-1].tzdata == "2026a"
     assert store.seen[-1].cores == 2
 

@@ -72,7 +72,8 @@ def test_keys_of_one_moment_are_one_offer_and_ring_no_bell():
         one.offer(KEYS[:2])
         one.offer(KEYS[2:])
         await passes(1)
-        assert (queue.offered, bell.rings) == ([tuple(KEYS)], 0)
+        assert queue.offered == [tuple(KEYS)]
+        assert bell.rings == 0
         await one.stop()
 
     virtually(story())
@@ -155,7 +156,9 @@ def test_what_comes_when_there_is_no_room_any_more_is_offered_to_others():
         one._offers_wanted = lambda: rooms.pop(0) if len(rooms) > 1 else rooms[0]
         queue.offered = [tuple(KEYS)]
         await passes(3)
-        assert (claimed, queue.offered, queue.done_ids) == ([], [tuple(KEYS)], ["1"])
+        assert claimed == []
+        assert queue.offered == [tuple(KEYS)]
+        assert queue.done_ids == ["1"]
         await one.stop()
 
     virtually(story())
@@ -167,7 +170,8 @@ def test_nothing_is_taken_without_room():
         queue.offered = [tuple(KEYS)]
         one, claimed = intake(queue, 0)
         await passes(1)
-        assert (claimed, queue.asked) == ([], [])
+        assert claimed == []
+        assert queue.asked == []
         await one.stop()
 
     virtually(story())

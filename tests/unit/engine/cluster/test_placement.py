@@ -221,7 +221,8 @@ async def test_a_node_decides_shards_that_it_lost_until_the_last_handover_ends(
     cluster.loads["a"].decided([decision(shard, 1.0) for shard in had.shards])
     await cluster.steps(2)
     set_shards.assert_called_with(a.own_shards)
-    assert len(a.own_shards.shards) == len(cluster.loads["a"]) == SHARDS // 4
+    assert len(a.own_shards.shards) == SHARDS // 4
+    assert len(cluster.loads["a"]) == SHARDS // 4
 
 
 async def test_all_nodes_serve_the_shards_of_a_dead_node_until_they_are_reassigned(

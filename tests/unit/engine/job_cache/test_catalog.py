@@ -102,7 +102,9 @@ async def test_nothing_is_left_of_a_deleted_project(monkeypatch):
     cleanup = CatalogCleanup(SimClock(BASE_US), catalog)
     while await cleanup.step() < cleanup.period_s:
         pass
-    assert (catalog.job_ids(), catalog.unusable, catalog.size_bytes) == ([], {}, 0)
+    assert catalog.job_ids() == []
+    assert catalog.unusable == {}
+    assert catalog.size_bytes == 0
     assert await catalog.project(1) is None
 
 

@@ -128,7 +128,8 @@ async def test_the_run_of_a_dead_node_is_taken_over_by_a_node_that_reads_its_job
     await passes(15)
     small.boot(0)
     [run] = await small.ended(job)
-    assert (run.state, run.attempt) == ("succeeded", 2)
+    assert run.state == "succeeded"
+    assert run.attempt == 2
 
 
 def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
@@ -141,7 +142,8 @@ def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
         monkeypatch.setattr(zones, "_read", missing)
         monkeypatch.setattr(parse, "_parse", parse._parse.__wrapped__)
         found = await verify(small.services, LOCAL, VerifyRequest())
-        assert (found.unexplained, found.explained > 1) == (0, True)
+        assert found.unexplained == 0
+        assert found.explained > 1
 
     run_on_small_cluster(tell)
 

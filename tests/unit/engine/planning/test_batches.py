@@ -35,5 +35,6 @@ async def test_a_thousand_due_jobs_are_decided_in_one_pass_and_all_in_the_end(sm
     await passes(70)
     assert [size for size in passed if size] == [1000, 500]
     found = await small.store.list_runs(RunFilter(project_ids=(1,)), 2 * MANY)
-    assert len({run.key.job_id for run in found}) == len(found) == MANY
+    assert len({run.key.job_id for run in found}) == MANY
+    assert len(found) == MANY
     assert all(run.state in FINAL for run in found)

@@ -62,7 +62,8 @@ async def test_a_check_decides_whether_a_planned_run_has_work(small, check, outc
     )
     [shown] = await views.jobs(small.services, LOCAL, [await small.store.get_job(job.id)])
     if state == "skipped":
-        assert (row.reason, row.code) == ("nothing_to_do", outcome.code)
+        assert row.reason == "nothing_to_do"
+        assert row.code == outcome.code
         assert shown.last_skipped is not None
         assert small.calls == [("a", "check", 1)]
         await passes(2)
@@ -81,7 +82,8 @@ async def test_a_skipped_run_neither_counts_as_a_failure_nor_stops_the_schedule(
     rows = await small.ended(job, 4)
     assert {row.state for row in rows} == {"skipped"}
     found = await small.store.get_job(job.id)
-    assert (found.failures, found.parked) == (0, "")
+    assert found.failures == 0
+    assert found.parked == ""
 
 
 @on_small_cluster()
@@ -111,7 +113,8 @@ async def test_a_run_that_is_cancelled_during_its_check_never_starts(small):
     [row] = await small.rows(job)
     await runs.cancel(small.services, LOCAL, row.id)
     [row] = await small.ended(job)
-    assert (row.state, row.reason) == ("cancelled", "cancelled")
+    assert row.state == "cancelled"
+    assert row.reason == "cancelled"
     assert small.calls == [("a", "check", 1)]
 
 
@@ -207,7 +210,8 @@ async def test_who_follows_which_end(small, state):
     assert ran == ENDS[state]
     for kind in ran:
         [following] = await small.rows(after[kind])
-        assert (following.trigger, following.state) == ("chain", "succeeded")
+        assert following.trigger == "chain"
+        assert following.state == "succeeded"
         assert following.reason == f"after {row.id} {state}"
 
 
@@ -359,7 +363,8 @@ async def test_a_planned_run_that_waits_for_a_limit_says_so_also_when_it_has_end
     await small.start(await small.job("a", limits=("db",)))
     await passes(6)
     [row] = await small.rows(job)
-    assert (row.state, row.reason) == ("queued", "limit")
+    assert row.state == "queued"
+    assert row.reason == "limit"
     await passes(6)
     rows = await small.rows(job)
     assert [(one.state, one.reason) for one in rows[:1]] == [("succeeded", "limit")]

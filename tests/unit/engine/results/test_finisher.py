@@ -81,10 +81,12 @@ def test_an_end_stored_after_the_clock_was_corrected_is_not_in_the_future():
         one.finish(replace(ended, started_us=ahead_us - US, next_due_us=None), lambda _: None)
         await one.step()
         first, second = store.finished
-        assert (first.started_us, first.finished_us) == (BASE_US - US, BASE_US)
+        assert first.started_us == BASE_US - US
+        assert first.finished_us == BASE_US
         assert first.next_due_us == BASE_US + 2 * US
         assert [it.due_us for it in first.then] == [BASE_US + 5 * US]
-        assert (second.started_us, second.next_due_us) == (BASE_US, None)
+        assert second.started_us == BASE_US
+        assert second.next_due_us is None
 
     virtually(scenario())
 
@@ -139,12 +141,14 @@ def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():
         one.finish(replace(end(1), run=other), reported.append)
         await one.flush()
         assert [it.run.key.job_id for it in store.finished] == [2]
-        assert (one.unstored_jobs(), len(reported)) == ({1}, 1)
+        assert one.unstored_jobs() == {1}
+        assert len(reported) == 1
         await passes(5)
         store.locked = set()
         await one.drain()
         assert not one.unstored_jobs()
-        assert (one.unstored_jobs() == {1}, len(reported)) == (False, 2)
+        assert one.unstored_jobs() != {1}
+        assert len(reported) == 2
         await one.stop()
 
     virtually(scenario())

@@ -54,7 +54,8 @@ def retry_with_delay(slow_point: str | None, **fields) -> set[str]:
             life.engine.parts.claims.lost.expect()
             await passes(0.1)
         [run] = await small.ended(job)
-        assert (run.state, run.attempt) == ("succeeded", 2), slow_point
+        assert run.state == "succeeded", slow_point
+        assert run.attempt == 2, slow_point
         assert small.calls == [("a", "work", 1), ("a", "work", 2)], slow_point
 
     run_on_small_cluster(tell)
@@ -90,7 +91,8 @@ async def test_a_hold_that_is_read_late_does_not_return_the_retry_of_the_run_tha
     life.store._point = at_point
     await holds.add(small.services, LOCAL, "job", "a")
     [run] = await small.ended(job)
-    assert (run.state, run.attempt) == ("succeeded", 2)
+    assert run.state == "succeeded"
+    assert run.attempt == 2
     assert "before:hand_back" not in points
 
 

@@ -72,7 +72,8 @@ async def test_an_old_backfill_does_not_stand_in_for_a_slot_of_a_new_schedule(sm
 
     need = await need_of_job(small.store, edited, rows, SLOT)
 
-    assert (need.state, need.slot_us) == ("no_run", SLOT)
+    assert need.state == "no_run"
+    assert need.slot_us == SLOT
 
 
 async def outage(small, policy, seconds=600):
@@ -92,7 +93,8 @@ async def test_the_run_that_replaced_a_missed_slot_counts_for_it(small, seconds)
     small.script["sync", "work"] = [(5, DONE)]
     sync, report = await outage(small, "latest", seconds)
     [run], caught_up = await small.rows(report), (await small.rows(sync))[-1]
-    assert run.state == caught_up.state == "succeeded"
+    assert run.state == "succeeded"
+    assert caught_up.state == "succeeded"
     assert run.started_us >= caught_up.finished_us
     await passes(120)
     assert [it.run for it in await needs_of(small.store, report, run.key)] == [caught_up]
@@ -115,9 +117,11 @@ async def test_only_the_slot_that_a_release_catches_up_counts_for_held_ones(
     [run] = await small.rows(report)
     [need] = await needs_of(small.store, report, run.key)
     if choice == "skip":
-        assert (need.state, run.started_us) == ("not_run", None)
+        assert need.state == "not_run"
+        assert run.started_us is None
     else:
-        assert (run.state, need.run.trigger) == ("succeeded", "catch_up")
+        assert run.state == "succeeded"
+        assert need.run.trigger == "catch_up"
         assert run.started_us >= need.run.finished_us
 
 

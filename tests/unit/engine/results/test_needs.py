@@ -76,7 +76,9 @@ def test_the_last_job_of_a_diamond_runs_once_after_both_branches(cluster):
         *_, c, d = await diamond(small)
         [last], [branch] = await small.ended(d), await small.rows(c)
         assert sorted(worked(small)) == ["a", "b", "c", "d"]
-        assert (last.state, last.reason, last.key.slot_us) == ("succeeded", "needs_met", SLOT)
+        assert last.state == "succeeded"
+        assert last.reason == "needs_met"
+        assert last.key.slot_us == SLOT
         assert (
             0 <= last.started_us - branch.finished_us < (US / 5 if "workers" in cluster else 2 * US)
         )
@@ -117,13 +119,17 @@ async def test_a_run_gives_up_before_its_next_slot_without_retries_or_parking_bu
     then = (Then(job="cleanup", on="failure"),)
     report = await small.job("report", schedule=FIRST, needs=needs("stock"), then=then, **policies)
     [run] = await small.ended(report)
-    assert (run.state, run.reason, run.attempt, run.started_us) == ("failed", "needs", 1, None)
+    assert run.state == "failed"
+    assert run.reason == "needs"
+    assert run.attempt == 1
+    assert run.started_us is None
     assert run.error == (
         "gave up waiting for `stock` of 2027-01-15T08:00:02Z, which failed: exit code 1"
     )
     assert 54 * US <= run.finished_us - SLOT < 55 * US
     stored = await small.store.get_job(report.id)
-    assert (stored.failures, stored.parked) == (0, "")
+    assert stored.failures == 0
+    assert stored.parked == ""
     await passes(1)
     assert sorted(worked(small)) == ["cleanup", "ops", "stock"]
     assert (await small.rows(ops))[0].parent == run.id
@@ -140,7 +146,8 @@ async def test_a_long_wait_is_neither_a_stall_nor_late_and_a_retry_ends_it(small
     [failed] = await small.rows(c)
     await runs.retry(small.services, LOCAL, failed.id)
     [run] = await small.ended(d)
-    assert (mark_of(run), await small.rows(ops)) == ("ran", [])
+    assert mark_of(run) == "ran"
+    assert await small.rows(ops) == []
     assert "after waiting 11m" in (await why(small.services, d)).verdict.text
 
 
@@ -155,7 +162,8 @@ async def test_a_skip_on_purpose_skips_everything_downstream_at_once(small, how)
         await skipping.skip(small.services, LOCAL, a, skipping.SkipRequest())
     for job in rest:
         [run] = await small.ended(job, seconds=5)
-        assert (run.state, run.reason) == ("skipped", "needs")
+        assert run.state == "skipped"
+        assert run.reason == "needs"
     assert worked(small) == []
 
 
@@ -199,10 +207,8 @@ async def test_the_attempt_checks_the_rule_whatever_made_the_run_due(small):
     [waiting] = await small.rows(report)
     await small.store.advance([waiting.key], small.clock.now_us())
     [run] = await small.ended(report)
-    assert (run.error, small.calls) == (
-        "gave up waiting for `unknown`, which doesn't exist",
-        [],
-    )
+    assert run.error == "gave up waiting for `unknown`, which doesn't exist"
+    assert small.calls == []
 
 
 @on_small_cluster()
@@ -234,7 +240,8 @@ async def test_slots_that_are_caught_up_after_an_outage_get_their_whole_wait(sma
     await passes(300)
     small.boot()
     [run] = await small.ended(report)
-    assert (run.state, run.trigger) == ("succeeded", "catch_up")
+    assert run.state == "succeeded"
+    assert run.trigger == "catch_up"
 
 
 @on_small_cluster()
@@ -252,7 +259,8 @@ async def test_downstream_retries_what_gave_up_once_however_often_it_is_requeste
     for seconds in (0, 1, 10):
         await passes(seconds)
         again = await runs.retry_downstream(small.services, LOCAL, failed.id)
-        assert (again.run.key, again.downstream) == (first.run.key, [])
+        assert again.run.key == first.run.key
+        assert again.downstream == []
     assert sorted(worked(small)) == ["a", "a", "b", "c", "d"]
     assert {work.run.key.slot_us for work in small.given} == {SLOT}
 

@@ -57,7 +57,8 @@ async def set_wait(small, job, wait_s):
 
 async def waited_s(small, job):
     run = (await small.ended(job, seconds=600))[0]
-    assert (run.state, run.reason) == ("failed", "needs")
+    assert run.state == "failed"
+    assert run.reason == "needs"
     return (run.finished_us - SLOT) / US
 
 

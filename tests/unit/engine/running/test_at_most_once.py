@@ -35,7 +35,9 @@ async def test_a_run_that_had_not_begun_is_taken_over(small, point):
     assert life.crashed
     small.boot()
     [row] = await small.ended(job, seconds=15)
-    assert (row.state, row.attempt, row.key.slot_us) == ("succeeded", 1, slot_us)
+    assert row.state == "succeeded"
+    assert row.attempt == 1
+    assert row.key.slot_us == slot_us
     assert len(small.calls) == 1
 
 
@@ -52,7 +54,8 @@ async def test_a_run_that_may_have_begun_is_lost(small, point):
         small.cluster.crash(life, point)
     small.boot()
     [row] = await small.ended(job, seconds=15)
-    assert (row.state, row.reason) == ("lost", "node_died")
+    assert row.state == "lost"
+    assert row.reason == "node_died"
     assert len(small.calls) == (point == "running")
 
 
@@ -66,7 +69,8 @@ async def test_a_crash_during_the_check_does_not_count_as_a_start(small):
     small.cluster.crash(small.cluster.lives[0], "during its check")
     small.boot()
     row = (await small.ended(job, seconds=15))[0]
-    assert (row.state, row.attempt) == ("succeeded", 2)
+    assert row.state == "succeeded"
+    assert row.attempt == 2
 
 
 @on_small_cluster()
@@ -83,7 +87,8 @@ async def test_a_claim_that_others_took_does_not_begin(small):
     small.store.mark_running = too_late
     await small.start(job)
     [row] = await small.ended(job)
-    assert (row.state, row.attempt) == ("succeeded", 2)
+    assert row.state == "succeeded"
+    assert row.attempt == 2
     assert small.calls == [("a", "work", 2)]
 
 
@@ -100,7 +105,8 @@ async def test_a_run_whose_begin_waits_for_the_store_does_not_begin_once_its_job
     await jobs.set_enabled(small.services, LOCAL, job.id, enabled=False)
     small.cluster.faults.outage = False
     [row] = await small.ended(job)
-    assert (row.state, row.reason) == ("skipped", "disabled")
+    assert row.state == "skipped"
+    assert row.reason == "disabled"
     assert small.calls == []
 
 

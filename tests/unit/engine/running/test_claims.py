@@ -96,7 +96,8 @@ def test_a_claim_that_is_committed_after_the_connection_broke_is_started(delay_s
         return await small.ended(job)
 
     [run] = small_cluster.run_on_small_cluster(story)
-    assert (run.state, run.attempt) == ("succeeded", 1)
+    assert run.state == "succeeded"
+    assert run.attempt == 1
 
 
 @pytest.mark.parametrize("delay_s", [0.2, 0.5, 1.5])
@@ -138,7 +139,9 @@ def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
         store.jobs[1] = replace(make_job(), enabled=change != "disabled")
         await bench.claims.verify()
         await passes(20)
-        assert bench.executor.started == store.finished == bench.broken == []
+        assert bench.executor.started == []
+        assert store.finished == []
+        assert bench.broken == []
         assert store.handed == ([run] if change == "disabled" else [])
         assert bench.inflight.tokens() == {}
         assert bench.parts.admission.capacity.taken(run.project_id) == 0
@@ -164,7 +167,8 @@ def test_a_run_that_is_cancelled_while_its_job_is_read_ends_instead_of_being_ret
         bench.claims.cancel([run.key])
         await bench.claims.return_all()
         await passes(20)
-        assert bench.executor.started == store.handed == []
+        assert bench.executor.started == []
+        assert store.handed == []
         assert [finish.state for finish in store.finished] == ["cancelled"]
 
     virtually(story())
@@ -309,7 +313,8 @@ def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
         store = small.services.store
         [run] = await small.rows(job)
         flagged = await store.request_cancel(run.key, small.clock.now_us())
-        assert (flagged.state, flagged.attempt) == ("claimed", 2), "only its node may end it"
+        assert flagged.state == "claimed", "only its node may end it"
+        assert flagged.attempt == 2, "only its node may end it"
         assert "being cancelled" in await why_run(small.services, flagged, job)
         if node == "stops":
             await small.cluster.stop(small.cluster.lives[0], 1)
@@ -329,5 +334,6 @@ def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
         return await store.get_run(run.key), len(small.given)
 
     run, starts = small_cluster.run_on_small_cluster(story)
-    assert (run.state, starts) == ("cancelled", 1)
+    assert run.state == "cancelled"
+    assert starts == 1
     assert run.reason == f"cancelled before attempt {run.attempt}"

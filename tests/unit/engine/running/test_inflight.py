@@ -129,7 +129,9 @@ def test_the_room_for_queued_runs_counts_what_waits_and_a_few_runs_ahead():
     one = queue(4, 2)
     add(one, 1, A)
     capacity = one.capacity()
-    assert (capacity.free_connections, capacity.free_workers, capacity.taken(1)) == (2, 4, 1)
+    assert capacity.free_connections == 2
+    assert capacity.free_workers == 4
+    assert capacity.taken(1) == 1
     assert one.admission.capacity.taken(1) == 0
 
 

@@ -159,7 +159,8 @@ async def test_claims_cut_short_by_a_stop_go_back_and_are_not_lost(small):
     await small.cluster.stop(life, 1.0)
     small.boot(1)
     [row] = await small.ended(job)
-    assert (row.state, row.attempt) == ("succeeded", 1)
+    assert row.state == "succeeded"
+    assert row.attempt == 1
 
 
 @pytest.mark.parametrize("broken", [False, True])

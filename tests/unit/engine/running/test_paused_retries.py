@@ -26,7 +26,8 @@ async def test_a_retry_waits_for_the_release(small, scope, target, takes_s, dela
     assert len(small.calls) == 1
     await holds.release(small.services, LOCAL, hold.id, "skip")
     [run] = await small.ended(job, seconds=2)
-    assert (run.state, run.attempt) == ("succeeded", 2)
+    assert run.state == "succeeded"
+    assert run.attempt == 2
 
 
 @on_small_cluster()

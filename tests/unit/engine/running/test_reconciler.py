@@ -29,7 +29,8 @@ async def test_a_run_whose_end_the_database_lost_is_recovered(small, state, is_d
     go_back(small, replace(done, state=state, finished_us=None))
     await passes(30)
     again = await small.store.get_run(done.key)
-    assert (again.state, again.attempt) == ("succeeded", 2)
+    assert again.state == "succeeded"
+    assert again.attempt == 2
     assert again.token > done.token
 
 

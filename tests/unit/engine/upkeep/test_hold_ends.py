@@ -57,7 +57,8 @@ async def test_a_hold_ends_at_its_time_by_its_choice(store):
     assert await ends.step() == 1.0
     clock.us = NOW + 4_500_000
     assert await ends.step() == 0.5
-    assert (len(await store.list_holds()), on_released.call_count) == (2, 0)
+    assert len(await store.list_holds()) == 2
+    assert on_released.call_count == 0
     clock.us = NOW + 60 * SEC
     await ends.step()
     assert await store.list_holds() == [kept]
@@ -70,7 +71,9 @@ async def test_a_hold_ends_at_its_time_by_its_choice(store):
         ("skip", NOW + 60 * SEC),
     ]
     (entry,) = await store.list_audit(None, 10)
-    assert (entry.who, entry.what, entry.project_id) == ("everbell", "hold.end.once", 1)
+    assert entry.who == "everbell"
+    assert entry.what == "hold.end.once"
+    assert entry.project_id == 1
     assert entry.target == str(timed.id)
 
 

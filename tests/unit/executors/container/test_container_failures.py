@@ -70,7 +70,9 @@ async def run_at(address):
 
 async def test_frames_may_arrive_in_any_pieces():
     outcome, sink = await run(frame(1, b"one") + frame(2, b"") + frame(2, b"two") + frame(1, b"!"))
-    assert (outcome.code, sink.text(), sink.text("err")) == (5, "one!", "two")
+    assert outcome.code == 5
+    assert sink.text() == "one!"
+    assert sink.text("err") == "two"
 
 
 @pytest.mark.parametrize(
@@ -83,7 +85,9 @@ async def test_frames_may_arrive_in_any_pieces():
 )
 async def test_after_a_broken_stream_the_result_is_unknown(output, states):
     outcome, sink = await run(output, states)
-    assert (outcome.state, outcome.code, outcome.retryable) == ("failed", None, False)
+    assert outcome.state == "failed"
+    assert outcome.code is None
+    assert outcome.retryable is False
     assert "the result is unknown" in outcome.error
     assert "output may be missing" in sink.text("err")
 
@@ -109,7 +113,8 @@ async def test_an_end_without_exit_code_0_is_no_success(state, error):
 @pytest.mark.parametrize(("status", "is_retried"), [(b"504", False), (b"409", True)])
 async def test_a_start_without_the_engines_answer_is_not_repeated(status, is_retried):
     outcome, _ = await run(start=status)
-    assert (outcome.state, outcome.retryable) == ("failed", is_retried)
+    assert outcome.state == "failed"
+    assert outcome.retryable == is_retried
 
 
 async def test_a_proxy_that_refuses_a_call_is_named_with_it():
@@ -121,9 +126,11 @@ async def test_a_proxy_that_refuses_a_call_is_named_with_it():
 
 async def test_without_an_engine_the_error_says_what_is_missing(tmp_path):
     outcome, _ = await run_at("")
-    assert ("set containers.socket" in outcome.error, outcome.retryable) == (True, False)
+    assert "set containers.socket" in outcome.error
+    assert outcome.retryable is False
     outcome, _ = await run_at(f"unix://{tmp_path}/x")
-    assert ("no such file" in outcome.error, outcome.retryable) == (True, True)
+    assert "no such file" in outcome.error
+    assert outcome.retryable is True
 
 
 def test_http_jobs_must_not_be_able_to_reach_a_proxy():

@@ -49,4 +49,6 @@ def test_a_job_in_a_container_is_shown_with_its_place():
 
 def test_a_long_script_is_cut():
     kind, text = action_text(ScriptAction(text="#!/bin/sh\n" + "echo hello\n" * 100_000))
-    assert (kind, text[:22], len(text)) == ("Script", "echo hello; echo hello", 203)
+    assert kind == "Script"
+    assert text[:22] == "echo hello; echo hello"
+    assert len(text) == 203

@@ -150,7 +150,8 @@ async def test_a_mail_address_that_replaces_a_broken_url_gets_the_lasting_proble
     await receivers.run(await small.job("a"), FAILED, 15)
     await edit_alert(small, to=(MAIL, OTHER_MAIL))
     await repeat_lasting_problems(small)
-    assert receivers.titles(MAIL) == receivers.titles(OTHER_MAIL) == ["a failed"]
+    assert receivers.titles(MAIL) == ["a failed"]
+    assert receivers.titles(OTHER_MAIL) == ["a failed"]
 
 
 @on_small_cluster()

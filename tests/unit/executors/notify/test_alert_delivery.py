@@ -133,7 +133,8 @@ async def test_other_projects_learn_a_host_name_only_from_jobs_that_could_print_
         await passes(300)
     [node] = await small.store.list_nodes()
     [hook, dump] = [text.partition("Machine")[2].split("\n")[0] for _, _, text in to.received]
-    assert (hook.strip(), dump.strip()) == (f"node {node.id}", node.host)
+    assert hook.strip() == f"node {node.id}"
+    assert dump.strip() == node.host
 
 
 @pytest.mark.parametrize(("lines", "first"), [(3000, True), (30_000, False)])
@@ -145,7 +146,8 @@ async def test_an_alert_for_output_mails_all_of_it_up_to_a_limit(small, lines, f
     await small.start(await small.job("a"))
     await passes(5)
     [(_, _, mail), (_, _, request)] = to.received
-    assert ("line 00000" in mail, "The end of the output" in mail) == (first, not first)
+    assert ("line 00000" in mail) == first
+    assert ("The end of the output" in mail) == (not first)
     assert f"line {lines - 1:05}" in mail
     assert mail.count("line ") >= min(lines, 23_000)
     assert request.count("line ") == 20
@@ -212,14 +214,16 @@ def test_a_pasted_url_is_sent_with_the_library_if_the_node_has_it(monkeypatch, i
         prints(small, "".join(f"line {number} {'x' * 150}\n" for number in range(20)), FAILED)
         await small.start(await small.job("a"))
         await passes(5)
-        assert (len(sent), len(to.received)) == (is_installed, not is_installed)
+        assert len(sent) == is_installed
+        assert len(to.received) == (not is_installed)
 
     url, sent = "https://discord.com/api/webhooks/1/token", []
     monkeypatch.setattr(chat, "send", send)
     monkeypatch.setattr(chat, "is_installed", lambda: is_installed)
     run_on_small_cluster(tell)
     for message in sent:
-        assert (message.url, message.level) == ("discord://1/token", "failure")
+        assert message.url == "discord://1/token"
+        assert message.level == "failure"
         assert len(message.text) < 2000
         assert "line 19" in message.text
 
@@ -308,7 +312,8 @@ async def test_a_lasting_problem_reaches_each_address_once_although_one_refused_
     for _ in range(2):
         await check_on_two_nodes(small)
     [(address, title, text)] = to.received
-    assert (address, title) == (B if cure == "edit" else A, "2 jobs failed")
+    assert address == (B if cure == "edit" else A)
+    assert title == "2 jobs failed"
     assert "passing" not in text
     [alert] = await read_alerts(small.store, None)
     assert await small.store.pending_reports(alert.id, 10) == []
@@ -396,7 +401,8 @@ def test_the_periodic_check_reaches_failing_jobs_beyond_its_first_page(monkeypat
         cursors = [0]
         for _ in range(3):
             cursors.append(await check_failing(small.services, cursors[-1]))
-        assert (checked, cursors[-1]) == ({job.id for job in failing}, 0)
+        assert checked == {job.id for job in failing}
+        assert cursors[-1] == 0
 
     run_on_small_cluster(tell)
 

@@ -98,7 +98,8 @@ async def test_an_address_that_is_down_keeps_the_summary_of_removed_quiet_hours_
     assert receivers.titles(B) == FAILED_AND_WORKS
     receivers.down.clear()
     await passes(60)
-    assert receivers.titles(A) == receivers.titles(B) == FAILED_AND_WORKS
+    assert receivers.titles(A) == FAILED_AND_WORKS
+    assert receivers.titles(B) == FAILED_AND_WORKS
 
 
 @pytest.mark.parametrize("addresses", [(A,), (A, B)])

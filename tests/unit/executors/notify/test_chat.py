@@ -168,7 +168,8 @@ def test_pagerduty_opens_an_incident_for_a_failure_and_resolves_it(monkeypatch, 
         ("abc123", "job-7", "resolve"),
     ]
     payload = sent[0]["payload"]
-    assert (payload["severity"], payload["source"]) == ("critical", "web1")
+    assert payload["severity"] == "critical"
+    assert payload["source"] == "web1"
     assert payload["summary"].startswith("backup failed")
     assert len(payload["summary"]) <= 1024
 

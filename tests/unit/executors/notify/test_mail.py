@@ -125,7 +125,9 @@ async def test_a_recipient_that_is_refused_for_now_gets_the_mail_later() -> None
     work.configure_mock(work_id="", unfilled_addresses={})
     first, second = [await executor.run(work, asyncio.Event(), Mock()) for _ in range(2)]
     await executor.close()
-    assert (first.state, first.retryable, second.state) == ("failed", True, "succeeded")
+    assert first.state == "failed"
+    assert first.retryable is True
+    assert second.state == "succeeded"
     assert sent == [["a@x.example", "b@x.example"], ["b@x.example"]]
 
 
@@ -140,7 +142,8 @@ def test_an_encoded_word_in_a_subject_stays_text():
 def test_a_sender_can_have_a_name():
     mail = compose("Cron, Köln <cron@b.example>", ["c@d.example"], "x", ("", ""), ("1", 0))
     (sender,) = message_from_bytes(mail.as_bytes(), policy=policy.default)["from"].addresses
-    assert (sender.display_name, sender.addr_spec) == ("Cron, Köln", "cron@b.example")
+    assert sender.display_name == "Cron, Köln"
+    assert sender.addr_spec == "cron@b.example"
     assert mail["message-id"].endswith("@b.example>")
 
 

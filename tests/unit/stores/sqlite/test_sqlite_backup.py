@@ -47,7 +47,8 @@ async def test_a_copy_is_whole_private_and_one_file(store, tmp_path):
     await filled(store)
     copy = tmp_path / "copy.db"
     content = backup.back_up(tmp_path / "everbell.db", copy)
-    assert (content.jobs, content.runs) == (1, 3)
+    assert content.jobs == 1
+    assert content.runs == 3
     assert content.last_slot_us == NOW + 2
     assert content.size_bytes == copy.stat().st_size
     assert stat.S_IMODE(copy.stat().st_mode) == 0o600

@@ -157,4 +157,6 @@ async def test_a_move_leaves_out_the_history_of_a_deleted_job(database):
 
     copied = {shape.part.name: sum(map(len, snapshot.rows(shape))) for shape in snapshot.shapes()}
 
-    assert copied["ended_runs"] == copied["attempts"] == copied["output"] == 5
+    assert copied["ended_runs"] == 5
+    assert copied["attempts"] == 5
+    assert copied["output"] == 5

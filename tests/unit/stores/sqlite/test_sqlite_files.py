@@ -209,7 +209,8 @@ async def test_a_row_that_cannot_be_read_breaks_no_list(file: Path) -> None:
     assert total == 200
     assert [bool(job.quarantined) for job in jobs] == [False, False, True, False, False]
     bad = jobs[2]
-    assert (bad.name, bad.definition.schedule) == ("j2", None)
+    assert bad.name == "j2"
+    assert bad.definition.schedule is None
     with pytest.raises(ConflictError, match="can't be read"):
         await store.change_job(bad, bad.version, NOW)
     given = decision(bad, quarantine=bad.quarantined)

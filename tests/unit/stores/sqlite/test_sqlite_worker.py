@@ -37,9 +37,11 @@ def test_a_group_is_one_transaction_and_a_refusal_undoes_only_itself() -> None:
     names = ["a", "b", "a", "c"]
     answers = transaction.run_group([partial(_add, name) for name in names])
     assert [getattr(it, "name", type(it)) for it in answers] == ["a", "b", ConflictError, "c"]
-    assert seen.count("BEGIN IMMEDIATE") == seen.count("COMMIT") == 1
+    assert seen.count("BEGIN IMMEDIATE") == 1
+    assert seen.count("COMMIT") == 1
     found, total = transaction.run(lambda sql: run_shared(sql, list_projects, None, Page()))
-    assert ([it.name for it in found], total) == (["a", "b", "c"], 3)
+    assert [it.name for it in found] == ["a", "b", "c"]
+    assert total == 3
 
 
 def test_a_connection_error_rolls_back_the_whole_group() -> None:

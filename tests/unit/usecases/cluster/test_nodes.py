@@ -82,7 +82,9 @@ def made():
 async def test_a_survey_tells_shares_loads_and_what_nodes_do_not_agree_on():
     services, store, _ = made()
     alone = await nodes.survey(services)
-    assert (alone.epoch, alone.assigned, alone.ratio) == (0, 0, None)
+    assert alone.epoch == 0
+    assert alone.assigned == 0
+    assert alone.ratio is None
     await store.heartbeat(replace(node("a"), tzdata="2026a"))
     await store.heartbeat(replace(node("b"), tzdata="2025b"))
     await store.heartbeat(node("c", "dead"))
@@ -91,8 +93,12 @@ async def test_a_survey_tells_shares_loads_and_what_nodes_do_not_agree_on():
     await store.report_loads({0: 30.0, 1: 10.0, 2: 50.0}, T0)
     seen = await nodes.survey(services)
     assert [(one.shards, one.load) for one in seen.members] == [(256, 30.0), (512, 60.0), (0, 0.0)]
-    assert (seen.epoch, seen.alive, seen.assigned, seen.shards) == (1, 2, 768, SHARDS)
-    assert (seen.load, seen.ratio) == (90.0, 2.0)
+    assert seen.epoch == 1
+    assert seen.alive == 2
+    assert seen.assigned == 768
+    assert seen.shards == SHARDS
+    assert seen.load == 90.0
+    assert seen.ratio == 2.0
     assert seen.members[0].notes[0].startswith("tzdata: time zone rules are 2026a here and 2025b")
     assert seen.members[2].notes == ()
 
@@ -101,7 +107,8 @@ async def test_drain_and_resume_take_a_name_or_an_id_and_are_audited_once():
     services, store, _ = made()
     await store.heartbeat(replace(node("a"), id="n1"))
     answer = await nodes.drain(services, LOCAL, "n1", " new kernel ")
-    assert (answer.node.name, answer.node.drained) == ("a", "new kernel")
+    assert answer.node.name == "a"
+    assert answer.node.drained == "new kernel"
     assert (await store.heartbeat(replace(node("a"), id="n2"))).drained == "new kernel"
     await nodes.drain(services, LOCAL, "a", "new kernel")
     assert (await nodes.drain(services, LOCAL, "a")).node.drained == "by local"

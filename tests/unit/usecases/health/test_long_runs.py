@@ -67,7 +67,10 @@ async def test_the_run_its_usual_duration_and_the_slots_that_it_blocks(store):
     )
     assert await long_runs(store, now + 50 * US) == ()
     (found,) = await long_runs(store, now + 5 * MINUTE)
-    assert (found.run.id, found.running_s, found.usual_s, found.blocked) == (stuck.id, 300, 20, 2)
+    assert found.run.id == stuck.id
+    assert found.running_s == 300
+    assert found.usual_s == 20
+    assert found.blocked == 2
     assert await long_runs(store, now + 5 * MINUTE, node="n2") == ()
     assert await long_runs(store, now + 5 * MINUTE, project_ids=(77,)) == ()
 

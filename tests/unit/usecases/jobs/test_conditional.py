@@ -104,7 +104,8 @@ async def test_changes_of_two_fields_at_once_are_both_kept(services):
 
     race(services, other)
     changed = await projects.change(services, LOCAL, "a", name="b")
-    assert (changed.name, changed.description) == ("b", "two")
+    assert changed.name == "b"
+    assert changed.description == "two"
 
 
 async def test_a_job_changed_meanwhile_is_not_deleted(services):

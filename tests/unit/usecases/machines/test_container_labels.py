@@ -76,22 +76,20 @@ async def test_every_key_has_its_field(services):
     stored, problems = await update(services, db({f"everbell.j.{k}": v for k, v in keys.items()}))
     it = stored["shop-db-j"].definition
     assert it.action == ContainerAction(service="shop/db", argv=("sh", "-c", 'a "b"'), user="pg")
-    assert (it.schedule, it.timezone, it.timeout_s, it.retry.max) == (
-        "@daily",
-        "Asia/Tokyo",
-        300,
-        2,
-    )
-    assert (it.overlap, it.misfire.policy, it.tags, it.description) == (
-        "queue",
-        "skip",
-        ("a", "b"),
-        "é",
-    )
+    assert it.schedule == "@daily"
+    assert it.timezone == "Asia/Tokyo"
+    assert it.timeout_s == 300
+    assert it.retry.max == 2
+    assert it.overlap == "queue"
+    assert it.misfire.policy == "skip"
+    assert it.tags == ("a", "b")
+    assert it.description == "é"
     assert it.expect == Expect(
         codes=(0, 24), min_duration_s=60, text=("a, b", "c"), no_text=(" 0",)
     )
-    assert (it.run_on, it.owner, problems) == ("host=h", "containers:h", "")
+    assert it.run_on == "host=h"
+    assert it.owner == "containers:h"
+    assert problems == ""
 
 
 @pytest.mark.parametrize(
@@ -134,7 +132,8 @@ async def test_a_job_is_disabled_after_five_minutes_and_returns_unless_a_person_
     await update(services)
     assert (await update(services, after_s=299))[0]["shop-db-vacuum"].enabled
     gone = (await update(services, after_s=1))[0]["shop-db-vacuum"]
-    assert (gone.enabled, gone.definition.tags) == (False, ("container-gone",))
+    assert gone.enabled is False
+    assert gone.definition.tags == ("container-gone",)
     after, _ = await update(services, both)
     assert {name: (it.id, it.definition) for name, it in after.items()} == {
         name: (it.id, it.definition) for name, it in before.items()
@@ -232,12 +231,15 @@ async def test_ofelias_version_decides_the_slots_and_the_user(
     services, version, schedule, period_s, user
 ):
     stored, problems = await update(services, ofelia())
-    assert (stored, "1 container has Ofelia's labels" in problems) == ({}, True)
+    assert stored == {}
+    assert "1 container has Ofelia's labels" in problems
     stored, problems = await update(services, ofelia(), ofelia=version, is_ofelia_running=True)
     it = stored["shop-db-j"].definition
     slots = compile_schedule(it, "", 0)
     assert slots.next_us(slots.next_us(0)) - slots.next_us(0) == period_s * US
-    assert (it.schedule, it.action.user, it.overlap) == (schedule, user, "allow")
+    assert it.schedule == schedule
+    assert it.action.user == user
+    assert it.overlap == "allow"
     assert "may run twice" in problems
 
 
@@ -249,14 +251,15 @@ async def test_ofelias_other_keys(services):
     )
     it = stored["shop-db-j"].definition
     assert it.action.argv == ("/bin/bash", "-c", "[[ $A == y ]] && go")
-    assert (it.action.env, it.action.cwd, it.overlap) == ({"A": "b=c", "D": ""}, "/srv", "skip")
-    assert ("ignores slack-webhook" in problems, "token" in problems) == (True, False)
+    assert it.action.env == {"A": "b=c", "D": ""}
+    assert it.action.cwd == "/srv"
+    assert it.overlap == "skip"
+    assert "ignores slack-webhook" in problems
+    assert "token" not in problems
     start = ofelia("job-run", command="", container="shop-db-1")
     stored, problems = await update(services, start, ofelia="netresearch")
-    assert (stored["shop-db-j"].definition.action, problems) == (
-        ContainerAction(service="shop/db"),
-        "",
-    )
+    assert stored["shop-db-j"].definition.action == ContainerAction(service="shop/db")
+    assert problems == ""
 
 
 @pytest.mark.parametrize(
@@ -271,7 +274,8 @@ async def test_ofelias_other_keys(services):
 )
 async def test_the_rest_of_ofelia_is_reported(services, container):
     stored, problems = await update(services, container, ofelia="0.4")
-    assert (stored, "is not supported" in problems) == ({}, True)
+    assert stored == {}
+    assert "is not supported" in problems
 
 
 @pytest.mark.parametrize(
@@ -290,7 +294,8 @@ async def test_the_rest_of_ofelia_is_reported(services, container):
 )
 async def test_a_difference_is_reported(services, version, container, is_job, problem):
     stored, problems = await update(services, container, ofelia=version)
-    assert (bool(stored), problem in problems) == (is_job, True)
+    assert bool(stored) == is_job
+    assert problem in problems
 
 
 async def test_jobs_that_ofelia_took_for_one_are_reported(services):
@@ -305,7 +310,8 @@ async def test_a_correction_keeps_the_job_and_is_logged(services, caplog):
     before, _ = await update(services, container, ofelia="0.4")
     after, _ = await update(services, container, ofelia="netresearch")
     job = after["shop-db-j"]
-    assert (job.id, job.definition.action.user) == (before["shop-db-j"].id, None)
+    assert job.id == before["shop-db-j"].id
+    assert job.definition.action.user is None
     assert "job shop-db-j has a new schedule" in caplog.text
 
 
@@ -314,11 +320,13 @@ async def test_a_job_stays_with_its_service_when_a_neighbour_gives_the_same_name
     neighbour = db({"everbell.dump.schedule": "@hourly"}, service="shop/db-nightly")
     before, _ = await update(services, own)
     after, problems = await update(services, neighbour)
-    assert (after, "belongs to shop/db;" in problems) == (before, True)
+    assert after == before
+    assert "belongs to shop/db;" in problems
     [job] = (await update(services, neighbour, after_s=300))[0].values()
     assert not job.enabled
     [job] = (await update(services, neighbour, own))[0].values()
-    assert (job.enabled, job.definition) == (True, before[job.name].definition)
+    assert job.enabled is True
+    assert job.definition == before[job.name].definition
 
 
 @given(
@@ -367,10 +375,16 @@ def test_no_label_reaches_beyond_its_container(group, keys):
     except UserError:
         return
     it = draft.definition
-    assert (it.action.container, it.action.service, has_references(it)) == ("", "shop/db", False)
+    assert it.action.container == ""
+    assert it.action.service == "shop/db"
+    assert has_references(it) is False
     assert asks_for(db(labels), it.action, "netresearch")
     assert not asks_for(db(labels), replace(it.action, user="another"), "netresearch")
-    assert (draft.project, it.then, it.check, it.data, it.owner) == (None, (), None, None, "")
+    assert draft.project is None
+    assert it.then == ()
+    assert it.check is None
+    assert it.data is None
+    assert it.owner == ""
 
 
 async def test_a_list_is_delivered_when_it_changes_after_a_failure_and_each_minute(services):
@@ -413,7 +427,9 @@ async def test_another_machine_takes_over_the_jobs_of_a_removed_one(services):
     after, problems = await update(services, db(VACUUM), host="b")
     job = after["shop-db-vacuum"]
     assert job.id == before["shop-db-vacuum"].id
-    assert (job.definition.run_on, job.definition.owner, problems) == ("host=b", "containers:b", "")
+    assert job.definition.run_on == "host=b"
+    assert job.definition.owner == "containers:b"
+    assert problems == ""
 
 
 async def test_an_agent_that_is_being_added_again_keeps_its_jobs(services):

@@ -200,7 +200,8 @@ async def test_verifying_a_job_checks_its_copies(services):
     await update_copies(services)
     services.clock.us += 150_000_000
     found = await verify(services, LOCAL, VerifyRequest(job_id=job.id))
-    assert (found.jobs, found.cursor) == (3, None)
+    assert found.jobs == 3
+    assert found.cursor is None
     assert {it.job.name for it in found.findings} == {"a@db1", "a@web1"}
 
 

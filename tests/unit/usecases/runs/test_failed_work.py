@@ -90,7 +90,8 @@ async def test_the_work_of_a_parked_job_is_retried_only_if_stopped_jobs_are_incl
     assert job.parked
 
     handled = await failed_work.retry(small.services, LOCAL, ALL, Cursor(small.clock.now_us()))
-    assert (handled.amount, handled.left_out) == (0, {"stopped": 1})
+    assert handled.amount == 0
+    assert handled.left_out == {"stopped": 1}
     assert await retry_all(small, include=["stopped"]) == 1
     assert [run.state for run in await small.ended(job, 2)] == ["failed", "succeeded"]
 
@@ -194,7 +195,8 @@ async def test_the_result_of_a_moved_run_is_that_of_its_slot(small, at_s, outcom
     assert [run.state for run in await small.ended(pay)] == ["succeeded"]
     assert {call.work_id for call in small.given[:-1]} == {moved.row.id}
     filled = await backfill(small.services, LOCAL, calc, BackfillRequest(BASE_US, BASE_US + 9 * US))
-    assert (filled.done, filled.slots) == (1, ())
+    assert filled.done == 1
+    assert filled.slots == ()
     explained = await why(small.services, calc, moved.row.key.slot_us)
     assert f"run {deciding.id} (succeeded)" in str(explained.facts)
     assert "job run" not in explained.hint

@@ -107,10 +107,14 @@ async def test_it_is_no_problem_until_it_is_due_and_starts_late_after_an_outage(
     small.cluster.crash(small.cluster.lives[0], "test")
     await passes(1990)
     shown = await status.status(small.services, LOCAL)
-    assert (shown.waiting, shown.attention, shown.future_runs) == ((), (), 1)
+    assert shown.waiting == ()
+    assert shown.attention == ()
+    assert shown.future_runs == 1
     await passes(1000)
     shown = await status.status(small.services, LOCAL)
-    assert (len(shown.waiting), len(shown.attention), shown.future_runs) == (1, 1, 0)
+    assert len(shown.waiting) == 1
+    assert len(shown.attention) == 1
+    assert shown.future_runs == 0
     life = small.boot()
     life.engine.dependencies.executors["notify"] = life.executor
     await passes(5)
@@ -170,7 +174,8 @@ async def test_one_that_cannot_start_is_listed_with_the_real_cause(small, fields
     await edit(small, job, **fields)
     await passes(620)
     [problem] = await problems(small, job)
-    assert (problem.run.key, cause in problem.cause) == (run.key, True)
+    assert problem.run.key == run.key
+    assert cause in problem.cause
     await runs.cancel(small.services, LOCAL, run.id)
     assert not await problems(small, job)
 

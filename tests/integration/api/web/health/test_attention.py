@@ -90,7 +90,8 @@ async def test_the_timeline_plans_no_run_of_a_held_job(world, admin, monkeypatch
     assert re.search(r" z [^.]*on hold[^.]*planned[^.]* On hold by local", page.text)
     await world.job(name="d", schedule=None)
     page = await admin.open()
-    assert ("2 more jobs" in page.text, has_planned(page, "rest")) == (True, True)
+    assert "2 more jobs" in page.text
+    assert has_planned(page, "rest") is True
     await admin.open("holds/new")
     page = await admin.press("Hold", scope="all")
     assert not has_planned(page, "all")
@@ -161,7 +162,8 @@ async def test_a_held_run_offers_the_release_to_those_who_may(world, admin, with
     assert "Waiting until the hold by local is released" in (await operator.open(path)).text
     assert (await operator.click("Release…")).links["Keep the hold"] == f"/ui/{path}"
     page = await operator.press("Release")
-    assert (page.url, "Release…" in page.links) == (f"/ui/{path}", False)
+    assert page.url == f"/ui/{path}"
+    assert "Release…" not in page.links
 
 
 async def test_the_messages_of_an_alert_name_their_jobs(world, admin):

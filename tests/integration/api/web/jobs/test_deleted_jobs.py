@@ -30,11 +30,13 @@ async def test_only_readers_of_the_audit_entry_learn_of_it(world, with_key, cred
     client = await world.client(**credential)
     for path in PATHS:
         response = await client.get(path)
-        assert (response.status, response.json()["code"]) == (404, "not_found")
+        assert response.status == 404
+        assert response.json()["code"] == "not_found"
         assert ("was deleted on 2026-02-02T02:40:00Z by local" in response.text) == may_know
         assert ("deleted" in response.text) == may_know
     page = await (await with_key(**credential)).open("jobs/1")
-    assert (page.status, "was deleted" in page.text) == (404, may_know)
+    assert page.status == 404
+    assert ("was deleted" in page.text) == may_know
     assert ("may have been deleted" in page.text) != may_know
 
 
@@ -42,7 +44,8 @@ async def test_only_readers_of_the_audit_entry_learn_of_it(world, with_key, cred
 async def test_other_missing_jobs_are_not_called_deleted(world):
     for path in ("/jobs/certs?project=blog", "/jobs/1?project=blog", "/jobs/2", "/jobs/a%00b"):
         response = await world.local.get(path)
-        assert (response.status, "deleted" in response.text) == (404, False)
+        assert response.status == 404
+        assert "deleted" not in response.text
     world.clock.us += 366 * 86_400 * US
     assert "deleted" not in (await world.local.get("/jobs/certs")).text
 

@@ -25,11 +25,14 @@ async def test_two_forms_keep_each_others_edits(world, admin):
     theirs = {"action": {"argv": ["fixed"]}, "schedule": "@daily", "tags": ["a"]}
     await world.local.patch("/jobs/1", theirs)
     page = await admin.press("Save", description="mine", tags="b")
-    assert (page.invalid, "It is now a." in page.text) == (["tags"], True)
+    assert page.invalid == ["tags"]
+    assert "It is now a." in page.text
     await admin.press("Save")
     job = await stored(world)
-    assert (job["action"]["argv"], job["schedule"]) == (["fixed"], "@daily")
-    assert (job["description"], job["tags"]) == ("mine", ["b"])
+    assert job["action"]["argv"] == ["fixed"]
+    assert job["schedule"] == "@daily"
+    assert job["description"] == "mine"
+    assert job["tags"] == ["b"]
 
 
 async def test_an_edit_of_a_replaced_action_is_not_dropped(world, admin):
@@ -147,7 +150,8 @@ async def test_only_those_who_control_a_job_read_its_variables(world, admin, wit
         assert "/opt/mine" not in (await person.open(path)).html
     await person.open("jobs/new")
     page = await person.press("Create job", kind="command", name="copy", **{"from": "1"})
-    assert (page.status, "/opt/mine" in page.html) == (422, False)
+    assert page.status == 422
+    assert "/opt/mine" not in page.html
 
 
 async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world, admin):
@@ -160,7 +164,8 @@ async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world
     first, second = [await world.store.get_job(it) for it in (1, 2)]
     own = {"name": "nightly-copy", "owner": "", "start_by_url": False}
     assert second.definition == msgspec.structs.replace(first.definition, **own)
-    assert (second.project_id, second.enabled) == (first.project_id, False)
+    assert second.project_id == first.project_id
+    assert second.enabled is False
 
 
 @pytest.mark.parametrize(
@@ -275,7 +280,8 @@ async def test_added_syntax_has_a_preview_and_survives_an_edit(world, admin, sch
     assert re.search(r"<b>(\d\d:\d\d)", page.html)[1] == before["next_run"][11:16]
     after = await stored(world)
     assert after["description"] == "new"
-    assert (after["schedule"], after["next_run"]) == (schedule, before["next_run"])
+    assert after["schedule"] == schedule
+    assert after["next_run"] == before["next_run"]
 
 
 async def test_the_preview_keeps_counted_days_in_a_new_zone(world, admin):

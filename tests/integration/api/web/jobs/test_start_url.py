@@ -34,11 +34,13 @@ async def test_the_last_refused_delivery_is_logged_and_shown(world, admin, caplo
             it for it in (await world.local.get("/jobs/1/why")).data["facts"] if "refused" in it
         ]
 
-    assert (await deliver(b"{}"), await facts()) == (201, [])
+    assert await deliver(b"{}") == 201
+    assert await facts() == []
     assert await deliver(b" " * 300_000) == 413
     assert "refused a request: the body is longer than" in caplog.text
     key = b'"<b>\\u001b' + b"k" * 1000 + b'":1'
     assert await deliver(b"{" + key + b"," + key + b"}") == 400
     [fact] = await facts()
-    assert ("duplicate key" in fact, len(fact) < 300) == (True, True)
+    assert "duplicate key" in fact
+    assert len(fact) < 300
     assert 'duplicate key "<b>' in (await admin.open("jobs/1")).text

@@ -44,10 +44,12 @@ async def test_each_order_finds_its_job(world, target):
         response = await world.local.get(f"{target}&order={order}&top=1")
         assert response.status == 200, response.text
         compared = response.data
-        assert ([job["name"] for job in compared["jobs"]], compared["total"]) == ([order], 7)
+        assert [job["name"] for job in compared["jobs"]] == [order]
+        assert compared["total"] == 7
     jobs = (await world.local.get(f"{target}&order=name")).data["jobs"]
     assert [job["name"] for job in jobs] == sorted(ORDERS)
-    assert (jobs[-1]["slower_percent"], jobs[-1]["before"]["runs"]) == (150, 1)
+    assert jobs[-1]["slower_percent"] == 150
+    assert jobs[-1]["before"]["runs"] == 1
     figures = {"runs": 1, "failures": 0, "duration_ms": 5000, "cpu_ms": None, "memory_bytes": None}
     assert jobs[-1]["period"] == figures | {"is_partial": False}
 

@@ -35,7 +35,8 @@ async def test_finished_jobs_are_deleted_together(world, with_key, monkeypatch, 
         assert "This deletes a, b, c, follower," in (await person.open("finished/delete")).text
         monkeypatch.setattr("everbell.usecases.jobs.job_pages.FINISHED_COUNTED", 2)
         cut = (await world.local.get("/jobs?finished=true&limit=1")).json()
-        assert (cut["page"]["total"], len(cut["notes"])) == (2, 1)
+        assert cut["page"]["total"] == 2
+        assert len(cut["notes"]) == 1
         await person.press("Delete")
         assert "3 jobs deleted, 1 kept" in (await person.press("Continue")).text
     left = (await world.local.get("/jobs")).data
@@ -52,7 +53,8 @@ async def test_an_administrator_replaces_the_signing_secret(world, with_key):
     await person.open("projects/mine/rotate")
     page, new = await person.press("Replace"), await secret("mine")
     assert old["webhook_secret"] != new["webhook_secret"] in page.text
-    assert (new["old_until"], await secret("yours")) == ("2026-02-03T02:40:00Z", theirs)
+    assert new["old_until"] == "2026-02-03T02:40:00Z"
+    assert await secret("yours") == theirs
     writer = await with_key(project="mine", scopes=["read", "write"])
     assert "whsec_" not in (await writer.open("projects/mine/secret")).text
     world.clock.us += 86_400_000_000

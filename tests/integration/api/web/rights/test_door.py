@@ -19,7 +19,8 @@ def is_signed_out(page):
 async def test_browsers_are_sent_to_the_dashboard_and_programs_are_not(site):
     assert is_signed_out(await Visitor(site).send("GET", "/"))
     answer = await AsgiClient(site).get("/")
-    assert (answer.status, answer.json()["code"]) == (404, "not_found")
+    assert answer.status == 404
+    assert answer.json()["code"] == "not_found"
 
 
 async def test_no_page_or_action_works_without_a_session(site):
@@ -38,7 +39,8 @@ async def test_no_action_works_without_the_token_of_this_session(world, site, ad
         url = f"/ui/{route.path.format(id=1)}"
         for token, origin in (("", "same-origin"), (foreign, "same-origin"), (own, "cross-site")):
             page = await admin.send("POST", url, {"csrf": token}, {"sec-fetch-site": origin})
-            assert (page.status, "another site" in page.text) == (403, True), route.path
+            assert page.status == 403, route.path
+            assert "another site" in page.text, route.path
     assert (await world.local.get("/audit")).data == before
 
 
@@ -62,7 +64,8 @@ async def test_a_viewer_gets_no_form_that_changes_something(world, with_key):
     for route in PRIVATE:
         if route.methods == "GET POST" and route.path not in {"password", "switch"}:
             page = await viewer.open(route.path.format(id=1))
-            assert (page.status, "This API key can't " in page.text) == (403, True), route.path
+            assert page.status == 403, route.path
+            assert "This API key can't " in page.text, route.path
     assert "can't create jobs" in (await viewer.open("jobs/new?from=1")).text
 
 
@@ -82,7 +85,8 @@ async def test_a_link_signs_in_once_and_not_by_being_opened(world, site):
     await second.open(link)
     assert (await second.press("Sign in")).url == "/ui/"
     page = await first.press("Sign in")
-    assert (page.status, "already used" in page.text) == (401, True)
+    assert page.status == 401
+    assert "already used" in page.text
 
 
 async def test_a_link_and_a_session_expire(world, site, admin):
@@ -127,7 +131,9 @@ async def test_wrong_secrets_keep_the_key_and_are_limited(site):
     person = Visitor(site)
     await person.open()
     page = await person.press("Sign in with the key", key="eb_1", secret="hunter2")
-    assert (page.status, 'value="eb_1"' in page.html, "hunter2" in page.html) == (401, True, False)
+    assert page.status == 401
+    assert 'value="eb_1"' in page.html
+    assert "hunter2" not in page.html
     for _ in range(60):
         page = await person.press("Sign in with the key", secret="x")
     assert page.status == 429

@@ -88,7 +88,8 @@ async def test_the_session_follows_the_headers_and_the_rules(world):
     assert (await later.open("audit")).status == 403
     person.added |= {"x-user": "bob@example.org", "x-groups": "guests"}
     page = await person.open()
-    assert (page.status, "bob@example.org, groups guests" in page.text) == (403, True)
+    assert page.status == 403
+    assert "bob@example.org, groups guests" in page.text
 
 
 async def test_signing_out_behind_a_proxy_does_not_sign_in_again(world):
@@ -104,12 +105,14 @@ async def test_a_person_with_several_projects_chooses_and_switches(world):
     person = Proxied(world, "ann@example.com", "shop")
     assert "shop, as operator" in (await person.open("jobs")).text
     page = await person.press("Continue")
-    assert ("New job" in page.links, "elsewhere" in page.links) == (True, False)
+    assert "New job" in page.links
+    assert "elsewhere" not in page.links
     world.clock.us += 11 * 3_600_000_000
     await person.click("Switch project…")
     await person.press("Continue", rule="1")
     page = await person.open("jobs")
-    assert ("New job" in page.links, "elsewhere" in page.links) == (False, True)
+    assert "New job" not in page.links
+    assert "elsewhere" in page.links
     world.clock.us += 2 * 3_600_000_000
     assert (await person.open("jobs")).url.startswith("/ui/switch")  # switching doesn't prolong
 
@@ -194,7 +197,8 @@ async def test_invalid_tokens_start_no_session(world, provider, caplog):
 async def test_an_unverified_email_matches_no_rule(provider):
     provider.claims = {"email_verified": False, "groups": ["guests"]}
     page = await provider.sign_in()
-    assert (page.status, "verified email none, groups guests" in page.text) == (403, True)
+    assert page.status == 403
+    assert "verified email none, groups guests" in page.text
 
 
 async def test_an_attempt_belongs_to_one_browser_and_works_once(world, provider):
@@ -215,9 +219,11 @@ async def test_an_attempt_belongs_to_one_browser_and_works_once(world, provider)
 async def test_keys_are_read_again_at_most_once_a_minute(world, provider):
     await provider.sign_in()
     provider.key = provider.signer = ECKey.generate_key("P-256", {"kid": "2"})
-    assert ((await provider.sign_in()).status, provider.key_reads) == (401, 1)
+    assert (await provider.sign_in()).status == 401
+    assert provider.key_reads == 1
     world.clock.us += 60_000_000
-    assert ((await provider.sign_in()).status, provider.key_reads) == (200, 2)
+    assert (await provider.sign_in()).status == 200
+    assert provider.key_reads == 2
 
 
 async def test_a_provider_that_is_unusable_is_named(world, provider):
@@ -229,7 +235,8 @@ async def test_a_provider_that_is_unusable_is_named(world, provider):
             await provider.runner.cleanup()
         world.clock.us += 10_000_000
         page = await Visitor(provider.site).open("sign-in/oidc")
-        assert (page.status, f"{provider.url} is unavailable" in page.text) == (502, True)
+        assert page.status == 502
+        assert f"{provider.url} is unavailable" in page.text
     assert (await person.open("runs")).url == "/ui/runs"
 
 
@@ -273,7 +280,8 @@ async def test_an_administrator_of_one_project_learns_only_of_its_keys(world):
     buttons = [button for form in page.forms for button in form["buttons"]]
     page = await bob.press(next(button for button in buttons if button.endswith("of ann")))
     assert "1 API key from ann still works" in page.text
-    assert ("shop-key" in page.text, "lab-key" in page.text) == (True, False)
+    assert "shop-key" in page.text
+    assert "lab-key" not in page.text
 
 
 async def signed_in(world, provider, *, sign_out):

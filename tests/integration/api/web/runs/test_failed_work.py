@@ -39,7 +39,9 @@ async def test_a_list_is_whole_while_it_is_dismissed_and_a_preview_fixes_the_tim
     await failures(world, "later", 1)
     assert await counts(world.local, "?from=30s%20ago") == (1, 0, 0)
     done = (await world.local.post(DISMISS, {"cursor": preview["first_cursor"]})).data
-    assert (preview["count"], done["count"], await counts(world.local)) == (2, 2, (1, 0, 0))
+    assert preview["count"] == 2
+    assert done["count"] == 2
+    assert await counts(world.local) == (1, 0, 0)
     assert (await world.local.get("/audit")).data[0]["what"] == "run.dismiss_failed"
     for body in ({"cursor": "x"}, {"job": ""}, {"job": "no"}, {"from": "?"}, {"ids": ["x"]}):
         assert (await world.local.post(DISMISS, body)).status in {404, 422}, body
@@ -67,7 +69,8 @@ async def test_risky_work_is_only_retried_on_request_and_with_the_rights(world, 
     await world.local.patch("/jobs/raised", {"action": {"kind": "command", "argv": ["true"]}})
     left_out = {"at_most_once": 1, "stopped": 2, "old_input": 3}
     done = (await world.local.post(RETRY, {})).data
-    assert (done["count"], done["left_out"]) == (0, left_out)
+    assert done["count"] == 0
+    assert done["left_out"] == left_out
     assert (await operator.post(RETRY, {"include": ["old_input"]})).status == 403
     for risk, number in left_out.items():
         await world.local.post(RETRY, {"include": [risk]})
@@ -84,7 +87,8 @@ async def test_a_job_that_is_edited_during_a_request_is_judged_again(world, monk
 
     monkeypatch.setattr(failed_work, "new_retry", disabling)
     first = (await world.local.post(RETRY, {})).data
-    assert (first["count"], first["next"]) == (0, first["first_cursor"])
+    assert first["count"] == 0
+    assert first["next"] == first["first_cursor"]
     assert (await world.local.post(RETRY, {"cursor": first["next"]})).data["left_out"] == {
         "stopped": 1
     }
