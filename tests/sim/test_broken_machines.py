@@ -16,7 +16,7 @@ from everbell.usecases.jobs import jobs
 from support.effort import EFFORT
 from support.virtual.alert_receivers import MAIL, A, Receivers
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 NO_RESPONSE = Outcome(state="failed", error="connection refused")
 SEEDS = range(2 * EFFORT)
@@ -76,12 +76,13 @@ class Machines:
 
 
 def on_machines(hosts, scenario):
+    @on_small_cluster(nodes=2)
     async def run(small):
         machines = Machines(small, hosts)
         await passes(15)
         return await scenario(small, machines)
 
-    return run_on_small_cluster(run, nodes=2)
+    return run()
 
 
 @pytest.mark.parametrize("seed", SEEDS)

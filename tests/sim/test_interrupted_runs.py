@@ -9,7 +9,7 @@ from everbell.ports.store import JobFilter, Page
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import job_pages
 from support.sim.agent_site import with_agent
-from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 
 async def start_long_run(small):
@@ -36,21 +36,19 @@ async def failing_names(small):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_stall_takes_two_more_interruptions_than_there_are_nodes(nodes):
-    async def scenario(small):
-        job = await start_long_run(small)
-        await asyncio.sleep(600)
-        for _ in range(nodes + 1):
-            await restart_node_of(small, job)
-            assert await failing_names(small) == []
-
+@on_small_cluster()
+async def test_a_stall_takes_two_more_interruptions_than_there_are_nodes(small, nodes):
+    job = await start_long_run(small)
+    await asyncio.sleep(600)
+    for _ in range(nodes + 1):
         await restart_node_of(small, job)
+        assert await failing_names(small) == []
 
-        [run] = await small.rows(job)
-        assert run.state == "running"
-        assert await failing_names(small) == ["backup"]
+    await restart_node_of(small, job)
 
-    run_on_small_cluster(scenario, nodes)
+    [run] = await small.rows(job)
+    assert run.state == "running"
+    assert await failing_names(small) == ["backup"]
 
 
 @on_small_cluster()

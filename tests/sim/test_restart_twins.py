@@ -21,7 +21,7 @@ from everbell.usecases.ledger import explain_run
 from everbell.usecases.projects import limits
 from support.effort import EFFORT
 from support.virtual.engine_bench import BASE_US, passes
-from support.virtual.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 POLICIES = ("skip", "queue", "replace", "allow")
 SEEDS = range(2 * EFFORT)
@@ -159,6 +159,7 @@ def in_steps(text):
 
 
 def played(seed, *, with_restarts):
+    @on_small_cluster()
     async def scenario(small):
         twin = Twin(small, seed, with_restarts=with_restarts)
         seen = await twin.play()
@@ -166,7 +167,7 @@ def played(seed, *, with_restarts):
             assert twin.restarts_beside_retries > STEPS // 3
         return seen
 
-    return run_on_small_cluster(scenario)
+    return scenario()
 
 
 @pytest.mark.parametrize("seed", SEEDS)

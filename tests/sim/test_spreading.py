@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.ports.store import RunFilter
 from support.effort import deep_except
-from support.virtual.small_cluster import DONE, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 NODES = 3
 JOBS = 30
@@ -60,8 +60,9 @@ async def nightly_counts(small, restart):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restart", deep_except(["after a while"], among=RESTARTS))
-def test_no_node_has_much_more_than_its_share_in_any_night(restart):
-    nights = run_on_small_cluster(lambda small: nightly_counts(small, restart), nodes=0)
+@on_small_cluster(nodes=0)
+async def test_no_node_has_much_more_than_its_share_in_any_night(small, restart):
+    nights = await nightly_counts(small, restart)
 
     assert [night.total() for night in nights] == [JOBS] * DAYS
     even_share = JOBS / NODES

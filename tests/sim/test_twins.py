@@ -20,7 +20,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.virtual.engine_bench import BASE_US, passes
-from support.virtual.small_cluster import DONE, FAILED, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 DIFFERENCES = {
     # what happens | a one-time job | a run with `at`
@@ -279,10 +279,11 @@ class RunAtTime(Twin):
 
 
 def played(kind, roles, seed, *, with_recurring=False):
+    @on_small_cluster(roles=roles)
     async def scenario(small):
         return await kind(small, seed).play(with_recurring=with_recurring)
 
-    return run_on_small_cluster(scenario, roles=roles)
+    return scenario()
 
 
 def assert_same(steps, twin_steps):

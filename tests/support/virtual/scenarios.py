@@ -13,12 +13,13 @@ def as_test(scenario, runner):
     """Return a plain test that calls ``runner(bound_scenario, arguments)``.
 
     The runner provides the scenario's first parameter. pytest provides the others, which are
-    fixtures and parameters as usual; ``arguments`` has them by name.
+    fixtures and parameters as usual; ``arguments`` has them by name. The test returns the
+    runner's result, so a helper can call it to compare two plays of a scenario.
     """
 
     @functools.wraps(scenario)
     def test(**arguments):
-        runner(functools.partial(scenario, **arguments), arguments)
+        return runner(functools.partial(scenario, **arguments), arguments)
 
     _harness, *parameters = inspect.signature(scenario).parameters.values()
     test.__signature__ = inspect.Signature(parameters)

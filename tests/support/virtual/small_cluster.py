@@ -18,7 +18,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.memory_store import MemoryStore
-from support.sim.cluster import SECRET, Cluster, Life
+from support.sim.cluster import SECRET, Cluster, SimProcess
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.scenarios import as_test
 
@@ -79,7 +79,7 @@ class Small:
         for slot in range(len(roles) or nodes):
             self.boot(slot)
 
-    def boot(self, slot: int = 0) -> Life:
+    def boot(self, slot: int = 0) -> SimProcess:
         """Start a node at a position."""
         life = self.cluster.boot(slot)
         if self._is_alone:
@@ -146,18 +146,14 @@ class Small:
         return b"".join(chunk.data for chunk in chunks).decode()
 
 
-def run_on_small_cluster(
+def _run(
     scenario: Callable[[Small], Awaitable[Any]],
     nodes: int = 1,
     roles: tuple[tuple[Role, ...], ...] = (),
     store: Any = None,
     **limits: int,
 ) -> Any:
-    """Run a scenario on a small cluster in virtual time, and return its result.
-
-    ``store``: None = one in memory.
-    ``limits`` of each node: ``workers``, ``callbacks`` and ``project_runs`` at the same time.
-    """
+    """Run a scenario on a small cluster in virtual time, and return its result."""
     loop = VirtualLoop(1)
 
     async def run() -> Any:
@@ -174,10 +170,20 @@ def run_on_small_cluster(
         loop.close()
 
 
-def on_small_cluster(**options: Any) -> Callable:
-    """Decorate an async test that takes a ``Small``. ``run_on_small_cluster`` has the options."""
+def on_small_cluster(store_fixture: str | None = None, **options: Any) -> Callable:
+    """Decorate an async test that takes a ``Small``.
 
-    def runner(scenario, _arguments):
-        run_on_small_cluster(scenario, **options)
+    ``options`` are ``nodes``, ``roles``, and how much each node runs at the same time: ``workers``,
+    ``callbacks`` and ``project_runs``. A test can vary them with parameters named ``nodes`` or
+    ``roles``, or with a dict of options named ``cluster``.
+
+    ``store_fixture`` names the test's fixture that is the store; None = a store in memory.
+    """
+
+    def runner(scenario, arguments):
+        varied = {name: arguments[name] for name in ("nodes", "roles") if name in arguments}
+        varied |= arguments.get("cluster", {})
+        store = arguments[store_fixture] if store_fixture else None
+        return _run(scenario, store=store, **(options | varied))
 
     return lambda scenario: as_test(scenario, runner)

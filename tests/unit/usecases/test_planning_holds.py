@@ -10,7 +10,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.database import restoring
 from everbell.usecases.ledger import hold_warnings
 from support.virtual.engine_bench import BASE_US, passes
-from support.virtual.small_cluster import on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import on_small_cluster
 
 
 async def plan(small, start_s=10, end_s=20):
@@ -21,9 +21,10 @@ async def plan(small, start_s=10, end_s=20):
 
 
 @pytest.mark.parametrize(("start_s", "end_s"), [(0, 20), (10, 10), (10, 10**9)])
-def test_an_impossible_window_is_refused(start_s, end_s):
+@on_small_cluster(nodes=0)
+async def test_an_impossible_window_is_refused(small, start_s, end_s):
     with pytest.raises(ValidationError):
-        run_on_small_cluster(lambda small: plan(small, start_s, end_s), nodes=0)
+        await plan(small, start_s, end_s)
 
 
 @on_small_cluster(nodes=0)

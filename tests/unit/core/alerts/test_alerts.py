@@ -34,7 +34,6 @@ from support.virtual.small_cluster import (
     DONE,
     FAILED,
     on_small_cluster,
-    run_on_small_cluster,
 )
 
 PERIOD_S = 60
@@ -421,40 +420,40 @@ async def test_all_runs_that_end_while_the_alerts_are_read_are_reported(small, o
     assert set(found) == {(job.name, "recovered") for job in made}
 
 
-def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them(monkeypatch):
-    async def tell(small):
-        other = await projects.create(small.services, LOCAL, "other")
-        first, job = await make_alert(small, "first"), await small.job("a")
-        action = first.definition.action
-        drafts = [Draft(definition=Definition(name=name, action=action)) for name in "bc"]
-        with pytest.raises(LimitError, match="more than 2 alerts"):
-            await jobs.create(small.services, LOCAL, drafts)
-        await make_alert(small, "second")
-        with pytest.raises(LimitError, match="more than 2 alerts"):
-            await jobs.change(small.services, LOCAL, job.id, lambda _: drafts[0])
-        await jobs.change(small.services, LOCAL, first.id, lambda _: drafts[0])
-        await make_alert(small, "third", project=other.id)
-
+@on_small_cluster()
+async def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them(
+    small, monkeypatch
+):
     monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
-    run_on_small_cluster(tell)
+
+    other = await projects.create(small.services, LOCAL, "other")
+    first, job = await make_alert(small, "first"), await small.job("a")
+    action = first.definition.action
+    drafts = [Draft(definition=Definition(name=name, action=action)) for name in "bc"]
+    with pytest.raises(LimitError, match="more than 2 alerts"):
+        await jobs.create(small.services, LOCAL, drafts)
+    await make_alert(small, "second")
+    with pytest.raises(LimitError, match="more than 2 alerts"):
+        await jobs.change(small.services, LOCAL, job.id, lambda _: drafts[0])
+    await jobs.change(small.services, LOCAL, first.id, lambda _: drafts[0])
+    await make_alert(small, "third", project=other.id)
 
 
-def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(monkeypatch):
-    async def tell(small):
-        await make_alert(small)
-        add_jobs = small.store.add_jobs
-
-        async def slowly(*args):
-            await passes(1)
-            return await add_jobs(*args)
-
-        monkeypatch.setattr("everbell.usecases.jobs.jobs.audited_store", lambda *_: small.store)
-        small.store.add_jobs = slowly
-        await asyncio.gather(*(make_alert(small, name) for name in "abc"), return_exceptions=True)
-        assert len(await read_alerts(small.store, None)) == 2
-
+@on_small_cluster()
+async def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(small, monkeypatch):
     monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
-    run_on_small_cluster(tell)
+
+    await make_alert(small)
+    add_jobs = small.store.add_jobs
+
+    async def slowly(*args):
+        await passes(1)
+        return await add_jobs(*args)
+
+    monkeypatch.setattr("everbell.usecases.jobs.jobs.audited_store", lambda *_: small.store)
+    small.store.add_jobs = slowly
+    await asyncio.gather(*(make_alert(small, name) for name in "abc"), return_exceptions=True)
+    assert len(await read_alerts(small.store, None)) == 2
 
 
 @pytest.mark.parametrize("outcome", [DONE, FAILED])

@@ -24,7 +24,7 @@ from everbell.usecases.jobs import job_details, job_warnings, jobs
 from everbell.usecases.ledger.explain_run import why
 from support.contracts import making
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 DAY_US = 86_400 * US
 STATE_CHANGES = ("failure", "missed", "recovered")
@@ -314,24 +314,23 @@ async def test_a_hold_that_no_node_ends_hides_no_stall(small, then, since_s):
         assert [it.since_us for it in found.problems] == wanted
 
 
-def test_a_slow_search_is_repeated_before_its_old_result_is_shown(monkeypatch):
+@on_small_cluster()
+async def test_a_slow_search_is_repeated_before_its_old_result_is_shown(small, monkeypatch):
     search = job_health.search
 
     async def slowly(*args):
         await passes(0.7)
         return await search(*args)
 
-    async def tell(small):
-        it = await Watched(small).create(run_on="host=off")
-        assert await job_health.attention(small.services, LOCAL) is None
-        await passes(1)
-        assert (await job_health.attention(small.services, LOCAL)).total == 0
-        await it.ends("failed")
-        await passes(10)
-        assert (await job_health.attention(small.services, LOCAL)).total == 1
-
     monkeypatch.setattr(job_health, "search", slowly)
-    run_on_small_cluster(tell)
+
+    it = await Watched(small).create(run_on="host=off")
+    assert await job_health.attention(small.services, LOCAL) is None
+    await passes(1)
+    assert (await job_health.attention(small.services, LOCAL)).total == 0
+    await it.ends("failed")
+    await passes(10)
+    assert (await job_health.attention(small.services, LOCAL)).total == 1
 
 
 @on_small_cluster()

@@ -28,7 +28,6 @@ from support.virtual.small_cluster import (
     DONE,
     FAILED,
     on_small_cluster,
-    run_on_small_cluster,
 )
 
 HOUR = 3600
@@ -86,16 +85,17 @@ async def test_a_first_run_that_hangs_is_reported_once_and_a_later_stall_again(s
 
 @pytest.mark.parametrize(("usual_s", "wanted"), [(700, []), (5, ["a", "waits"])])
 @pytest.mark.system
-def test_a_run_within_its_usual_duration_stalls_neither_its_job_nor_others(usual_s, wanted):
-    async def tell(small):
-        small.script["a", "work"] = [(usual_s, DONE), (HOUR, DONE)]
-        await small.job("a", schedule="@every 30s", limits=("db",))
-        await passes(usual_s + 65)
-        await small.job("waits", schedule="@every 30s", limits=("db",))
-        await passes(700)
-        return await stalled(small)
+@on_small_cluster()
+async def test_a_run_within_its_usual_duration_stalls_neither_its_job_nor_others(
+    small, usual_s, wanted
+):
+    small.script["a", "work"] = [(usual_s, DONE), (HOUR, DONE)]
+    await small.job("a", schedule="@every 30s", limits=("db",))
+    await passes(usual_s + 65)
+    await small.job("waits", schedule="@every 30s", limits=("db",))
+    await passes(700)
 
-    assert run_on_small_cluster(tell) == wanted
+    assert await stalled(small) == wanted
 
 
 @on_small_cluster()

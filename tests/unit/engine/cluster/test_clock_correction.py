@@ -13,7 +13,6 @@ from everbell.engine.cluster.clock_correction import ClockCorrection
 from support.contracts.making import NOW, SEC, add_job, claim, decision, new_run, node
 from support.contracts.rewind import undo
 from support.memory_store import MemoryStore
-from support.virtual import small_cluster
 from support.virtual.engine_bench import (
     BASE_US,
     Bench,
@@ -24,6 +23,7 @@ from support.virtual.engine_bench import (
     passes,
     virtually,
 )
+from support.virtual.small_cluster import on_small_cluster
 
 LATER = NOW + 3600 * SEC
 RIGHT = NOW + 1800 * SEC
@@ -127,33 +127,32 @@ async def test_a_lease_that_is_ahead_ends_only_if_its_node_stops_renewing_it():
         assert await store.declare_dead(RIGHT + SEC) == dead
 
 
-def test_a_new_node_corrects_what_a_command_did_by_a_wrong_clock_while_no_node_ran():
-    async def story(small):
-        await small.cluster.stop(small.cluster.lives[0], 1)
-        small.clock.leap(86_400 * US)
-        job = await small.job("ahead", schedule="@every 1s")
-        small.clock.leap(-86_400 * US)
-        await small.job("a later change")
-        small.boot()
-        await passes(5)
-        return await small.rows(job)
+@on_small_cluster()
+async def test_a_new_node_corrects_what_a_command_did_by_a_wrong_clock_while_no_node_ran(small):
+    await small.cluster.stop(small.cluster.lives[0], 1)
+    small.clock.leap(86_400 * US)
+    job = await small.job("ahead", schedule="@every 1s")
+    small.clock.leap(-86_400 * US)
+    await small.job("a later change")
+    small.boot()
+    await passes(5)
 
-    assert [run.state for run in small_cluster.run_on_small_cluster(story)][:3] == ["succeeded"] * 3
+    assert [run.state for run in await small.rows(job)][:3] == ["succeeded"] * 3
 
 
-def test_a_claim_by_a_wrong_clock_is_corrected_if_it_is_found_only_after_the_correction():
+@on_small_cluster()
+async def test_a_claim_by_a_wrong_clock_is_corrected_if_it_is_found_only_after_the_correction(
+    small,
+):
     """The reply to the claim was lost, so the correction didn't know of it."""
+    job = await small.job("a", schedule="@every 10s")
+    engine, later_us = small.cluster.lives[0].engine, job.next_slot_us + 3600 * US
+    wrong = decision(job, claims=(claim(later_us),), next_us=later_us + 10 * US)
+    await small.services.store.decide(engine.node_id, [wrong], later_us)
+    engine.parts.claims.lost.expect()
+    await passes(25)
 
-    async def story(small):
-        job = await small.job("a", schedule="@every 10s")
-        engine, later_us = small.cluster.lives[0].engine, job.next_slot_us + 3600 * US
-        wrong = decision(job, claims=(claim(later_us),), next_us=later_us + 10 * US)
-        await small.services.store.decide(engine.node_id, [wrong], later_us)
-        engine.parts.claims.lost.expect()
-        await passes(25)
-        return await small.rows(job)
-
-    assert [run.state for run in small_cluster.run_on_small_cluster(story)] == ["succeeded"] * 2
+    assert [run.state for run in await small.rows(job)] == ["succeeded"] * 2
 
 
 def test_a_retry_keeps_its_delay_if_the_correction_takes_several_steps():

@@ -20,9 +20,9 @@ from everbell.engine.cluster.placement import Placement
 from everbell.ports.cluster import OwnShards, ShardAssignment
 from everbell.ports.store import Finish
 from support.memory_store import MemoryStore
-from support.virtual import small_cluster
 from support.virtual.engine_bench import passes
 from support.virtual.hand_clock import BASE_US, HandClock
+from support.virtual.small_cluster import on_small_cluster
 
 LEASE_US = 6_000_000
 
@@ -361,25 +361,21 @@ async def test_each_node_sees_the_others_even_if_it_schedules_nothing(cluster: C
     assert [len(nodes) for nodes in cluster.seen] == [1, 1]
 
 
-def test_an_agent_on_the_machine_of_a_node_does_not_change_its_capacity():
-    async def tell(small):
-        await passes(3)
-        [node] = await small.store.current_nodes()
-        node = replace(node, memory_total_bytes=100, memory_free_bytes=20)
-        agent = replace(node, id="z", name=node.host, roles=AGENT_ROLES, memory_free_bytes=0)
-        now_us = small.clock.now_us()
-        assert capacities_of([node, agent], now_us)[0] == capacities_of([node], now_us)[0]
-
-    small_cluster.run_on_small_cluster(tell)
+@on_small_cluster()
+async def test_an_agent_on_the_machine_of_a_node_does_not_change_its_capacity(small):
+    await passes(3)
+    [node] = await small.store.current_nodes()
+    node = replace(node, memory_total_bytes=100, memory_free_bytes=20)
+    agent = replace(node, id="z", name=node.host, roles=AGENT_ROLES, memory_free_bytes=0)
+    now_us = small.clock.now_us()
+    assert capacities_of([node, agent], now_us)[0] == capacities_of([node], now_us)[0]
 
 
-def test_a_node_that_only_serves_the_api_warns_of_both_missing_roles():
-    async def tell(small):
-        warning = small.cluster.lives[0].engine.notices()["roles"]
-        assert "role scheduler" in warning
-        assert "role worker" in warning
-
-    small_cluster.run_on_small_cluster(tell, roles=(("api",),))
+@on_small_cluster(roles=(("api",),))
+async def test_a_node_that_only_serves_the_api_warns_of_both_missing_roles(small):
+    warning = small.cluster.lives[0].engine.notices()["roles"]
+    assert "role scheduler" in warning
+    assert "role worker" in warning
 
 
 async def test_the_first_share_of_a_node_starts_with_the_stored_loads(cluster):

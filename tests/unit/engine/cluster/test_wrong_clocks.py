@@ -13,7 +13,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from support.virtual.engine_bench import BASE_US, passes, virtually
 from support.virtual.receivers import HEALTHY, SICK, call, run_with_receivers
-from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 
 def with_clock(small, off_s: float):
@@ -41,23 +41,26 @@ async def test_a_node_with_a_wrong_clock_does_not_disturb_the_others(small, off_
     assert lives[1].engine.heartbeat.drained.startswith("clock: off by")
 
 
-@pytest.mark.parametrize("wrong_since", ["its start", "a step"])
-def test_a_node_that_is_behind_the_database_sets_no_job_back(wrong_since, monkeypatch):
+@pytest.fixture
+def quick_confirmation(monkeypatch):
+    """Nodes accept a step of their clock after 10 s."""
     monkeypatch.setattr("everbell.engine.base.node_clock.CONFIRM_S", 10)
 
-    async def tell(small):
-        small.cluster.crash(small.cluster.lives[0], "to start with clocks")
-        job = await small.job("j", schedule="@every 10s")
-        _, wrong, _ = with_clock(small, -3600 if wrong_since == "its start" else 0)
-        await passes(3)
-        wrong.clock.skew_us = -3600 * US
-        await passes(30)
-        assert wrong.engine.heartbeat.drained.startswith("clock: off by")
-        [stored] = await small.store.get_jobs([job.id])
-        assert stored.created_us == job.created_us
-        assert min(row.key.slot_us for row in await small.rows(job)) >= job.created_us
 
-    run_on_small_cluster(tell, nodes=1)
+@pytest.mark.parametrize("wrong_since", ["its start", "a step"])
+@pytest.mark.usefixtures("quick_confirmation")
+@on_small_cluster(nodes=1)
+async def test_a_node_that_is_behind_the_database_sets_no_job_back(small, wrong_since):
+    small.cluster.crash(small.cluster.lives[0], "to start with clocks")
+    job = await small.job("j", schedule="@every 10s")
+    _, wrong, _ = with_clock(small, -3600 if wrong_since == "its start" else 0)
+    await passes(3)
+    wrong.clock.skew_us = -3600 * US
+    await passes(30)
+    assert wrong.engine.heartbeat.drained.startswith("clock: off by")
+    [stored] = await small.store.get_jobs([job.id])
+    assert stored.created_us == job.created_us
+    assert min(row.key.slot_us for row in await small.rows(job)) >= job.created_us
 
 
 @on_small_cluster(nodes=1)

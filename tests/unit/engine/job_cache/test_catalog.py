@@ -15,7 +15,7 @@ from everbell.engine.job_cache.entry_size import entry_bytes
 from support.contracts.making import add_job, add_jobs, new_job, project
 from support.memory_store import MemoryStore
 from support.virtual.engine_bench import BASE_US, SimClock, passes
-from support.virtual.small_cluster import run_on_small_cluster
+from support.virtual.small_cluster import on_small_cluster
 
 DATA = "x" * 50_000
 
@@ -58,36 +58,37 @@ async def test_a_batch_stays_until_its_task_loads_another():
     assert catalog.size_bytes <= catalog_module.BYTES_MAX
 
 
-def test_all_jobs_run_once_although_none_fits_into_the_cache(monkeypatch):
+@on_small_cluster(workers=2)
+async def test_all_jobs_run_once_although_none_fits_into_the_cache(small, monkeypatch):
     monkeypatch.setattr(catalog_module, "BYTES_MAX", 0)
 
-    async def tell(small):
-        jobs = [await small.job(f"job{number}", schedule="@every 10s") for number in range(8)]
-        for job in jobs:
-            await small.start(job)
-        await passes(25)
-        for job in jobs:
-            assert [run.state for run in await small.rows(job)] == ["succeeded"] * 3
-        assert len(small.calls) == 3 * len(jobs)
-
-    run_on_small_cluster(tell, workers=2)
+    jobs = [await small.job(f"job{number}", schedule="@every 10s") for number in range(8)]
+    for job in jobs:
+        await small.start(job)
+    await passes(25)
+    for job in jobs:
+        assert [run.state for run in await small.rows(job)] == ["succeeded"] * 3
+    assert len(small.calls) == 3 * len(jobs)
 
 
-def test_a_node_forgets_finished_jobs_and_those_that_another_process_deleted(monkeypatch):
+@pytest.fixture
+def frequent_cleanup(monkeypatch):
+    """Nodes clean their caches every 10 s."""
     monkeypatch.setattr(CatalogCleanup, "period_s", 10.0)
 
-    async def tell(small):
-        catalog = small.cluster.lives[0].engine.catalog
-        recurring = await small.job("recurring", schedule="@every 3s")
-        deleted = await small.job("deleted", schedule="@every 3s")
-        one_time = await small.job("once", schedule="@every 3s", repeat=False)
-        await passes(5)
-        assert sorted(catalog.job_ids()) == [recurring.id, deleted.id, one_time.id]
-        await small.store.delete_job(deleted.id)
-        await passes(10)
-        assert catalog.job_ids() == [recurring.id]
 
-    run_on_small_cluster(tell)
+@pytest.mark.usefixtures("frequent_cleanup")
+@on_small_cluster()
+async def test_a_node_forgets_finished_jobs_and_those_that_another_process_deleted(small):
+    catalog = small.cluster.lives[0].engine.catalog
+    recurring = await small.job("recurring", schedule="@every 3s")
+    deleted = await small.job("deleted", schedule="@every 3s")
+    one_time = await small.job("once", schedule="@every 3s", repeat=False)
+    await passes(5)
+    assert sorted(catalog.job_ids()) == [recurring.id, deleted.id, one_time.id]
+    await small.store.delete_job(deleted.id)
+    await passes(10)
+    assert catalog.job_ids() == [recurring.id]
 
 
 async def test_nothing_is_left_of_a_deleted_project(monkeypatch):

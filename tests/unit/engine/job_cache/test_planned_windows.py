@@ -12,7 +12,7 @@ from support.contracts.making import add_job, new_run
 from support.sim.agent_site import with_agent
 from support.sim.cluster import SPLIT
 from support.virtual.engine_bench import BASE_US, passes
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 START_S = 10
 END_S = 20
@@ -53,16 +53,14 @@ async def started_slots(small):
 
 @pytest.mark.parametrize("cluster", [{"nodes": 1}, {"nodes": 2}, {"roles": SPLIT}])
 @pytest.mark.parametrize("planned_s", [1, START_S - 0.2], ids=["early", "after_the_claim"])
-def test_only_the_slots_of_the_window_are_skipped(cluster, planned_s):
-    async def tell(small):
-        await add_frequent_job(small)
-        await advance_to(planned_s)
-        await plan(small)
-        assert await started_slots(small) == AROUND_WINDOW
-        entries = await small.store.list_audit(None, 3)
-        assert [entry.what for entry in entries] == ["hold.end.skip", "hold.start", "hold.plan"]
-
-    run_on_small_cluster(tell, **cluster)
+@on_small_cluster()
+async def test_only_the_slots_of_the_window_are_skipped(small, cluster, planned_s):
+    await add_frequent_job(small)
+    await advance_to(planned_s)
+    await plan(small)
+    assert await started_slots(small) == AROUND_WINDOW
+    entries = await small.store.list_audit(None, 3)
+    assert [entry.what for entry in entries] == ["hold.end.skip", "hold.start", "hold.plan"]
 
 
 @pytest.mark.parametrize("back_s", [15, 24], ids=["in_the_window", "after_the_window"])

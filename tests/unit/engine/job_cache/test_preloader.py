@@ -6,7 +6,7 @@ from everbell.engine.job_cache import catalog as catalog_module
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import on_small_cluster
 
 COUNT = 5
 
@@ -32,13 +32,11 @@ async def test_jobs_are_cached_before_their_claim_and_a_later_change_still_count
     assert len(small.calls) == COUNT - 1
 
 
-def test_nothing_is_loaded_ahead_into_a_full_cache(monkeypatch: pytest.MonkeyPatch):
+@on_small_cluster()
+async def test_nothing_is_loaded_ahead_into_a_full_cache(small, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(catalog_module, "BYTES_MAX", 0)
 
-    async def tell(small):
-        _, catalog = await burst_in_two_seconds(small)
-        assert catalog.job_ids() == []
-        await passes(5)
-        assert len(small.calls) == COUNT
-
-    run_on_small_cluster(tell)
+    _, catalog = await burst_in_two_seconds(small)
+    assert catalog.job_ids() == []
+    await passes(5)
+    assert len(small.calls) == COUNT

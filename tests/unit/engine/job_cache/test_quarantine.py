@@ -19,7 +19,7 @@ from everbell.usecases.ledger.verify import VerifyRequest, verify
 from support.memory_store import MemoryStore
 from support.sim.cluster import OWNER
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 ZONE = "America/Coyhaique"
 
@@ -132,20 +132,18 @@ async def test_the_run_of_a_dead_node_is_taken_over_by_a_node_that_reads_its_job
     assert run.attempt == 2
 
 
-def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
+@on_small_cluster()
+async def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(small, monkeypatch):
     def missing(name):
         raise ZoneInfoNotFoundError(name)
 
-    async def tell(small):
-        await small.job("a", schedule="@every 5s")
-        await passes(30)
-        monkeypatch.setattr(zones, "_read", missing)
-        monkeypatch.setattr(parse, "_parse", parse._parse.__wrapped__)
-        found = await verify(small.services, LOCAL, VerifyRequest())
-        assert found.unexplained == 0
-        assert found.explained > 1
-
-    run_on_small_cluster(tell)
+    await small.job("a", schedule="@every 5s")
+    await passes(30)
+    monkeypatch.setattr(zones, "_read", missing)
+    monkeypatch.setattr(parse, "_parse", parse._parse.__wrapped__)
+    found = await verify(small.services, LOCAL, VerifyRequest())
+    assert found.unexplained == 0
+    assert found.explained > 1
 
 
 @on_small_cluster(nodes=0)
@@ -165,39 +163,40 @@ async def test_a_quarantine_of_an_earlier_release_ends_at_the_start(small):
     assert run.state == "succeeded"
 
 
-def test_the_other_node_plans_a_job_that_is_bound_to_a_third_machine(lacking, monkeypatch):
+@pytest.fixture
+def host_labels(monkeypatch):
+    """Each node has the label `host=` with its name."""
+
     def with_host_label(**fields):
         return Identity(**fields, labels=(f"host={fields['name']}",))
 
-    async def tell(small):
-        lacking.add(1)
-        await passes(12)  # until the nodes no longer search for quarantined jobs
-        for name in "abcd":  # in the shards of both schedulers
-            await small.job(name, schedule="@every 5s", timezone=ZONE, run_on="host=n2")
-        await passes(12)
-        assert len(small.calls) == 8
-
     monkeypatch.setattr("support.sim.cluster.Identity", with_host_label)
-    run_on_small_cluster(
-        tell, roles=(("scheduler", "worker"), ("scheduler", "worker"), ("worker",))
-    )
 
 
-def test_a_quarantine_ends_although_searches_for_it_have_failed(lacking):
+@pytest.mark.usefixtures("host_labels")
+@on_small_cluster(roles=(("scheduler", "worker"), ("scheduler", "worker"), ("worker",)))
+async def test_the_other_node_plans_a_job_that_is_bound_to_a_third_machine(small, lacking):
+    lacking.add(1)
+    await passes(12)  # until the nodes no longer search for quarantined jobs
+    for name in "abcd":  # in the shards of both schedulers
+        await small.job(name, schedule="@every 5s", timezone=ZONE, run_on="host=n2")
+    await passes(12)
+    assert len(small.calls) == 8
+
+
+@on_small_cluster()
+async def test_a_quarantine_ends_although_searches_for_it_have_failed(small, lacking):
     async def unavailable(*_):
         raise StoreUnavailable("down")
 
-    async def tell(small):
-        lacking.add(0)
-        await small.job("a", schedule="@every 5s", timezone=ZONE)
-        await passes(12)
-        store = small.cluster.lives[0].store
-        list_jobs = store.list_jobs
-        store.list_jobs = unavailable
-        await passes(12)
-        store.list_jobs = list_jobs
-        lacking.clear()
-        await passes(20)
-        assert small.calls
-
-    run_on_small_cluster(tell)
+    lacking.add(0)
+    await small.job("a", schedule="@every 5s", timezone=ZONE)
+    await passes(12)
+    store = small.cluster.lives[0].store
+    list_jobs = store.list_jobs
+    store.list_jobs = unavailable
+    await passes(12)
+    store.list_jobs = list_jobs
+    lacking.clear()
+    await passes(20)
+    assert small.calls

@@ -11,7 +11,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import BASE_US, DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import BASE_US, DONE, on_small_cluster
 
 
 def slow_down(small, *, finish_s, reply_s=0.0):
@@ -79,23 +79,21 @@ async def test_runs_that_were_moved_to_later_neither_replace_nor_are_replaced(sm
     assert states == ["cancelled", "succeeded", "queued", "queued"]
 
 
-def test_a_locked_run_is_replaced_when_the_lock_ends():
+@on_small_cluster()
+async def test_a_locked_run_is_replaced_when_the_lock_ends(small):
     async def locked(*_):
         raise StoreUnavailable("locked")
 
-    async def tell(small):
-        job = await job_with_a_run_to_replace(small)
-        store = small.cluster.lives[0].store
-        request_cancel = store.request_cancel
-        store.request_cancel = locked
-        await passes(10)
-        await small.start(job)
-        store.request_cancel = request_cancel
-        await passes(4)
-        states = [row.state for row in await small.rows(job)]
-        assert states == ["cancelled", "succeeded", "succeeded"]
-
-    run_on_small_cluster(tell)
+    job = await job_with_a_run_to_replace(small)
+    store = small.cluster.lives[0].store
+    request_cancel = store.request_cancel
+    store.request_cancel = locked
+    await passes(10)
+    await small.start(job)
+    store.request_cancel = request_cancel
+    await passes(4)
+    states = [row.state for row in await small.rows(job)]
+    assert states == ["cancelled", "succeeded", "succeeded"]
 
 
 @on_small_cluster()
@@ -114,14 +112,18 @@ async def test_a_slot_that_a_hold_has_just_stopped_replaces_nothing(small):
     assert [row.state for row in await small.rows(job)] == ["running", "queued"]
 
 
-def test_a_small_batch_size_does_not_limit_what_is_replaced(monkeypatch):
-    async def tell(small):
-        job = await job_with_a_run_to_replace(small)
-        await passes(12)
-        assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
-
+@pytest.fixture
+def batches_of_one(monkeypatch):
+    """Nodes start with a batch size of 1."""
     monkeypatch.setattr("support.virtual.small_cluster.Engine", partial(Engine, batch_size=1))
-    run_on_small_cluster(tell)
+
+
+@pytest.mark.usefixtures("batches_of_one")
+@on_small_cluster()
+async def test_a_small_batch_size_does_not_limit_what_is_replaced(small):
+    job = await job_with_a_run_to_replace(small)
+    await passes(12)
+    assert [row.state for row in await small.rows(job)] == ["cancelled", "succeeded"]
 
 
 @on_small_cluster()

@@ -16,7 +16,7 @@ from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 INTERVAL_S = 60
 
@@ -134,29 +134,25 @@ async def test_why_names_the_zone_of_a_prefix(small):
     assert "in UTC" not in " ".join((await why(small.services, job)).facts)
 
 
-def test_explained_findings_hide_no_gap(monkeypatch):
+@on_small_cluster()
+async def test_explained_findings_hide_no_gap(small, monkeypatch):
     monkeypatch.setattr(verify, "FINDINGS_MAX", 1)
 
-    async def tell(small):
-        await small.job("waits", schedule="@every 60s")
-        job = await outage(small, 3, "skip")
-        moved = replace(job, next_slot_us=slot_us(job, 4))
-        await small.store.change_job(moved, job.version, small.clock.now_us())
-        result = await verify.verify(small.services, LOCAL, verify.VerifyRequest())
-        assert [found.finding.kind for found in result.findings] == ["gap"]
-
-    run_on_small_cluster(tell)
+    await small.job("waits", schedule="@every 60s")
+    job = await outage(small, 3, "skip")
+    moved = replace(job, next_slot_us=slot_us(job, 4))
+    await small.store.change_job(moved, job.version, small.clock.now_us())
+    result = await verify.verify(small.services, LOCAL, verify.VerifyRequest())
+    assert [found.finding.kind for found in result.findings] == ["gap"]
 
 
-def test_a_long_check_keeps_its_filter(monkeypatch):
+@on_small_cluster()
+async def test_a_long_check_keeps_its_filter(small, monkeypatch):
     monkeypatch.setattr(verify, "REQUEST_JOBS", 1)
 
-    async def tell(small):
-        request = verify.VerifyRequest(job_id=(await small.job("a")).id)
-        await small.job("b")
-        assert (await totals.check(small.services, LOCAL, request, lambda: passes(0))).jobs == 1
-
-    run_on_small_cluster(tell)
+    request = verify.VerifyRequest(job_id=(await small.job("a")).id)
+    await small.job("b")
+    assert (await totals.check(small.services, LOCAL, request, lambda: passes(0))).jobs == 1
 
 
 @on_small_cluster()

@@ -15,7 +15,7 @@ from everbell.ports.store import Finish, OutputChunk, Verdict
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.virtual.engine_bench import BASE_US, FakeStore, SimClock, make_run, passes, virtually
-from support.virtual.small_cluster import DONE, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 
 def end(number: int) -> Finish:
@@ -111,23 +111,22 @@ def test_results_survive_an_unavailable_store_and_are_reported_once():
     ("deleted", "said"),
     [(True, "runs whose jobs were deleted: 1-"), (False, "another node took over runs 1-")],
 )
-def test_the_log_says_why_a_result_was_refused(deleted, said, caplog):
-    async def tell(small):
-        job = await small.job("a")
-        small.script["a", "work"] = [(2, DONE)]
-        run = await small.start(job)
-        await passes(1)
-        if deleted:
-            await jobs.delete(small.services, LOCAL, job.id)
-        else:
-            found = await small.store.get_run(run.key)
-            verdict = Verdict(run=found, state="lost", reason="node_died")
-            await small.store.recover([verdict], small.clock.now_us())
-        await passes(3)
-        assert said in caplog.text
-
+@on_small_cluster()
+async def test_the_log_says_why_a_result_was_refused(small, deleted, said, caplog):
     caplog.set_level("INFO")
-    run_on_small_cluster(tell)
+
+    job = await small.job("a")
+    small.script["a", "work"] = [(2, DONE)]
+    run = await small.start(job)
+    await passes(1)
+    if deleted:
+        await jobs.delete(small.services, LOCAL, job.id)
+    else:
+        found = await small.store.get_run(run.key)
+        verdict = Verdict(run=found, state="lost", reason="node_died")
+        await small.store.recover([verdict], small.clock.now_us())
+    await passes(3)
+    assert said in caplog.text
 
 
 def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():

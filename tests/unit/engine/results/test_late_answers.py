@@ -19,7 +19,7 @@ from support.virtual.engine_bench import (
     passes,
     virtually,
 )
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 FIRST_ATTEMPT_S = 1.5
 """Long enough to be marked as running."""
@@ -34,7 +34,8 @@ def retry_with_delay(slow_point: str | None, **fields) -> set[str]:
     """
     reached = set()
 
-    async def tell(small):
+    @on_small_cluster()
+    async def retry(small):
         life = small.cluster.lives[0]
 
         async def at_point(point):
@@ -58,7 +59,7 @@ def retry_with_delay(slow_point: str | None, **fields) -> set[str]:
         assert run.attempt == 2, slow_point
         assert small.calls == [("a", "work", 1), ("a", "work", 2)], slow_point
 
-    run_on_small_cluster(tell)
+    retry()
     return reached
 
 

@@ -29,7 +29,6 @@ from support.virtual.small_cluster import (
     FAILED,
     WORK,
     on_small_cluster,
-    run_on_small_cluster,
 )
 
 FIRST = "2 * * * * *"
@@ -70,21 +69,17 @@ async def alert(small, **given):
 
 
 @pytest.mark.parametrize("cluster", [{"workers": 1}, {"nodes": 3}, {"roles": SPLIT}])
-def test_the_last_job_of_a_diamond_runs_once_after_both_branches(cluster):
-    async def tell(small):
-        small.script |= {("a", "work"): [(2, DONE)], ("c", "work"): [(5, DONE)]}
-        *_, c, d = await diamond(small)
-        [last], [branch] = await small.ended(d), await small.rows(c)
-        assert sorted(worked(small)) == ["a", "b", "c", "d"]
-        assert last.state == "succeeded"
-        assert last.reason == "needs_met"
-        assert last.key.slot_us == SLOT
-        assert (
-            0 <= last.started_us - branch.finished_us < (US / 5 if "workers" in cluster else 2 * US)
-        )
-        assert mark_of(last) == "ran"
-
-    run_on_small_cluster(tell, **cluster)
+@on_small_cluster()
+async def test_the_last_job_of_a_diamond_runs_once_after_both_branches(small, cluster):
+    small.script |= {("a", "work"): [(2, DONE)], ("c", "work"): [(5, DONE)]}
+    *_, c, d = await diamond(small)
+    [last], [branch] = await small.ended(d), await small.rows(c)
+    assert sorted(worked(small)) == ["a", "b", "c", "d"]
+    assert last.state == "succeeded"
+    assert last.reason == "needs_met"
+    assert last.key.slot_us == SLOT
+    assert 0 <= last.started_us - branch.finished_us < (US / 5 if "workers" in cluster else 2 * US)
+    assert mark_of(last) == "ran"
 
 
 @on_small_cluster()

@@ -18,7 +18,6 @@ from support.virtual.small_cluster import (
     DONE,
     FAILED,
     on_small_cluster,
-    run_on_small_cluster,
 )
 
 DAILY = "2 0 8 * * *"
@@ -64,16 +63,14 @@ async def waited_s(small, job):
 
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("how", ["crash", "stop", "no database"])
-def test_a_pipeline_continues_after_an_outage_that_is_longer_than_its_wait(how, nodes):
-    async def tell(small):
-        # Without its database, a node continues the needed run.
-        first_s = 64 if how == "no database" else 4
-        bill = await pipeline(small, 10, (first_s, DONE), (4, DONE))
-        await passes(3)
-        await outage(small, how, 60)
-        assert [run.state for run in await small.ended(bill)] == ["succeeded"]
-
-    run_on_small_cluster(tell, nodes=nodes)
+@on_small_cluster()
+async def test_a_pipeline_continues_after_an_outage_that_is_longer_than_its_wait(small, how, nodes):
+    # Without its database, a node continues the needed run.
+    first_s = 64 if how == "no database" else 4
+    bill = await pipeline(small, 10, (first_s, DONE), (4, DONE))
+    await passes(3)
+    await outage(small, how, 60)
+    assert [run.state for run in await small.ended(bill)] == ["succeeded"]
 
 
 @pytest.mark.parametrize("how", ["crash", "stop", "no database"])

@@ -19,7 +19,6 @@ from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run
-from support.virtual import small_cluster
 from support.virtual.engine_bench import (
     BASE_US,
     Bench,
@@ -30,6 +29,7 @@ from support.virtual.engine_bench import (
     passes,
     virtually,
 )
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 
 class ClaimStore(FakeStore):
@@ -78,45 +78,50 @@ def test_a_claim_whose_acknowledgement_was_lost_is_started_also_beside_an_open_e
 
 
 @pytest.mark.parametrize("delay_s", [0.3, 5, 60])
-def test_a_claim_that_is_committed_after_the_connection_broke_is_started(delay_s):
-    async def story(small):
-        store = small.cluster.lives[0].engine.dependencies.store
-        decide, sent = store.decide, []
+@on_small_cluster()
+async def test_a_claim_that_is_committed_after_the_connection_broke_is_started(small, delay_s):
+    store = small.cluster.lives[0].engine.dependencies.store
+    decide, sent = store.decide, []
 
-        async def broken(*args):
-            if not sent:
-                sent.append(args)
-                raise StoreUnknownOutcome("connection reset")
-            return [Decided(outcome="stale")]  # the first statement still locks the job
+    async def broken(*args):
+        if not sent:
+            sent.append(args)
+            raise StoreUnknownOutcome("connection reset")
+        return [Decided(outcome="stale")]  # the first statement still locks the job
 
-        store.decide = broken
-        job = await small.job("once", schedule="@every 1s", repeat=False)
-        await passes(1 + delay_s)
-        await decide(*sent[0])
-        return await small.ended(job)
+    store.decide = broken
+    job = await small.job("once", schedule="@every 1s", repeat=False)
+    await passes(1 + delay_s)
+    await decide(*sent[0])
 
-    [run] = small_cluster.run_on_small_cluster(story)
+    [run] = await small.ended(job)
     assert run.state == "succeeded"
     assert run.attempt == 1
 
 
 @pytest.mark.parametrize("delay_s", [0.2, 0.5, 1.5])
-def test_a_change_that_is_slow_to_commit_starts_no_slot_twice(delay_s):
-    async def story(small):
-        job = await small.job("a", schedule="@every 1s", overlap="allow")
-        small.script["a", "work"] = [(0.9, small_cluster.DONE)]
-        await passes(2.6)
-        begun_us = small.clock.now_us()
-        await passes(delay_s)
-        slow = dataclasses.replace(
-            small.services, clock=Mock(wraps=small.clock, now_us=lambda: begun_us)
-        )
-        draft = Draft(definition=replace(job.definition, description="changed"))
-        await jobs.change(slow, LOCAL, job.id, lambda _: draft)
-        await passes(3.7 - delay_s)
-        return [(work.run.key.slot_us - job.created_us) // US for work in small.given]
+@on_small_cluster()
+async def test_a_change_that_is_slow_to_commit_starts_no_slot_twice(small, delay_s):
+    job = await small.job("a", schedule="@every 1s", overlap="allow")
+    small.script["a", "work"] = [(0.9, DONE)]
+    await passes(2.6)
+    begun_us = small.clock.now_us()
+    await passes(delay_s)
+    slow = dataclasses.replace(
+        small.services, clock=Mock(wraps=small.clock, now_us=lambda: begun_us)
+    )
+    draft = Draft(definition=replace(job.definition, description="changed"))
+    await jobs.change(slow, LOCAL, job.id, lambda _: draft)
+    await passes(3.7 - delay_s)
 
-    assert small_cluster.run_on_small_cluster(story) == [1, 2, 3, 4, 5, 6]
+    assert [(work.run.key.slot_us - job.created_us) // US for work in small.given] == [
+        1,
+        2,
+        3,
+        4,
+        5,
+        6,
+    ]
 
 
 async def reading_its_job():
@@ -174,45 +179,43 @@ def test_a_run_that_is_cancelled_while_its_job_is_read_ends_instead_of_being_ret
     virtually(story())
 
 
-def test_a_run_whose_job_is_disabled_here_while_its_secrets_are_read_does_not_start():
-    async def story(small):
-        async def slowly(job_definition, project):
-            await passes(10)
-            return Mock(definition=job_definition, values=(), redaction=None)
+@on_small_cluster()
+async def test_a_run_whose_job_is_disabled_here_while_its_secrets_are_read_does_not_start(small):
+    async def slowly(job_definition, project):
+        await passes(10)
+        return Mock(definition=job_definition, values=(), redaction=None)
 
-        engine = small.cluster.lives[0].engine
-        engine.catalog.has_secrets = lambda _: True
-        engine.parts.attempts._preparation._secrets.fill = slowly
-        job = await small.job("a", schedule="@every 1m")
-        await passes(61)
-        assert engine.parts.inflight.running
-        await jobs.change(
-            small.services,
-            LOCAL,
-            job.id,
-            lambda it: Draft(definition=job.definition, enabled=False),
-        )
-        await passes(20)
-        return small.given
+    engine = small.cluster.lives[0].engine
+    engine.catalog.has_secrets = lambda _: True
+    engine.parts.attempts._preparation._secrets.fill = slowly
+    job = await small.job("a", schedule="@every 1m")
+    await passes(61)
+    assert engine.parts.inflight.running
+    await jobs.change(
+        small.services,
+        LOCAL,
+        job.id,
+        lambda it: Draft(definition=job.definition, enabled=False),
+    )
+    await passes(20)
 
-    assert small_cluster.run_on_small_cluster(story) == []
+    assert small.given == []
 
 
-def test_a_run_starts_although_the_last_poll_is_too_old_whenever_its_secrets_arrive():
-    async def story(small):
-        async def slowly(job_definition, project):
-            await passes(0.2)
-            engine.watcher._polled_s -= 2
-            return Mock(definition=job_definition, values=(), redaction=None)
+@on_small_cluster()
+async def test_a_run_starts_although_the_last_poll_is_too_old_whenever_its_secrets_arrive(small):
+    async def slowly(job_definition, project):
+        await passes(0.2)
+        engine.watcher._polled_s -= 2
+        return Mock(definition=job_definition, values=(), redaction=None)
 
-        engine = small.cluster.lives[0].engine
-        engine.catalog.has_secrets = lambda _: True
-        engine.parts.attempts._preparation._secrets.fill = slowly
-        await small.job("a", schedule="@every 1m")
-        await passes(70)
-        return small.given
+    engine = small.cluster.lives[0].engine
+    engine.catalog.has_secrets = lambda _: True
+    engine.parts.attempts._preparation._secrets.fill = slowly
+    await small.job("a", schedule="@every 1m")
+    await passes(70)
 
-    assert len(small_cluster.run_on_small_cluster(story)) == 1
+    assert len(small.given) == 1
 
 
 def test_decisions_that_may_still_be_committed_are_checked_for_a_clock_that_was_ahead():
@@ -228,21 +231,22 @@ def test_decisions_that_may_still_be_committed_are_checked_for_a_clock_that_was_
     assert virtually(story()) == [BASE_US] * (len(SEARCH_PAUSES_S) + 1) + [0]
 
 
-def test_a_manual_run_starts_although_the_last_poll_is_too_old_whenever_its_input_arrives():
-    async def story(small):
-        read = small.store.read_inputs
+@on_small_cluster()
+async def test_a_manual_run_starts_although_the_last_poll_is_too_old_whenever_its_input_arrives(
+    small,
+):
+    read = small.store.read_inputs
 
-        async def slowly(*arguments):
-            await passes(0.2)
-            small.cluster.lives[0].engine.watcher._polled_s -= 2
-            return await read(*arguments)
+    async def slowly(*arguments):
+        await passes(0.2)
+        small.cluster.lives[0].engine.watcher._polled_s -= 2
+        return await read(*arguments)
 
-        small.store.read_inputs = slowly
-        await small.start(await small.job("a"))
-        await passes(10)
-        return small.calls
+    small.store.read_inputs = slowly
+    await small.start(await small.job("a"))
+    await passes(10)
 
-    assert len(small_cluster.run_on_small_cluster(story)) == 1
+    assert len(small.calls) == 1
 
 
 def test_claims_that_are_being_handed_back_are_not_adopted():
@@ -303,37 +307,34 @@ def test_what_is_replaced_does_not_start_though_the_answer_was_lost():
 
 
 @pytest.mark.parametrize("node", ["lives", "stops", "dies", "dies, and a reply is lost"])
-def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
-    async def story(small):
-        job = await small.job(
-            "a", schedule="@every 1s", repeat=False, retry=Retry(max=1, delay_s=600)
-        )
-        small.script["a", "work"] = [(0, small_cluster.FAILED)]
-        await passes(3)
-        store = small.services.store
-        [run] = await small.rows(job)
-        flagged = await store.request_cancel(run.key, small.clock.now_us())
-        assert flagged.state == "claimed", "only its node may end it"
-        assert flagged.attempt == 2, "only its node may end it"
-        assert "being cancelled" in await why_run(small.services, flagged, job)
-        if node == "stops":
-            await small.cluster.stop(small.cluster.lives[0], 1)
-        elif node.startswith("dies"):
-            recover = store.recover
+@on_small_cluster()
+async def test_a_cancelled_retry_ends_without_waiting_for_its_time(small, node):
+    job = await small.job("a", schedule="@every 1s", repeat=False, retry=Retry(max=1, delay_s=600))
+    small.script["a", "work"] = [(0, FAILED)]
+    await passes(3)
+    store = small.services.store
+    [run] = await small.rows(job)
+    flagged = await store.request_cancel(run.key, small.clock.now_us())
+    assert flagged.state == "claimed", "only its node may end it"
+    assert flagged.attempt == 2, "only its node may end it"
+    assert "being cancelled" in await why_run(small.services, flagged, job)
+    if node == "stops":
+        await small.cluster.stop(small.cluster.lives[0], 1)
+    elif node.startswith("dies"):
+        recover = store.recover
 
-            async def without_reply(*args):
-                await recover(*args)
-                raise StoreUnknownOutcome("connection reset")
+        async def without_reply(*args):
+            await recover(*args)
+            raise StoreUnknownOutcome("connection reset")
 
-            store.recover = recover if node == "dies" else without_reply
-            small.cluster.crash(small.cluster.lives[0], "kill")
-            small.boot()
-        else:
-            small.cluster.changed(Change(cancelled=(run.key,)))
-        await passes(15)
-        return await store.get_run(run.key), len(small.given)
+        store.recover = recover if node == "dies" else without_reply
+        small.cluster.crash(small.cluster.lives[0], "kill")
+        small.boot()
+    else:
+        small.cluster.changed(Change(cancelled=(run.key,)))
+    await passes(15)
 
-    run, starts = small_cluster.run_on_small_cluster(story)
+    run = await store.get_run(run.key)
     assert run.state == "cancelled"
-    assert starts == 1
+    assert len(small.given) == 1
     assert run.reason == f"cancelled before attempt {run.attempt}"

@@ -6,7 +6,7 @@ import pytest
 
 from everbell.engine.running.queued_runs import SCAN_PAUSE_FACTOR
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import on_small_cluster
 
 CALLS_IN_SCAN = 50
 CALL_S = 0.005
@@ -38,15 +38,14 @@ async def test_a_search_continues_at_once_until_it_reaches_the_end(small):
     assert small.calls == [("a", "work", 1)]
 
 
-def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time():
-    async def tell(small):
-        job = await small.job("a", overlap="queue")
-        small.script["a", "work"] = [(600, None)]
-        for _ in range(2):
-            await small.start(job)
-        await passes(1)
-        calls = lengthen_queue(small)
-        await passes(30)
-        return len(calls) * CALL_S / 30
+@on_small_cluster()
+async def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time(small):
+    job = await small.job("a", overlap="queue")
+    small.script["a", "work"] = [(600, None)]
+    for _ in range(2):
+        await small.start(job)
+    await passes(1)
+    calls = lengthen_queue(small)
+    await passes(30)
 
-    assert run_on_small_cluster(tell) == pytest.approx(1 / (1 + SCAN_PAUSE_FACTOR), abs=0.1)
+    assert len(calls) * CALL_S / 30 == pytest.approx(1 / (1 + SCAN_PAUSE_FACTOR), abs=0.1)

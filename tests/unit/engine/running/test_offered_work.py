@@ -21,7 +21,7 @@ from support.virtual.engine_bench import (
     passes,
     virtually,
 )
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 BOTH = (("scheduler", "worker"),) * 2
 SPLIT = (("scheduler",), ("worker",))
@@ -34,27 +34,23 @@ def late_s(small, rows) -> list[float]:
 
 
 @pytest.mark.parametrize("roles", [BOTH, SPLIT])
-def test_slots_of_jobs_that_share_a_limit_start_on_time(roles):
-    async def tell(small):
-        await limits.put(small.services, LOCAL, "a", 1)
-        job = await small.job("j", schedule="@every 5s", limits=("a",))
-        await passes(12)
-        assert max(late_s(small, await small.ended(job, 2))) < 0.3
-
-    run_on_small_cluster(tell, roles=roles)
+@on_small_cluster()
+async def test_slots_of_jobs_that_share_a_limit_start_on_time(small, roles):
+    await limits.put(small.services, LOCAL, "a", 1)
+    job = await small.job("j", schedule="@every 5s", limits=("a",))
+    await passes(12)
+    assert max(late_s(small, await small.ended(job, 2))) < 0.3
 
 
 @pytest.mark.parametrize("roles", [BOTH, SPLIT])
-def test_a_follower_with_a_delay_starts_when_it_is_over(roles):
-    async def tell(small):
-        second = await small.job("second")
-        first = await small.job("first", then=(Then(job="second", delay_s=3.3),))
-        await small.start(first)
-        rows = await small.ended(second)
-        small.begun = [one for one in small.begun if one[0] == "second"]
-        assert max(late_s(small, rows)) < 0.3
-
-    run_on_small_cluster(tell, roles=roles)
+@on_small_cluster()
+async def test_a_follower_with_a_delay_starts_when_it_is_over(small, roles):
+    second = await small.job("second")
+    first = await small.job("first", then=(Then(job="second", delay_s=3.3),))
+    await small.start(first)
+    rows = await small.ended(second)
+    small.begun = [one for one in small.begun if one[0] == "second"]
+    assert max(late_s(small, rows)) < 0.3
 
 
 @pytest.mark.parametrize("behind_us", [20_000, 90_000])
@@ -167,26 +163,22 @@ async def test_claims_cut_short_by_a_stop_go_back_and_are_not_lost(small):
 @pytest.mark.parametrize("by_hand", [False, True])
 @pytest.mark.slow
 @pytest.mark.system
-def test_work_that_waits_is_shared_by_the_workers_there_are(broken, by_hand):
+@on_small_cluster(roles=(("scheduler",), ("worker",), ("worker",), ("worker",)), workers=2)
+async def test_work_that_waits_is_shared_by_the_workers_there_are(small, broken, by_hand):
     """Nobody keeps for its busy workers what another node could start, not even one that comes."""
-
-    async def tell(small):
-        small.cluster.broker.lost = broken
-        small.cluster.crash(small.cluster.lives[3], "to come later")
-        made = []
-        for number in range(24):
-            small.script[f"j{number}", "work"] = [(5, DONE)]
-            made.append(await small.job(f"j{number}", schedule="@every 60s"))
-        for job in made if by_hand else ():
-            await small.start(job)
-        await passes(3 if by_hand else 63)
-        small.boot(3)
-        await passes(40)
-        assert len(small.begun) == 24
-        assert small.begun[-1][1] - small.begun[0][1] < 28
-
-    roles = (("scheduler",), ("worker",), ("worker",), ("worker",))
-    run_on_small_cluster(tell, roles=roles, workers=2)
+    small.cluster.broker.lost = broken
+    small.cluster.crash(small.cluster.lives[3], "to come later")
+    made = []
+    for number in range(24):
+        small.script[f"j{number}", "work"] = [(5, DONE)]
+        made.append(await small.job(f"j{number}", schedule="@every 60s"))
+    for job in made if by_hand else ():
+        await small.start(job)
+    await passes(3 if by_hand else 63)
+    small.boot(3)
+    await passes(40)
+    assert len(small.begun) == 24
+    assert small.begun[-1][1] - small.begun[0][1] < 28
 
 
 @on_small_cluster(roles=BOTH)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.domain.job import Retry
 from everbell.engine.running import lost_claims
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 
 def go_back(small, run):
@@ -46,18 +46,18 @@ async def test_a_run_is_recovered_while_its_node_waits_for_an_attempt_that_the_d
     assert (await small.store.get_run(run.key)).state == "succeeded"
 
 
-def test_the_oldest_run_of_a_busy_node_is_found_and_the_others_are_left_alone(monkeypatch):
+@on_small_cluster()
+async def test_the_oldest_run_of_a_busy_node_is_found_and_the_others_are_left_alone(
+    small, monkeypatch
+):
     monkeypatch.setattr(lost_claims, "LISTED_MAX", 2)
 
-    async def tell(small):
-        job = await small.job("a", overlap="allow")
-        small.script["a", "work"] = [(0, DONE), (100, DONE)]
+    job = await small.job("a", overlap="allow")
+    small.script["a", "work"] = [(0, DONE), (100, DONE)]
+    await small.start(job)
+    [done] = await small.ended(job)
+    for _ in range(4):
         await small.start(job)
-        [done] = await small.ended(job)
-        for _ in range(4):
-            await small.start(job)
-        go_back(small, replace(done, state="running", finished_us=None))
-        await passes(30)
-        assert [run.attempt for run in await small.rows(job)] == [2, 1, 1, 1, 1]
-
-    run_on_small_cluster(tell)
+    go_back(small, replace(done, state="running", finished_us=None))
+    await passes(30)
+    assert [run.attempt for run in await small.rows(job)] == [2, 1, 1, 1, 1]

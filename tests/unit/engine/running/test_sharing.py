@@ -15,7 +15,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, WORK, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, WORK, on_small_cluster
 
 CALL = HttpAction(url="http://x/")
 
@@ -137,19 +137,21 @@ async def test_very_many_due_jobs_of_one_project_hold_up_no_other_project(small)
     assert late_s(rows) < 0.7  # one pass with this slow database; all jobs take 9 s
 
 
-def test_a_burst_of_callbacks_starts_in_small_groups_so_that_connections_are_reused(monkeypatch):
+@on_small_cluster(callbacks=1000)
+async def test_a_burst_of_callbacks_starts_in_small_groups_so_that_connections_are_reused(
+    small, monkeypatch
+):
     starts, begin = Counter(), InFlight.begin
 
     def counted(*given):
         starts[asyncio.get_running_loop().steps] += 1
         return begin(*given)
 
-    async def tell(small):
-        await two_projects(small)
-        for number in range(120):
-            await add(small, f"call{number}", action=CALL, schedule="30 * * * * *")
-        await passes(59)
-
     monkeypatch.setattr(InFlight, "begin", counted)
-    run_on_small_cluster(tell, callbacks=1000)
+
+    await two_projects(small)
+    for number in range(120):
+        await add(small, f"call{number}", action=CALL, schedule="30 * * * * *")
+    await passes(59)
+
     assert list(starts.values()) == [8] * 12 + [9, 9, 6]

@@ -9,7 +9,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.runs.stopping import stop_runs
 from support.sim.world import Faults, FaultyStore
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import run_on_small_cluster
+from support.virtual.small_cluster import on_small_cluster
 
 
 class Nothing:
@@ -20,24 +20,22 @@ class Nothing:
 
 
 @pytest.mark.parametrize("is_elsewhere", [False, True])
-def test_a_stubborn_run_is_killed_within_a_second(is_elsewhere):
+@on_small_cluster()
+async def test_a_stubborn_run_is_killed_within_a_second(small, is_elsewhere):
     async def stubborn(work, cancel, _):
         await cancel.wait()
         await work.kill.wait()
         return Outcome(state="cancelled")
 
-    async def tell(small):
-        small.cluster.lives[0].executor.run = stubborn
-        job = await small.job("a")
-        await small.start(job)
-        await passes(1)
-        services = small.services
-        if is_elsewhere:
-            store = FaultyStore(small.cluster.shared, "elsewhere", Faults())
-            services = dataclasses.replace(services, store=store, hints=Nothing())
-        since_s = small.clock.monotonic()
-        await stop_runs(services, LOCAL, job)
-        assert small.clock.monotonic() - since_s < 1
-        assert [run.state for run in await small.rows(job)] == ["cancelled"]
-
-    run_on_small_cluster(tell)
+    small.cluster.lives[0].executor.run = stubborn
+    job = await small.job("a")
+    await small.start(job)
+    await passes(1)
+    services = small.services
+    if is_elsewhere:
+        store = FaultyStore(small.cluster.shared, "elsewhere", Faults())
+        services = dataclasses.replace(services, store=store, hints=Nothing())
+    since_s = small.clock.monotonic()
+    await stop_runs(services, LOCAL, job)
+    assert small.clock.monotonic() - since_s < 1
+    assert [run.state for run in await small.rows(job)] == ["cancelled"]

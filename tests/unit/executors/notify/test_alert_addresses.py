@@ -20,7 +20,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.virtual.alert_receivers import MAIL, A, B, Receivers, edit_alert
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import FAILED, on_small_cluster
 
 OTHER_MAIL = "ann@other.example"
 SECRET = "${secret.HOOK}"
@@ -236,20 +236,18 @@ async def test_the_stored_alert_of_the_settings_keeps_its_zone(small):
     assert alert.timezone == "UTC"
 
 
-def test_the_alert_of_the_settings_is_created_when_the_database_is_back(monkeypatch):
+@on_small_cluster()
+async def test_the_alert_of_the_settings_is_created_when_the_database_is_back(small, monkeypatch):
     async def unavailable(*_):
         raise StoreUnavailable("down")
 
-    async def tell(small):
-        receivers = Receivers(small)
-        services = with_configured_addresses(small, MAIL)
-        with monkeypatch.context() as outage:
-            outage.setattr(small.store, "get_project", unavailable)
-            checks = asyncio.create_task(alerts.watch(services, lambda: True, None))
-            await passes(1)
-        await passes(alerts.PERIOD_S)
-        await receivers.run(await small.job("a"), FAILED, 5)
-        checks.cancel()
-        assert receivers.titles(MAIL) == ["a failed"]
-
-    run_on_small_cluster(tell)
+    receivers = Receivers(small)
+    services = with_configured_addresses(small, MAIL)
+    with monkeypatch.context() as outage:
+        outage.setattr(small.store, "get_project", unavailable)
+        checks = asyncio.create_task(alerts.watch(services, lambda: True, None))
+        await passes(1)
+    await passes(alerts.PERIOD_S)
+    await receivers.run(await small.job("a"), FAILED, 5)
+    checks.cancel()
+    assert receivers.titles(MAIL) == ["a failed"]

@@ -20,7 +20,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 from support.virtual.alert_receivers import MAIL, A, B, Receivers, edit_alert, prints
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 # The clock of a story begins at 08:00 UTC.
 
@@ -192,24 +192,24 @@ async def test_the_output_of_a_run_that_recovers_is_reported_once(small):
         assert "".join(receivers.texts(address)).count("42 files") == 1
 
 
-def test_an_unexpected_error_in_one_periodic_check_stops_no_other(monkeypatch, caplog):
+@on_small_cluster()
+async def test_an_unexpected_error_in_one_periodic_check_stops_no_other(small, monkeypatch, caplog):
     async def broken(_):
         raise KeyError
 
-    async def tell(small):
-        receivers = Receivers(small)
-        await receivers.alert(A)
-        receivers.refusing.add(A)
-        await receivers.run(await small.job("a"), FAILED)
-        checks = alerts.watch(small.services, lambda: True, None, boundary=log_errors)
-        watch = asyncio.create_task(checks)
-        await edit_alert(small, to=(B,))
-        await passes(130)
-        watch.cancel()
-        assert receivers.titles(B) == ["a failed"]
-
     monkeypatch.setattr(alerts, "report_runs", broken)
-    run_on_small_cluster(tell)
+
+    receivers = Receivers(small)
+    await receivers.alert(A)
+    receivers.refusing.add(A)
+    await receivers.run(await small.job("a"), FAILED)
+    checks = alerts.watch(small.services, lambda: True, None, boundary=log_errors)
+    watch = asyncio.create_task(checks)
+    await edit_alert(small, to=(B,))
+    await passes(130)
+    watch.cancel()
+    assert receivers.titles(B) == ["a failed"]
+
     assert "can't check the runs for alerts" in caplog.text
 
 

@@ -23,7 +23,7 @@ from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from support.virtual.alert_receivers import MAIL, A, B, Receivers, edit_alert, prints
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 
 @pytest.mark.system
@@ -153,7 +153,10 @@ async def test_an_alert_for_output_mails_all_of_it_up_to_a_limit(small, lines, f
     assert request.count("line ") == 20
 
 
-def test_each_job_of_a_summary_has_its_own_incident_which_its_recovery_resolves(monkeypatch):
+@on_small_cluster()
+async def test_each_job_of_a_summary_has_its_own_incident_which_its_recovery_resolves(
+    small, monkeypatch
+):
     async def send(message, cancel):
         calls.append(message)
         if len(calls) == 3:
@@ -161,18 +164,17 @@ def test_each_job_of_a_summary_has_its_own_incident_which_its_recovery_resolves(
         sent.extend(message.incidents)
         return DONE
 
-    async def tell(small):
-        to = Receivers(small)
-        await to.alert("pagerduty://0123456789abcdef0123456789abcdef")
-        made = [await small.job(f"a{number}") for number in range(45)]
-        for outcome in (FAILED, DONE):
-            for job in made:
-                await to.run(job, outcome, 0.01)
-            await passes(900)
-
     calls, sent = [], []
     monkeypatch.setattr(chat, "send", send)
-    run_on_small_cluster(tell)
+
+    to = Receivers(small)
+    await to.alert("pagerduty://0123456789abcdef0123456789abcdef")
+    made = [await small.job(f"a{number}") for number in range(45)]
+    for outcome in (FAILED, DONE):
+        for job in made:
+            await to.run(job, outcome, 0.01)
+        await passes(900)
+
     assert [one.level for one in sent] == ["failure"] * 45 + ["success"] * 45
     assert len({one.key for one in sent}) == 45
     assert {one.key for one in sent[:45]} == {one.key for one in sent[45:]}
@@ -203,24 +205,26 @@ async def test_a_workflow_of_teams_gets_a_card_beside_the_usual_fields(small):
 
 
 @pytest.mark.parametrize("is_installed", [True, False])
-def test_a_pasted_url_is_sent_with_the_library_if_the_node_has_it(monkeypatch, is_installed):
+@on_small_cluster()
+async def test_a_pasted_url_is_sent_with_the_library_if_the_node_has_it(
+    small, monkeypatch, is_installed
+):
     async def send(message, cancel):
         sent.append(message)
         return DONE
 
-    async def tell(small):
-        to = Receivers(small)
-        await to.alert(url)
-        prints(small, "".join(f"line {number} {'x' * 150}\n" for number in range(20)), FAILED)
-        await small.start(await small.job("a"))
-        await passes(5)
-        assert len(sent) == is_installed
-        assert len(to.received) == (not is_installed)
-
     url, sent = "https://discord.com/api/webhooks/1/token", []
     monkeypatch.setattr(chat, "send", send)
     monkeypatch.setattr(chat, "is_installed", lambda: is_installed)
-    run_on_small_cluster(tell)
+
+    to = Receivers(small)
+    await to.alert(url)
+    prints(small, "".join(f"line {number} {'x' * 150}\n" for number in range(20)), FAILED)
+    await small.start(await small.job("a"))
+    await passes(5)
+    assert len(sent) == is_installed
+    assert len(to.received) == (not is_installed)
+
     for message in sent:
         assert message.url == "discord://1/token"
         assert message.level == "failure"
@@ -385,26 +389,24 @@ async def test_a_test_message_is_sent_at_once_and_says_what_that_proves(small):
     assert "if it doesn't arrive" in (await small.store.get_run(test.key)).reason
 
 
-def test_the_periodic_check_reaches_failing_jobs_beyond_its_first_page(monkeypatch):
+@on_small_cluster()
+async def test_the_periodic_check_reaches_failing_jobs_beyond_its_first_page(small, monkeypatch):
     monkeypatch.setattr(health_alerts, "FAILING_MAX", 2)
 
-    async def tell(small):
-        to, failing = Receivers(small), [await small.job(f"job-{number}") for number in range(5)]
-        for job in failing:
-            await to.run(job, FAILED)
-        checked = set()
+    to, failing = Receivers(small), [await small.job(f"job-{number}") for number in range(5)]
+    for job in failing:
+        await to.run(job, FAILED)
+    checked = set()
 
-        async def check(_, page):
-            checked.update(job.id for job in page)
+    async def check(_, page):
+        checked.update(job.id for job in page)
 
-        monkeypatch.setattr(health_alerts, "_check", check)
-        cursors = [0]
-        for _ in range(3):
-            cursors.append(await check_failing(small.services, cursors[-1]))
-        assert checked == {job.id for job in failing}
-        assert cursors[-1] == 0
-
-    run_on_small_cluster(tell)
+    monkeypatch.setattr(health_alerts, "_check", check)
+    cursors = [0]
+    for _ in range(3):
+        cursors.append(await check_failing(small.services, cursors[-1]))
+    assert checked == {job.id for job in failing}
+    assert cursors[-1] == 0
 
 
 @on_small_cluster()

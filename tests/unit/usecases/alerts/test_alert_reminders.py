@@ -26,7 +26,7 @@ from support.contracts.making import node
 from support.outages.installation import BlockingStore
 from support.virtual.alert_receivers import A, B, Receivers
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import DONE, FAILED, on_small_cluster, run_on_small_cluster
+from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 PAGERDUTY = "pagerduty://0123456789abcdef0123456789abcdef"
 
@@ -113,16 +113,19 @@ ONE_A_DAY = [
 ]
 
 
-def test_one_comes_each_day_until_the_job_works_on_sqlite(sqlite):
-    assert run_on_small_cluster(fail_for_three_nights_then_work, store=sqlite) == ONE_A_DAY
+@on_small_cluster(store_fixture="sqlite")
+async def test_one_comes_each_day_until_the_job_works_on_sqlite(small, sqlite):
+    assert await fail_for_three_nights_then_work(small) == ONE_A_DAY
 
 
-def test_one_comes_each_day_until_the_job_works_on_postgresql(postgres):
-    assert run_on_small_cluster(fail_for_three_nights_then_work, store=postgres) == ONE_A_DAY
+@on_small_cluster(store_fixture="postgres")
+async def test_one_comes_each_day_until_the_job_works_on_postgresql(small, postgres):
+    assert await fail_for_three_nights_then_work(small) == ONE_A_DAY
 
 
-def test_one_comes_each_day_until_the_job_works_on_rqlite(rqlite):
-    assert run_on_small_cluster(fail_for_three_nights_then_work, store=rqlite) == ONE_A_DAY
+@on_small_cluster(store_fixture="rqlite")
+async def test_one_comes_each_day_until_the_job_works_on_rqlite(small, rqlite):
+    assert await fail_for_three_nights_then_work(small) == ONE_A_DAY
 
 
 @on_small_cluster()

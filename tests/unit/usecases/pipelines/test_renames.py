@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import NotifyAction, Then
@@ -12,21 +13,20 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
 from support.virtual.engine_bench import passes
 from support.virtual.receivers import HEALTHY, SICK, call, run_with_receivers
-from support.virtual.small_cluster import DONE, run_on_small_cluster
+from support.virtual.small_cluster import DONE, on_small_cluster
 
 
-def test_a_follower_that_is_renamed_during_a_run_still_follows_it():
-    async def tell(small):
-        load = await small.job("load")
-        small.script["extract", "work"] = [(10, DONE)]
-        await small.start(await small.job("extract", then=(Then(job="load"),)))
-        await passes(5)
-        renamed = Draft(definition=replace(load.definition, name="ingest"))
-        await jobs.change(small.services, LOCAL, load.id, lambda _: renamed)
-        await passes(10)
-        return [name for name, _ in small.begun]
+@on_small_cluster()
+async def test_a_follower_that_is_renamed_during_a_run_still_follows_it(small):
+    load = await small.job("load")
+    small.script["extract", "work"] = [(10, DONE)]
+    await small.start(await small.job("extract", then=(Then(job="load"),)))
+    await passes(5)
+    renamed = Draft(definition=replace(load.definition, name="ingest"))
+    await jobs.change(small.services, LOCAL, load.id, lambda _: renamed)
+    await passes(10)
 
-    assert run_on_small_cluster(tell) == ["extract", "ingest"]
+    assert [name for name, _ in small.begun] == ["extract", "ingest"]
 
 
 def test_an_alert_reports_the_failure_of_a_job_that_was_renamed_during_the_run():
@@ -43,13 +43,17 @@ def test_an_alert_reports_the_failure_of_a_job_that_was_renamed_during_the_run()
     run_with_receivers(tell)
 
 
-def test_runs_get_the_new_name_of_their_project(monkeypatch):
-    async def tell(small):
-        job = await small.job("a", schedule="@every 5s")
-        await passes(6)
-        await projects.change(small.services, LOCAL, job.project_id, name="new")
-        await passes(5)
-        assert [work.project_name for work in small.given] == ["default", "new"]
-
+@pytest.fixture
+def frequent_cleanup(monkeypatch):
+    """Nodes clean their caches every 2 s."""
     monkeypatch.setattr(CatalogCleanup, "period_s", 2)
-    run_on_small_cluster(tell)
+
+
+@pytest.mark.usefixtures("frequent_cleanup")
+@on_small_cluster()
+async def test_runs_get_the_new_name_of_their_project(small):
+    job = await small.job("a", schedule="@every 5s")
+    await passes(6)
+    await projects.change(small.services, LOCAL, job.project_id, name="new")
+    await passes(5)
+    assert [work.project_name for work in small.given] == ["default", "new"]

@@ -27,7 +27,6 @@ from support.virtual.small_cluster import (
     DONE,
     FAILED,
     on_small_cluster,
-    run_on_small_cluster,
 )
 
 ALL = WorkSelection()
@@ -46,37 +45,37 @@ async def retry_all(small, **options):
     return amount
 
 
-def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retried(monkeypatch):
+@on_small_cluster()
+async def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retried(
+    small, monkeypatch
+):
     monkeypatch.setattr(failed_work, "PAGE", 3)
     monkeypatch.setattr(retention, "PURGE_MAX", 3)
 
-    async def tell(small):
-        job, ids = await small.job("remind", overlap="allow"), {}
-        small.script["remind", "work"] = [(0, FAILED)]
-        for number in range(8):
-            given = RunInput(data=number)
-            run = await future_runs.run_at(small.services, LOCAL, job, BASE_US + US, given=given)
-            ids[number] = run.id
-        await small.ended(job, 8)
-        assert await retry_all(small) == 8
-        await small.ended(job, 16)
+    job, ids = await small.job("remind", overlap="allow"), {}
+    small.script["remind", "work"] = [(0, FAILED)]
+    for number in range(8):
+        given = RunInput(data=number)
+        run = await future_runs.run_at(small.services, LOCAL, job, BASE_US + US, given=given)
+        ids[number] = run.id
+    await small.ended(job, 8)
+    assert await retry_all(small) == 8
+    await small.ended(job, 16)
 
-        small.script["remind", "work"] = [(0.4, DONE)]
-        await small.start(job)
-        await small.ended(job, 17)
-        assert await undone(small) == FailedCount(failed=8)
-        small.given.clear()
-        await runs.retry(small.services, LOCAL, ids[5])
-        assert sum(await asyncio.gather(retry_all(small), retry_all(small))) == 7
-        await small.ended(job, 25)
-        assert await retry_all(small) == 0
-        assert Counter((call.data, call.work_id) for call in small.given) == Counter(ids.items())
-        assert await undone(small) == FailedCount()
-        small.cluster.lives[0].engine.retention.wake()  # it would wait for an hour
-        await passes(1)
-        assert await small.store.settled_work(10) == {}
-
-    run_on_small_cluster(tell)
+    small.script["remind", "work"] = [(0.4, DONE)]
+    await small.start(job)
+    await small.ended(job, 17)
+    assert await undone(small) == FailedCount(failed=8)
+    small.given.clear()
+    await runs.retry(small.services, LOCAL, ids[5])
+    assert sum(await asyncio.gather(retry_all(small), retry_all(small))) == 7
+    await small.ended(job, 25)
+    assert await retry_all(small) == 0
+    assert Counter((call.data, call.work_id) for call in small.given) == Counter(ids.items())
+    assert await undone(small) == FailedCount()
+    small.cluster.lives[0].engine.retention.wake()  # it would wait for an hour
+    await passes(1)
+    assert await small.store.settled_work(10) == {}
 
 
 @on_small_cluster()
@@ -111,7 +110,8 @@ async def test_work_that_fails_again_during_a_pass_waits_for_the_next_pass(small
     assert await retry_all(small) == 1
 
 
-def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
+@on_small_cluster()
+async def test_retries_that_end_together_share_their_reads_and_writes(small, monkeypatch):
     calls = Counter()
 
     def slowly(method):
@@ -122,23 +122,20 @@ def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
 
         return call
 
-    async def tell(small):
-        job = await small.job("remind", overlap="allow")
-        small.script["remind", "work"] = [(1, FAILED)]
-        small.services.checks["notify"] = lambda _: None
-        alert = Definition(name="ops", action=NotifyAction(to=("ops@example.com",)))
-        await jobs.create(small.services, LOCAL, [jobs.Draft(definition=alert)])
-        for number in range(40):
-            await runs.trigger(small.services, job, given=RunInput(data=number))
-        await small.ended(job, 40)
-        monkeypatch.setattr(records, "store_record", slowly(records.store_record))
-        monkeypatch.setattr(Examiner, "facts", slowly(Examiner.facts))
-        await retry_all(small)
-        await small.ended(job, 80)
-        assert 0 < calls["store_record"] < 10
-        assert 0 < calls["facts"] < 10
-
-    run_on_small_cluster(tell)
+    job = await small.job("remind", overlap="allow")
+    small.script["remind", "work"] = [(1, FAILED)]
+    small.services.checks["notify"] = lambda _: None
+    alert = Definition(name="ops", action=NotifyAction(to=("ops@example.com",)))
+    await jobs.create(small.services, LOCAL, [jobs.Draft(definition=alert)])
+    for number in range(40):
+        await runs.trigger(small.services, job, given=RunInput(data=number))
+    await small.ended(job, 40)
+    monkeypatch.setattr(records, "store_record", slowly(records.store_record))
+    monkeypatch.setattr(Examiner, "facts", slowly(Examiner.facts))
+    await retry_all(small)
+    await small.ended(job, 80)
+    assert 0 < calls["store_record"] < 10
+    assert 0 < calls["facts"] < 10
 
 
 @on_small_cluster()
