@@ -69,7 +69,9 @@ def add_trouble(connection):
 
 
 def fill(target, jobs, set_statistics=lambda _: None):
-    installation = aged.Installation(groups=(aged.daily_callbacks("daily", jobs, hour=2),), days=2)
+    installation = aged.AgedInstallation(
+        groups=(aged.daily_callbacks("daily", jobs, hour=2),), days=2
+    )
     with aged.connect(target) as connection:
         connection.execute("INSERT INTO projects VALUES (1, 'uuid', 'default', '', 0, 0)")
         asyncio.run(aged.age(target, installation, NOW, partition_days=0))

@@ -9,8 +9,8 @@ from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
 from support.effort import EFFORT, deep_except
 from support.outages.checker import Checker
-from support.outages.installation import BlockingStore, Installation
-from support.outages.story import Job, Story, random_story
+from support.outages.installation import BlockingStore, OutageInstallation
+from support.outages.story import Job, OutageStory, random_story
 
 pytestmark = pytest.mark.system
 
@@ -52,7 +52,7 @@ def check_earlier_slots(installation, checker, story):
 
 
 def check_repair(store, story):
-    with Installation(store, story) as installation:
+    with OutageInstallation(store, story) as installation:
         installation.play()
         calls = installation.take_calls()
         print(story, pformat(calls), *installation.alerts, sep="\n")
@@ -102,12 +102,12 @@ def test_a_slot_is_left_out_with_a_need_that_would_be_replaced(sqlite):
         Job("extract", has_template=True, overlap="replace"),
         Job("publish", has_template=True, needs=("extract",)),
     ]
-    check_repair(sqlite, Story(jobs, broken={"extract": {1, 2}}))
+    check_repair(sqlite, OutageStory(jobs, broken={"extract": {1, 2}}))
 
 
 def test_the_repair_of_held_slots_covers_those_that_an_edit_skipped(sqlite):
     jobs = [Job("export", has_template=True)]
-    check_repair(sqlite, Story(jobs, held={"export": range(1, 5)}, edited={"export": 5}))
+    check_repair(sqlite, OutageStory(jobs, held={"export": range(1, 5)}, edited={"export": 5}))
 
 
 def test_a_slot_waits_for_a_missed_need_that_a_catch_up_stood_in_for(sqlite):
@@ -115,7 +115,7 @@ def test_a_slot_waits_for_a_missed_need_that_a_catch_up_stood_in_for(sqlite):
         Job("extract", has_template=True),
         Job("publish", has_template=True, needs=("extract",)),
     ]
-    check_repair(sqlite, Story(jobs, down=range(1, 4)))
+    check_repair(sqlite, OutageStory(jobs, down=range(1, 4)))
 
 
 def test_one_command_repairs_a_catch_up_against_a_broken_receiver(sqlite):
@@ -129,8 +129,8 @@ def test_one_command_repairs_a_catch_up_against_a_broken_receiver(sqlite):
         Job("invoice", step=5),
         Job("charge", delivery="at_most_once"),
     ]
-    story = Story(jobs, down=range(4, 6), broken={job.name: {6} for job in jobs})
-    with Installation(sqlite, story) as installation:
+    story = OutageStory(jobs, down=range(4, 6), broken={job.name: {6} for job in jobs})
+    with OutageInstallation(sqlite, story) as installation:
         installation.play()
         installation.take_calls()
         for_all_jobs = [command for command in installation.advice() if "--job" not in command]

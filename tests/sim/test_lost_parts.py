@@ -23,7 +23,7 @@ from support.life.checker.record import Record
 from support.life.observer import noting_store
 from support.life.plan import YEAR_2027
 from support.life.targets import ALERT_URL
-from support.life.world import Agent, Loop, Node, World
+from support.life.world import Agent, LifeWorld, Loop, Node
 from support.virtual import memory_queue
 from support.virtual.scenarios import as_test
 
@@ -74,7 +74,7 @@ class Cluster:
     """``heard``: the messages of the alert. ``calls_s``: when the monitor was called."""
 
     def __init__(self, monkeypatch):
-        world = World(1, Record(), *noting_store({}), YEAR_2027, 30)
+        world = LifeWorld(1, Record(), *noting_store({}), YEAR_2027, 30)
         self.world = world
         notifications = replace(
             world.settings.notifications, heartbeat_url="https://monitor.example"

@@ -31,7 +31,7 @@ SETTINGS = Settings(
 )
 
 
-class World:
+class SharingCluster:
     """Three nodes over one store, and sixty jobs that run once a second."""
 
     def __init__(self, loop: VirtualLoop) -> None:
@@ -89,7 +89,7 @@ class World:
 
 def run_with_world(scenario, _arguments):
     async def run(loop):
-        world = World(loop)
+        world = SharingCluster(loop)
         await scenario(world)
         await world.cluster.reap()
 
@@ -98,7 +98,7 @@ def run_with_world(scenario, _arguments):
 
 
 def with_world(scenario):
-    """Decorate an async test that takes a ``World`` whose nodes haven't started."""
+    """Decorate an async test that takes a ``SharingCluster`` whose nodes haven't started."""
     return as_test(scenario, run_with_world)
 
 

@@ -11,7 +11,7 @@ import pytest
 from scheduler0 import NewAPIClientWithAccount
 
 from support.callers.scheduler0 import example_program
-from support.processes.cluster_machine import Machine, write_scheduler0_configs
+from support.processes.cluster_machine import ClusterMachine, write_scheduler0_configs
 from support.processes.free_ports import free_port
 from support.processes.nodes import until
 
@@ -23,7 +23,7 @@ def job(name: str) -> dict[str, object]:
 
 
 def test_a_cluster_is_founded_restored_resized_and_moved(tmp_path: Path) -> None:
-    *three, fourth = machines = [Machine(tmp_path / str(number)) for number in range(4)]
+    *three, fourth = machines = [ClusterMachine(tmp_path / str(number)) for number in range(4)]
     try:
         _follow_scheduler0(three)
         _call_back_beside_dead_targets(three, tmp_path)
@@ -36,7 +36,7 @@ def test_a_cluster_is_founded_restored_resized_and_moved(tmp_path: Path) -> None
             one.close()
 
 
-def _follow_scheduler0(three: list[Machine]) -> None:
+def _follow_scheduler0(three: list[ClusterMachine]) -> None:
     for one in three:
         one.run("config init")
     write_scheduler0_configs(three)
@@ -59,7 +59,7 @@ def _follow_scheduler0(three: list[Machine]) -> None:
     three[2].await_run()
 
 
-def _call_back_beside_dead_targets(three: list[Machine], folder: Path) -> None:
+def _call_back_beside_dead_targets(three: list[ClusterMachine], folder: Path) -> None:
     """With `MaxQueue: 1`, there are more waiting retries than places in all queues."""
     first, down = three[0], {"kind": "http", "url": f"http://127.0.0.1:{free_port()}/"}
     names = [f"down{number}" for number in range(6)]
@@ -76,7 +76,9 @@ def _call_back_beside_dead_targets(three: list[Machine], folder: Path) -> None:
     first.run(f"job delete {' '.join(added)} --yes")
 
 
-def _back_up_and_restore(first: Machine, second: Machine, third: Machine) -> None:
+def _back_up_and_restore(
+    first: ClusterMachine, second: ClusterMachine, third: ClusterMachine
+) -> None:
     first.run("backup ../saved.db")
     first.ok("POST", "/jobs", job("later"))
     second.run("restore ../saved.db --yes")
@@ -84,7 +86,7 @@ def _back_up_and_restore(first: Machine, second: Machine, third: Machine) -> Non
     third.await_run()
 
 
-def _stop_all_at_once(three: list[Machine]) -> None:
+def _stop_all_at_once(three: list[ClusterMachine]) -> None:
     """The last node to end needs the databases of the others."""
     slow = {"name": "slow", "action": {"kind": "command", "argv": ["sleep", "4"]}}
     first, job_id = three[0], three[0].ok("POST", "/jobs", slow)["id"]
@@ -104,7 +106,7 @@ def _stop_all_at_once(three: list[Machine]) -> None:
     first.run("job delete slow --yes")
 
 
-def _add_and_remove(three: list[Machine], new: Machine) -> None:
+def _add_and_remove(three: list[ClusterMachine], new: ClusterMachine) -> None:
     first = three[0]
     shutil.copy(first.directory / ".everbell", new.directory)
     new.headers = first.headers
@@ -123,7 +125,7 @@ def _add_and_remove(three: list[Machine], new: Machine) -> None:
     first.await_voters(3)
 
 
-def _move_to_a_file(three: list[Machine], removed: Machine) -> None:
+def _move_to_a_file(three: list[ClusterMachine], removed: ClusterMachine) -> None:
     first = three[0]
     for one in (*three, removed):
         if one is not removed:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from support.processes import program
-from support.processes.cluster_machine import Machine, write_scheduler0_configs
+from support.processes.cluster_machine import ClusterMachine, write_scheduler0_configs
 from support.processes.nodes import until
 from support.servers.inbox import MailServer
 from support.servers.postgres_server import PostgresServer
@@ -24,7 +24,7 @@ SECOND_US = 1_000_000
 
 
 @pytest.fixture
-def mail(tmp_path: Path, three: list[Machine]) -> Iterator[MailServer]:
+def mail(tmp_path: Path, three: list[ClusterMachine]) -> Iterator[MailServer]:
     server = MailServer(tmp_path / "inbox")
     for machine in three:
         machine.env |= {
@@ -39,28 +39,28 @@ def mail(tmp_path: Path, three: list[Machine]) -> Iterator[MailServer]:
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[list[Machine]]:
-    machines = [Machine(tmp_path / str(number)) for number in range(3)]
+def three(tmp_path: Path) -> Iterator[list[ClusterMachine]]:
+    machines = [ClusterMachine(tmp_path / str(number)) for number in range(3)]
     yield machines
     for machine in machines:
         machine.close()
 
 
-def start(*machines: Machine) -> None:
+def start(*machines: ClusterMachine) -> None:
     for machine in machines:
         machine.launch("start")
     for machine in machines:
         until(machine.ready, 30, "ready")
 
 
-def stop(*machines: Machine) -> None:
+def stop(*machines: ClusterMachine) -> None:
     for machine in machines:
         machine.process.terminate()
     for machine in machines:
         assert machine.process.wait(120) == 0, machine.log()
 
 
-def refused_start(machine: Machine) -> str:
+def refused_start(machine: ClusterMachine) -> str:
     done = program.run(["start"], machine.directory, machine.env)
     assert done.returncode == 2, done.stderr
     return done.stderr
@@ -70,19 +70,19 @@ def advised_commands(message: str) -> list[str]:
     return re.findall("`everbell (.*?)`", message)
 
 
-def create_key(machine: Machine) -> dict[str, str]:
+def create_key(machine: ClusterMachine) -> dict[str, str]:
     key = json.loads(machine.run("create credential --json"))["data"]
     return {"x-api-key": key["api_key"], "x-secret-key": key["api_secret"]}
 
 
-def set_members(*machines: Machine) -> None:
+def set_members(*machines: ClusterMachine) -> None:
     members = json.dumps([machine.address for machine in machines])
     for machine in machines:
         config = f'[cluster]\nmembers = {members}\naddress = "{machine.address}"\n'
         (machine.directory / "everbell.toml").write_text(config)
 
 
-def move_to_cluster(machines: list[Machine], advice: str) -> None:
+def move_to_cluster(machines: list[ClusterMachine], advice: str) -> None:
     on_each, on_first, *_ = advised_commands(advice)
     for machine in machines:
         machine.launch(*on_each.split())
@@ -96,7 +96,7 @@ def move_to_cluster(machines: list[Machine], advice: str) -> None:
 class Installation:
     """A stopped node on SQLite, with jobs, an alert, a secret and history."""
 
-    def __init__(self, machine: Machine, mail: MailServer) -> None:
+    def __init__(self, machine: ClusterMachine, mail: MailServer) -> None:
         self.starts = machine.directory / "starts.log"
         self.mail = mail
         machine.run("init")
@@ -123,10 +123,10 @@ class Installation:
         self.job_names = [job["name"] for job in machine.ok("GET", "/jobs")]
         stop(machine)
 
-    def _successes(self, machine: Machine) -> set[str]:
+    def _successes(self, machine: ClusterMachine) -> set[str]:
         return {run["id"] for run in machine.runs(f"&job={self.tick_id}&state=succeeded")}
 
-    def assert_continues_on(self, *machines: Machine) -> None:
+    def assert_continues_on(self, *machines: ClusterMachine) -> None:
         for machine in machines:
             machine.headers = self.headers
             machine.await_jobs(*self.job_names)
@@ -147,7 +147,7 @@ class Installation:
 
 
 def test_a_directory_grows_to_postgresql(
-    three: list[Machine], mail: MailServer, postgres_server: PostgresServer
+    three: list[ClusterMachine], mail: MailServer, postgres_server: PostgresServer
 ):
     machine = three[0]
     installation = Installation(machine, mail)
@@ -160,7 +160,7 @@ def test_a_directory_grows_to_postgresql(
 
 
 @needs_rqlite
-def test_a_directory_grows_to_three_nodes(three: list[Machine], mail: MailServer):
+def test_a_directory_grows_to_three_nodes(three: list[ClusterMachine], mail: MailServer):
     first, *others = three
     installation = Installation(first, mail)
     set_members(*three)
@@ -178,7 +178,7 @@ def test_a_directory_grows_to_three_nodes(three: list[Machine], mail: MailServer
 
 
 @needs_rqlite
-def test_a_cluster_starts_empty_on_purpose(three: list[Machine]):
+def test_a_cluster_starts_empty_on_purpose(three: list[ClusterMachine]):
     machine = three[0]
     machine.run("init")
     machine.run("job create invoice --every 1h -- true")
@@ -191,14 +191,14 @@ def test_a_cluster_starts_empty_on_purpose(three: list[Machine]):
     assert machine.log().count("everbell.db weren't moved") == 1
 
 
-def type_scheduler0_commands(machine: Machine) -> dict[str, str]:
+def type_scheduler0_commands(machine: ClusterMachine) -> dict[str, str]:
     machine.run("config init")
     machine.run("credential init --username us --password our-password --secret-key " + "ab" * 32)
     return create_key(machine)
 
 
 @needs_rqlite
-def test_the_steps_of_scheduler0_in_their_order_form_one_cluster(three: list[Machine]):
+def test_the_steps_of_scheduler0_in_their_order_form_one_cluster(three: list[ClusterMachine]):
     keys = [type_scheduler0_commands(machine) for machine in three]
     write_scheduler0_configs(three)
 
@@ -213,7 +213,7 @@ def test_the_steps_of_scheduler0_in_their_order_form_one_cluster(three: list[Mac
 
 
 @needs_rqlite
-def test_the_note_about_ignored_replicas_leads_to_one_cluster(three: list[Machine]):
+def test_the_note_about_ignored_replicas_leads_to_one_cluster(three: list[ClusterMachine]):
     first = three[0]
     keys = [type_scheduler0_commands(machine) for machine in three]
     first.run("job create invoice --every 1h -- true")
@@ -234,7 +234,7 @@ def test_the_note_about_ignored_replicas_leads_to_one_cluster(three: list[Machin
 
 
 @needs_rqlite
-def test_a_key_that_a_cluster_took_over_stays_revoked(three: list[Machine]):
+def test_a_key_that_a_cluster_took_over_stays_revoked(three: list[ClusterMachine]):
     machine = three[0]
     machine.env["EVERBELL_SECRET_KEY"] = "ab" * 32  # so no secrets file records the first start
     machine.run("init")

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from support.callers import advice
-from support.callers.advice import DEFAULT_ID, SHOP_ID, Terminal
+from support.callers.advice import DEFAULT_ID, SHOP_ID, AdviceShell
 from support.processes.nodes import until
 
 
@@ -354,7 +354,7 @@ def prepared(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The installations that each situation copies."""
     home = tmp_path_factory.mktemp("advice") / "home"
     home.mkdir()
-    with closing(Terminal(home)) as terminal:
+    with closing(AdviceShell(home)) as terminal:
         terminal.run_lines(advice.PREPARE)
     return home
 
@@ -365,8 +365,8 @@ def home(prepared: Path, tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def terminal(home: Path) -> Iterator[Terminal]:
-    with closing(Terminal(home)) as terminal:
+def terminal(home: Path) -> Iterator[AdviceShell]:
+    with closing(AdviceShell(home)) as terminal:
         yield terminal
 
 
@@ -382,7 +382,7 @@ def command_for(step: Paste | Follow, printed: str) -> str:
 
 
 @pytest.mark.parametrize("situation", SITUATIONS.values(), ids=SITUATIONS)
-def test_advice(situation: Situation, terminal: Terminal, home: Path) -> None:
+def test_advice(situation: Situation, terminal: AdviceShell, home: Path) -> None:
     real = "~/site" if situation.is_django else "~/real"
     typed_in = real if situation.is_django else "~/decoy"
     is_solved = f"(cd {real} && {situation.solved})"

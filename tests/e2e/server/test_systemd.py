@@ -22,7 +22,14 @@ from everbell.config.secrets import load_secrets
 from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, release_of
 from support.effort import EFFORT, IS_DEEP
 from support.machines import real_cron, untidy_machine
-from support.machines.booted_machine import CHECKOUT, PROGRAM, PYTHON, SUPPORT, Machine, booted
+from support.machines.booted_machine import (
+    CHECKOUT,
+    PROGRAM,
+    PYTHON,
+    SUPPORT,
+    BootedMachine,
+    booted,
+)
 from support.processes.nodes import NodeProcess, until
 from support.processes.restarts import Gate, output_of
 from support.versions.releases import RELEASES, checkout
@@ -36,14 +43,14 @@ UIDS = 1_900_000_000
 
 
 @pytest.fixture(scope="module")
-def machine() -> Iterator[Machine]:
+def machine() -> Iterator[BootedMachine]:
     """Boot a machine on which Everbell is installed as the page about deployment says."""
     with booted() as made:
         yield made
 
 
 @pytest.fixture(scope="module")
-def node(machine: Machine) -> NodeProcess:
+def node(machine: BootedMachine) -> NodeProcess:
     """The installed service, started."""
     machine.install()
     name = f"everbell-machine-{os.getpid()}"
@@ -69,17 +76,17 @@ def node(machine: Machine) -> NodeProcess:
     return made
 
 
-def as_root(machine: Machine, words: str, program: str = FORKED) -> str:
+def as_root(machine: BootedMachine, words: str, program: str = FORKED) -> str:
     return machine.run("sh", "-c", f"exec 2>&1 </dev/null; cd /tmp; {program} {words}")
 
 
-def as_everbell(machine: Machine, *words: str) -> str:
+def as_everbell(machine: BootedMachine, *words: str) -> str:
     return machine.run(
         "su", "everbell", "-s", "/bin/sh", "-c", f"cd {HOME} && {PROGRAM} {' '.join(words)}"
     )
 
 
-def test_the_service_starts_restarts_and_stops(machine: Machine, node: NodeProcess) -> None:
+def test_the_service_starts_restarts_and_stops(machine: BootedMachine, node: NodeProcess) -> None:
     machine.run("systemctl", "enable", "--now", "everbell")
     assert node.call("GET", "/readyz")[0] == 200, "it counts as started when the API answers"
 
@@ -117,7 +124,9 @@ def test_the_service_starts_restarts_and_stops(machine: Machine, node: NodeProce
     assert state(machine) == ("inactive", "success")
 
 
-def test_root_uses_the_service_from_any_directory(machine: Machine, node: NodeProcess) -> None:
+def test_root_uses_the_service_from_any_directory(
+    machine: BootedMachine, node: NodeProcess
+) -> None:
     machine.run("systemctl", "start", "everbell")
     assert "nothing to change" in as_root(machine, "service install")
     assert "1 of 1 up" in machine.run("sh", "-c", "cd /; everbell status")
@@ -137,7 +146,9 @@ def test_root_uses_the_service_from_any_directory(machine: Machine, node: NodePr
     machine.run("systemctl", "stop", "everbell")
 
 
-def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(machine: Machine, node) -> None:
+def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(
+    machine: BootedMachine, node
+) -> None:
     machine.run("systemctl", "start", "everbell")
     machine.file("/srv/private", "only for its owner", 0o600)
     machine.run("chown", "nobody", "/srv/private")
@@ -154,7 +165,9 @@ def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(machine: Machine
         machine.run("systemctl", "stop", "everbell")
 
 
-def test_a_wrong_configuration_is_not_tried_again(machine: Machine, node: NodeProcess) -> None:
+def test_a_wrong_configuration_is_not_tried_again(
+    machine: BootedMachine, node: NodeProcess
+) -> None:
     config = node.directory / "everbell.toml"
     text = config.read_text()
     config.write_text(f"[server]\nprot = 1\n{text}")
@@ -174,7 +187,7 @@ def test_a_wrong_configuration_is_not_tried_again(machine: Machine, node: NodePr
     ],
 )
 def test_a_node_that_could_not_protect_its_secrets_does_not_start(
-    machine: Machine, node: NodeProcess, setting: str, said: str
+    machine: BootedMachine, node: NodeProcess, setting: str, said: str
 ) -> None:
     uids = "--set execution.project_uids=0" if "user" in setting else ""
     command = f"{PROGRAM} start --set {setting} {uids} 2>&1; echo exit $?"
@@ -184,7 +197,7 @@ def test_a_node_that_could_not_protect_its_secrets_does_not_start(
 
 
 def test_commands_reach_nothing_of_the_node_or_of_another_project(
-    machine: Machine, node: NodeProcess
+    machine: BootedMachine, node: NodeProcess
 ) -> None:
     machine.file(
         "/etc/systemd/system/everbell.service.d/test.conf",
@@ -287,14 +300,14 @@ def state_of(node: NodeProcess, run: str) -> str:
     return str(node.call("GET", f"/runs/{run}")[1]["data"]["state"])
 
 
-def state(machine: Machine) -> tuple[str, str]:
+def state(machine: BootedMachine) -> tuple[str, str]:
     """Return the state of the service and how its main process ended."""
     words = ("--property=ActiveState", "--property=Result", "--value")
     shown = machine.run("systemctl", "show", *words, "everbell").split()
     return shown[1], shown[0]
 
 
-def journal(machine: Machine) -> str:
+def journal(machine: BootedMachine) -> str:
     return machine.run("journalctl", "--unit=everbell", "--no-pager")
 
 
@@ -309,7 +322,7 @@ UNIT = "/etc/systemd/system/everbell.service"
 
 
 @pytest.fixture
-def gate(machine: Machine, node: NodeProcess) -> Iterator[Gate]:
+def gate(machine: BootedMachine, node: NodeProcess) -> Iterator[Gate]:
     """Jobs that wait for a file. Afterwards, they are deleted and the service is stopped."""
     drop_in(machine, "")
     (machine.root / "srv/gates").mkdir(exist_ok=True)
@@ -322,13 +335,13 @@ def gate(machine: Machine, node: NodeProcess) -> Iterator[Gate]:
     shutil.rmtree(made.place)
 
 
-def drop_in(machine: Machine, lines: str) -> None:
+def drop_in(machine: BootedMachine, lines: str) -> None:
     text = f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestartSec=0\n{lines}"
     machine.file(f"{UNIT}.d/test.conf", text)
     machine.run("systemctl", "daemon-reload")
 
 
-def add_ordering_as_doctor_says(machine: Machine, name: str) -> None:
+def add_ordering_as_doctor_says(machine: BootedMachine, name: str) -> None:
     """Take a running service's drop-in away, and check that it comes back without a restart."""
     machine.run("rm", "-f", f"/etc/systemd/system/{name}.service.d/everbell-order.conf")
     machine.run("systemctl", "daemon-reload")
@@ -344,7 +357,7 @@ def add_ordering_as_doctor_says(machine: Machine, name: str) -> None:
 
 
 @pytest.mark.usefixtures("gate")
-def test_the_node_stops_before_network_mounts_and_starts_after_them(machine: Machine) -> None:
+def test_the_node_stops_before_network_mounts_and_starts_after_them(machine: BootedMachine) -> None:
     # This stands for a slow mount. It notes the node's state when it is mounted and unmounted.
     note = "/bin/sh -c 'systemctl is-active everbell >> /srv/gates/states || true'"
     machine.file(
@@ -367,7 +380,9 @@ def test_the_node_stops_before_network_mounts_and_starts_after_them(machine: Mac
     assert machine.run("cat", "/srv/gates/states").split() == ["inactive", "inactive"]
 
 
-def test_a_restart_lets_running_jobs_finish(machine: Machine, node: NodeProcess, gate) -> None:
+def test_a_restart_lets_running_jobs_finish(
+    machine: BootedMachine, node: NodeProcess, gate
+) -> None:
     machine.run("systemctl", "restart", "everbell")
     files = ("echo kept | tee /tmp/f /dev/shm/f >/dev/null", "cat /tmp/f /dev/shm/f")
     backup, endless = gate.start("backup", *files), gate.start("endless")
@@ -398,7 +413,9 @@ def test_a_restart_lets_running_jobs_finish(machine: Machine, node: NodeProcess,
     until(lambda: "finishing" not in as_root(machine, "status"), 20, "the old nodes have ended")
 
 
-def test_a_stop_gives_all_nodes_the_whole_grace(machine: Machine, node: NodeProcess, gate) -> None:
+def test_a_stop_gives_all_nodes_the_whole_grace(
+    machine: BootedMachine, node: NodeProcess, gate
+) -> None:
     grace = "Environment=EVERBELL_EXECUTION_SHUTDOWN_GRACE=9\n"
     drop_in(machine, f"{grace}WatchdogSec=4\nTimeoutStopSec=4\n")
     machine.run("systemctl", "restart", "everbell")
@@ -450,7 +467,7 @@ def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sa
 
 
 @pytest.mark.usefixtures("gate")
-def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: Machine) -> None:
+def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: BootedMachine) -> None:
     # Version 1.2 gets a program and a database of its own.
     shutil.copytree(checkout(RELEASES[4]) / "src", machine.root / "opt/earlier/src")
     earlier = "/opt/earlier/everbell"
@@ -494,7 +511,7 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: Machine) -
             path.write_text(text)
 
 
-def test_an_agent_is_installed_with_one_command(machine: Machine, node: NodeProcess) -> None:
+def test_an_agent_is_installed_with_one_command(machine: BootedMachine, node: NodeProcess) -> None:
     machine.run("systemctl", "start", "everbell")
     assert "has no token" in as_root(machine, "service install --agent -y || true")
     added = node.make(
@@ -534,7 +551,7 @@ def test_an_agent_is_installed_with_one_command(machine: Machine, node: NodeProc
     machine.run("systemctl", "stop", "everbell")
 
 
-def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -> None:
+def test_a_machine_moves_in_and_out_again(machine: BootedMachine, node: NodeProcess) -> None:
     """The last test, because it uninstalls the service. It waits for two of cron's minutes."""
     real_cron.install(machine)
     untidy_machine.install(machine, seeds=EFFORT)
@@ -593,7 +610,7 @@ def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -
     _compare_minutes(machine, plan, moved_minute, real_cron.last_minute(machine, "original"))
 
 
-def _change_the_originals(machine: Machine) -> None:
+def _change_the_originals(machine: BootedMachine) -> None:
     """No unit starts a moved timer, and the job of the move notices what people do."""
     check = "job run check-moved-originals --wait"
     as_root(machine, "job edit check-moved-originals --cron @yearly")
@@ -614,7 +631,7 @@ def _change_the_originals(machine: Machine) -> None:
     as_root(machine, check)
 
 
-def _expire_an_account_and_boot(machine: Machine) -> None:
+def _expire_an_account_and_boot(machine: BootedMachine) -> None:
     as_root(machine, "job run leaving --wait")
     machine.run("usermod", "--expiredate", "1", "leaver")
     assert "the account leaver has expired" in as_root(machine, "job run leaving --wait || true")
@@ -624,7 +641,7 @@ def _expire_an_account_and_boot(machine: Machine) -> None:
     until(lambda: ("booted", "root") in untidy_machine.ran(machine, by="everbell"), 20, "at boot")
 
 
-def _compare_minutes(machine: Machine, plan: str, moved: str, restored: str) -> None:
+def _compare_minutes(machine: BootedMachine, plan: str, moved: str, restored: str) -> None:
     """The same commands ran as the same users, and none of them in a file that is called dead."""
     with_everbell = untidy_machine.each_minute(machine, moved)
     with contextlib.suppress(AssertionError):

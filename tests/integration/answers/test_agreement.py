@@ -17,10 +17,10 @@ from support.answers import (  # noqa: F401  (importing them adds their readers)
     program_readers,
 )
 from support.answers.dashboard_readers import counts_of, open_tab, rows_of
-from support.answers.installation import Installation
+from support.answers.installation import AllInterfaces
 from support.answers.reading import READERS
 from support.answers.situations import SITUATIONS
-from support.answers.story import Story
+from support.answers.story import JobPast
 from support.answers.week import NOW
 
 TRUTHS = [situation.truth for situation in SITUATIONS.values()]
@@ -29,9 +29,9 @@ TABS = ["all", "failing", "running", "held", "parked", "disabled"]
 
 @pytest.fixture(scope="module")
 def installation(tmp_path_factory):
-    with Installation(tmp_path_factory.mktemp("answers")) as opened:
+    with AllInterfaces(tmp_path_factory.mktemp("answers")) as opened:
         for name, situation in SITUATIONS.items():
-            situation.build(Story(opened, name))
+            situation.build(JobPast(opened, name))
         opened.set_clock(NOW)
         yield opened
 

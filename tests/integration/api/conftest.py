@@ -71,7 +71,7 @@ def check_command(action):
 
 
 @dataclass
-class World:
+class ApiWorld:
     store: object
     clock: Clock = field(default_factory=Clock)
     hints: Hints = field(default_factory=Hints)
@@ -118,7 +118,7 @@ class World:
 @pytest.fixture
 async def memory_world():
     """For what has nothing to do with the store."""
-    return World(MemoryStore())
+    return ApiWorld(MemoryStore())
 
 
 @pytest.fixture
@@ -126,6 +126,6 @@ async def world(sqlite_file):
     """On SQLite; the contract tests show that the other stores behave the same."""
     store = await SqliteStore.open(sqlite_file)
     try:
-        yield World(store)
+        yield ApiWorld(store)
     finally:
         await store.close()

@@ -22,15 +22,15 @@ MACHINES = {"main": (), "web1": ("role=web",), "web2": ("role=web",)}
 """The machines that are up all week, with their labels."""
 
 
-class Terminal(io.StringIO):
+class TerminalOutput(io.StringIO):
     def isatty(self):
         return True
 
 
-class Installation(contextlib.ExitStack):
+class AllInterfaces(contextlib.ExitStack):
     """``server`` has the API, the dashboard and the store; ``client`` is the Python client.
 
-    No node runs. A ``Story`` stores what nodes would, so that each job can have its own past.
+    No node runs. A ``JobPast`` stores what nodes would, so that each job can have its own past.
     """
 
     def __init__(self, directory):
@@ -92,7 +92,7 @@ class Installation(contextlib.ExitStack):
     def command_on_terminal(self, *words):
         """Do the same on a wide terminal, and return the text without its colours."""
         with (
-            patch("support.callers.cli.io", SimpleNamespace(StringIO=Terminal)),
+            patch("support.callers.cli.io", SimpleNamespace(StringIO=TerminalOutput)),
             patch.dict(os.environ, COLUMNS="250"),
         ):
             return click.unstyle(self.command(*words))

@@ -16,7 +16,7 @@ FAILED = {"failed", "timed_out", "lost"}
 
 
 def reader(interface):
-    """Add a function that takes the ``Installation`` to the readers."""
+    """Add a function that takes the ``AllInterfaces`` to the readers."""
 
     def add(read):
         READERS[interface] = read

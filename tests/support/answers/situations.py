@@ -84,7 +84,7 @@ RETRIES = {"max": 3, "delay": "12h", "cap": "1d"}
 
 
 def situation(**answers):
-    """Add a function that takes a ``Story`` to the table."""
+    """Add a function that takes a ``JobPast`` to the table."""
 
     def add(build):
         SITUATIONS[build.__name__.replace("_", "-")] = Situation(build, Truth(**answers))

@@ -16,7 +16,7 @@ RUN_US = 10_000_000
 FAILURE_COUNTING = {"succeeded": "reset", "failed": "count", "timed_out": "count"}
 
 
-class Story:
+class JobPast:
     """The past of the job ``name``. Each step sets the clock to its own time."""
 
     def __init__(self, installation, name, machine="main"):
@@ -29,7 +29,7 @@ class Story:
 
     def other(self, name, machine="main"):
         """Return the story of a related job."""
-        return Story(self.installation, name, machine)
+        return JobPast(self.installation, name, machine)
 
     def stored(self):
         """Return the job as the store has it."""

@@ -71,7 +71,7 @@ def advised_command(printed: str, words: str) -> str:
     return matching[0]
 
 
-class Terminal:
+class AdviceShell:
     """A shell that knows ``FUNCTIONS``. It prints what happens, for the report of a failure."""
 
     def __init__(self, home: Path) -> None:

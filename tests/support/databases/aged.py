@@ -43,7 +43,7 @@ class Group(NamedTuple):
     action: Action = COMMAND
 
 
-class Installation(NamedTuple):
+class AgedInstallation(NamedTuple):
     groups: tuple[Group, ...]
     days: int = 30
     """The length of the history."""
@@ -64,7 +64,7 @@ def daily_callbacks(name, jobs, hour, minute=0, second=0):
 
 def server(scale=1.0):
     """200 commands with 1.4 million runs."""
-    return Installation(
+    return AgedInstallation(
         groups=(
             Group("minutely", _scaled(25, scale), "* * * * *", MINUTE_US),
             Group("frequent", _scaled(35, scale), "*/5 * * * *", 5 * MINUTE_US),
@@ -76,7 +76,7 @@ def server(scale=1.0):
 
 def application(scale=1.0):
     """50,000 daily callbacks with 1.5 million runs, and 10,000 waiting reminders."""
-    return Installation(
+    return AgedInstallation(
         groups=tuple(
             daily_callbacks(f"digest{hour}", _scaled(5000, scale), hour) for hour in range(10)
         ),
@@ -131,7 +131,7 @@ async def age(target, installation, now_us, *, partition_days=31):
 
 def add_reminders(url, count):
     """Let reminders wait in a PostgreSQL database that has a project, and analyze them."""
-    installation = Installation(groups=(), reminders=count)
+    installation = AgedInstallation(groups=(), reminders=count)
     asyncio.run(age(url, installation, time.time_ns() // 1000, partition_days=0))
     with connect(url) as connection:
         connection.execute("ANALYZE runs")

@@ -21,7 +21,7 @@ from support.life.plan import PLACES, Plan
 from support.life.step import Step
 from support.life.targets import ALERT_URL
 from support.life.users import Client
-from support.life.world import AlertCheckErrors, Loop, World
+from support.life.world import AlertCheckErrors, LifeWorld, Loop
 
 CROSSING = (126, 110, 64, 48, 32, 8)
 """Seconds before a look at which time stops: enough for two checks of health and their messages."""
@@ -51,7 +51,7 @@ def live(plan: Plan) -> Result:
 
 
 async def _play(plan):
-    life = Life(plan)
+    life = PlayedLife(plan)
     errors = AlertCheckErrors(life.world)
     node_start.log.addHandler(errors)
     try:
@@ -72,14 +72,14 @@ async def _play(plan):
     return life
 
 
-class Life:
+class PlayedLife:
     """``places``: the ids of the jobs that steps aim at. ``agenda``: what happens at a time."""
 
     def __init__(self, plan):
         self.plan = plan
         self.record = Record()
         written = {}
-        self.world = World(
+        self.world = LifeWorld(
             plan.seed, self.record, *noting_store(written), plan.begin, plan.history_days
         )
         self.root = Client(self.world, "root", "admin")

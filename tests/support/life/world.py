@@ -271,7 +271,7 @@ class Agent(_Process):
         return msgspec.convert(answer.data, kind)
 
 
-class World:
+class LifeWorld:
     """``used``: the routes, fields and faults that have succeeded."""
 
     def __init__(self, seed, record, store, changes, begin, history_days):

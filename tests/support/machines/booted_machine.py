@@ -20,7 +20,7 @@ PYTHON = (
 )
 
 
-class Machine:
+class BootedMachine:
     """A container in which systemd is the first process; it shares the network of this machine."""
 
     def __init__(self, place: Path) -> None:
@@ -123,7 +123,7 @@ def booted():
     require("root", "systemd-nspawn")
     place = Path(tempfile.mkdtemp(prefix="everbell-machine-", dir="/dev/shm"))
     call("mount", "-t", "tmpfs", "tmpfs", str(place))
-    made = Machine(place)
+    made = BootedMachine(place)
     try:
         made.boot()
         yield made

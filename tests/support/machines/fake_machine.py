@@ -17,7 +17,7 @@ PROGRAMS = {
 }
 
 
-class Machine:
+class FakeMachine:
     def __init__(self, root, cli):
         self.root, self.cli = root, cli
 
@@ -69,4 +69,4 @@ def fake_machine(ready, cron_root, monkeypatch):
     monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", (cron_root / "etc",))
     monkeypatch.setattr("everbell.cli.importing.import_systemd.DEFAULT", cron_root / UNITS)
     monkeypatch.setattr(originals, "wait_for_quiet", lambda: None)
-    return Machine(cron_root, ready)
+    return FakeMachine(cron_root, ready)

@@ -141,7 +141,7 @@ class _Programs:
         """Leave nothing open."""
 
 
-class Installation(contextlib.ExitStack):
+class OutageInstallation(contextlib.ExitStack):
     """Time passes only inside its methods, which aren't async because the command line isn't."""
 
     def __init__(self, store, story):

@@ -32,7 +32,7 @@ class Job:
 
 
 @dataclass
-class Story:
+class OutageStory:
     """Each event happens shortly before the slot that it names."""
 
     jobs: list[Job]
@@ -104,7 +104,7 @@ def _job(dice, earlier):
 
 def random_story(seed):
     dice = random.Random(seed)
-    story = Story([], down=_minutes(dice) if dice.random() < 0.5 else range(0))
+    story = OutageStory([], down=_minutes(dice) if dice.random() < 0.5 else range(0))
     shared_outage = _minutes(dice)
     for _ in range(dice.randint(2, 8)):
         job = _job(dice, story.jobs)

@@ -17,7 +17,7 @@ from support.processes.nodes import NodeProcess, until
 from support.servers.rqlite_cluster import PROGRAM
 
 
-class Machine(NodeProcess):
+class ClusterMachine(NodeProcess):
     """An empty directory, and free ports."""
 
     def __init__(self, directory: Path) -> None:
@@ -72,7 +72,7 @@ class Machine(NodeProcess):
         until(lambda: self.ok("GET", path) != before, 30, "a new run")
 
 
-def write_scheduler0_configs(machines: list[Machine]) -> None:
+def write_scheduler0_configs(machines: list[ClusterMachine]) -> None:
     """Give each machine Scheduler0's sample `config.yml`, with all of them as `Replicas`."""
     replicas = "".join(
         f"  - Address: http://127.0.0.1:{one.port}\n    RaftAddress: {one.address}\n"

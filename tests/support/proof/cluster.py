@@ -25,7 +25,7 @@ from support.processes.free_ports import free_port
 from support.processes.nodes import until
 from support.proof.checker import Bounds, Ledger, Verdict, Window, check, silent
 from support.proof.ledger import read_ledger
-from support.proof.machine import Machine
+from support.proof.machine import HangDetector
 from support.proof.record import Seen, command, now_us, read
 
 LEASE_S = 1.5
@@ -151,7 +151,7 @@ class Member:
         return status, json.loads(raw) if raw[:1] in {b"{", b"["} else None
 
 
-class Receiver:
+class ReceiverProcess:
     """A target for HTTP callbacks, in a separate process."""
 
     def __init__(self, log: Path, host: str = "127.0.0.1") -> None:
@@ -188,8 +188,8 @@ class Proof:
         self.outside = directory / "outside.log"
         self.outside.touch()
         self.called = directory / "called.log"
-        self.receiver = Receiver(self.called, host)
-        self.machine = Machine(directory)
+        self.receiver = ReceiverProcess(self.called, host)
+        self.machine = HangDetector(directory)
         self._headers: dict[str, str] = {}
 
     def member(

@@ -18,7 +18,7 @@ MOST = 0.25
 """Maximum fraction of the time that can be excused like this."""
 
 
-class Machine:
+class HangDetector:
     """A thread that checks the clock and the disk; ``windows`` are the hangs so far."""
 
     def __init__(self, directory: Path) -> None:

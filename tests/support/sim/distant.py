@@ -37,7 +37,7 @@ def call(host: str, path: str = "") -> HttpAction:
     return HttpAction(url=f"http://{host}.test/{path}")
 
 
-class Receiver:
+class RecordingExecutor:
     """Executes every action. ``started`` has the runs by the ids of their jobs."""
 
     def __init__(self, clock: SimClock) -> None:
@@ -75,7 +75,7 @@ class DistantNode:
     def __init__(self, seed: str, faults: Faults, settings: Settings | None = None) -> None:
         self._settings = settings or Settings()
         self.clock = SimClock(BASE_US)
-        self.receiver = Receiver(self.clock)
+        self.receiver = RecordingExecutor(self.clock)
         self.database = SqliteStore.in_memory()
         self._entropy = SimEntropy(seed)
         shared = Shared(self.database)

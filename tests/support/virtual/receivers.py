@@ -41,7 +41,7 @@ THREAD = PythonAction(function="receivers:work", app="test")
 
 
 def call(port, path, **fields):
-    """Return a callback to a receiver. ``World`` describes the special paths."""
+    """Return a callback to a receiver. ``NodeWithReceivers`` describes the special paths."""
     return HttpAction(url=f"http://127.0.0.1:{port}/{path}", **fields)
 
 
@@ -81,7 +81,7 @@ class NodeMessage(NamedTuple):
     data: dict
 
 
-class World:
+class NodeWithReceivers:
     """Until ``recover``, the paths `fails` and `hangs` do that, and so does the function.
 
     The path `slow` always accepts two requests in a second, and answers the others with 429.
@@ -241,7 +241,7 @@ def run_with_receivers(scenario, settings=None):
 
     async def run():
         loop = asyncio.get_running_loop()
-        world = World(settings or {})
+        world = NodeWithReceivers(settings or {})
         server = web.Server(world.receive, handler_cancellation=True, access_log=None)
         loop.servers = dict.fromkeys((SICK, HEALTHY, *OTHERS), server)
         loop.threads_are_busy = world.threads_are_busy
@@ -260,7 +260,7 @@ def run_with_receivers(scenario, settings=None):
 
 
 def with_receivers(settings=None):
-    """Decorate an async test that takes a ``World``, whose node has these settings.
+    """Decorate an async test that takes a ``NodeWithReceivers``, whose node has these settings.
 
     If the test has a parameter named ``settings``, the node gets those too.
     """
