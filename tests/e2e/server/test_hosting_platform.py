@@ -48,6 +48,7 @@ def variables(postgres_server):
         "EVERBELL_EXECUTION_SHUTDOWN_GRACE": "20",
         "EVERBELL_EXECUTION_PASS_ENV": re.search(r"PASS_ENV` to `(.*?)`", GUIDE)[1],
         "EVERBELL_DATABASE_CONNECTIONS": "3",
+        "EVERBELL_ALERTS_REMIND_AT": "09:00",
     }
     assert set(values) == set(re.findall(r"EVERBELL_\w+", GUIDE))
     return values
