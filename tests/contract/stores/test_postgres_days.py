@@ -82,7 +82,8 @@ async def test_days_that_are_over_are_dropped_whole(store: PostgresStore, con: A
     # A whole day is purged, however small the limit is.
     assert await store.purge((today - 3) * DAY_US, 1) == 6
     assert await days(con) == [today - 3, today - 2, *range(today, today + AHEAD + 1)]
-    assert await days(con, "output") == await days(con, "attempts") == await days(con)
+    assert await days(con, "output") == await days(con)
+    assert await days(con, "attempts") == await days(con)
     left = [run.key for run in await store.list_runs(RunFilter(), 99)]
     assert left == [run.key for run in reversed(runs[6:])]
     with pytest.raises(NotFoundError):

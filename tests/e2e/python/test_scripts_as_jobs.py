@@ -173,9 +173,18 @@ def is_alive(process):
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    ("owner", "function"), [("start", "plain_pool"), *(("run", it) for it in LONG_FUNCTIONS)]
+    ("owner", "function", "wanted_code", "wanted_traces"),
+    [
+        pytest.param("start", "plain_pool", 0, [], id="start-plain_pool"),
+        *(
+            pytest.param("run", name, 7, ["after", "atexit"], id=f"run-{name}")
+            for name in LONG_FUNCTIONS
+        ),
+    ],
 )
-def test_work_that_a_shutdown_gives_up_ends_unnoticed(start, tmp_path, owner, function):
+def test_work_that_a_shutdown_gives_up_ends_unnoticed(
+    start, tmp_path, owner, function, wanted_code, wanted_traces
+):
     shutil.copy(long_work.__file__, tmp_path)
     process = start(LONG_WORK.format(function=function), OWNERS[owner])
     services = driven(process, tmp_path)
@@ -194,7 +203,8 @@ def test_work_that_a_shutdown_gives_up_ends_unnoticed(start, tmp_path, owner, fu
     assert "Traceback" not in log
     assert "while its run is repeated; give the job mode=" in log
     traces = [name for name in ("after", "atexit") if (tmp_path / name).exists()]
-    assert (code, traces) == ((7, ["after", "atexit"]) if owner == "run" else (0, []))
+    assert code == wanted_code
+    assert traces == wanted_traces
     if function == "shared_memory":
         assert not Path("/dev/shm", (tmp_path / "memory").read_text()).exists()
 

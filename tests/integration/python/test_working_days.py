@@ -129,7 +129,8 @@ def test_a_slot_does_not_move_into_the_past_and_the_command_runs_it_once():
         [slot] = re.findall(r"`everbell job run-instead pay --slot (\S+)`", warning)
         job = time.perform(app.jobs["pay"].stored())
         _, [coming] = time.perform(preview.job_slots(time.services, job, 1))
-        assert coming.at_us == us(slot) == us("2026-12-24T09:00Z")
+        assert us(slot) == us("2026-12-24T09:00Z")
+        assert coming.at_us == us("2026-12-24T09:00Z")
         assert "kept this time when the job was changed" in coming.note
         why = time.perform(explain_run.why(time.services, job, us("2026-12-24T12:00Z")))
         assert "stayed on 2026-12-24 09:00:00 UTC" in why.verdict.text

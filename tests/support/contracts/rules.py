@@ -156,7 +156,9 @@ class RulesContract:
             for one in case:
                 expected = after_end(*expected, one, PARK_AFTER)
             found = await store.get_job(job.id)
-            assert (found.failures, found.parked) == expected, case
+            failures, parked = expected
+            assert found.failures == failures, case
+            assert found.parked == parked, case
 
     async def test_a_run_that_has_ended_stays_as_it_is(self, store: Store) -> None:
         """The table of transitions has none from a final state."""

@@ -87,7 +87,8 @@ def test_no_directory(tmp_path):
 
 def test_keyed_hash_and_derived_secret():
     key = KEY.encode()
-    assert hash_secret(key, "s") == hash_secret(key, "s") != hash_secret(key + b"x", "s")
+    assert hash_secret(key, "s") == hash_secret(key, "s")
+    assert hash_secret(key, "s") != hash_secret(key + b"x", "s")
     assert len(hash_secret(key, "s")) == 64
     one, two = derive_webhook_secret(key, "p1"), derive_webhook_secret(key, "p2")
     assert one != two

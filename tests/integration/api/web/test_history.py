@@ -95,7 +95,10 @@ async def test_each_version_comes_back_as_it_was_or_is_refused(world):
     assert len(earlier) == KEPT_ACTIONS
     for version in map(chance.choice, earlier):  # oldest first: restoring one drops the oldest
         got = (await restore(world.local, version)).data
-        assert (got["action"]["url"], got["data"], got["description"]) == had[version]
+        url, data, description = had[version]
+        assert got["action"]["url"] == url
+        assert got["data"] == data
+        assert got["description"] == description
 
 
 async def test_an_earlier_action_needs_the_rights_of_then_and_of_now(world, with_key):

@@ -224,21 +224,22 @@ def test_good_exit_codes_are_carried_over_and_other_rules_stay(cli):
 
 
 @pytest.mark.parametrize(
-    ("key", "code", "result"),
+    ("key", "code", "job_code", "output"),
     [
-        ("ExecStart", 24, (0, "next\n")),
-        ("ExecStart", 23, (23, "")),
-        ("ExecCondition", 24, (0, "next\n")),
-        ("ExecCondition", 23, (0, "")),
-        ("ExecCondition", 255, (255, "")),
+        ("ExecStart", 24, 0, "next\n"),
+        ("ExecStart", 23, 23, ""),
+        ("ExecCondition", 24, 0, "next\n"),
+        ("ExecCondition", 23, 0, ""),
+        ("ExecCondition", 255, 255, ""),
     ],
 )
-def test_the_next_step_follows_a_good_exit_code(cli, key, code, result):
+def test_the_next_step_follows_a_good_exit_code(cli, key, code, job_code, output):
     steps = f"{key}=/bin/sh -c 'exit {code}'\nExecStart=/bin/echo next"
     units(service=f"{steps}\nSuccessExitStatus=24 25")
     job = imported(cli)[0]["dump"]
     done = subprocess.run(["sh", "-c", job["action"]["text"]], capture_output=True, text=True)
-    assert (done.returncode, done.stdout) == result
+    assert done.returncode == job_code
+    assert done.stdout == output
     assert "expect" not in job
 
 

@@ -67,7 +67,11 @@ def test_a_hint_leads_to_the_right_times(bare_cli, text):
     schedule, *options = re.findall("`(.*?)`", bare_cli.err.partition("hint: ")[2])
     typed = [FILLED_IN.get(word, word) for word in " ".join(options).split()]
 
-    assert times(bare_cli, schedule, *typed) == times(bare_cli, *shlex.split(MEANT[text])) != []
+    hinted = times(bare_cli, schedule, *typed)
+    meant = times(bare_cli, *shlex.split(MEANT[text]))
+
+    assert hinted == meant
+    assert meant != []
 
 
 def test_each_row_has_an_example(monkeypatch):

@@ -274,17 +274,20 @@ async def test_an_overdue_slot_means_that_jobs_do_not_start_on_time(small):
 
 
 @pytest.mark.parametrize(
-    ("rules", "wanted"),
+    ("rules", "on_success", "on_failure"),
     [
-        ({}, (None, None)),
-        ({"on": ("failure", "output")}, ("output", None)),
-        ({"on": ("failure", "output"), "tags": ("cron-mailto-root-1",)}, ("output", "failure")),
+        ({}, None, None),
+        ({"on": ("failure", "output")}, "output", None),
+        ({"on": ("failure", "output"), "tags": ("cron-mailto-root-1",)}, "output", "failure"),
     ],
 )
-def test_output_is_reported_on_request_and_that_of_every_failure_as_by_cron(rules, wanted):
+def test_output_is_reported_on_request_and_that_of_every_failure_as_by_cron(
+    rules, on_success, on_failure
+):
     action = NotifyAction(to=("ops@example.com",), **rules)
     alert = SimpleNamespace(definition=Definition(name="ops", action=action))
-    assert (output_event(alert, "succeeded"), output_event(alert, "failed")) == wanted
+    assert output_event(alert, "succeeded") == on_success
+    assert output_event(alert, "failed") == on_failure
 
 
 @on_small_cluster()

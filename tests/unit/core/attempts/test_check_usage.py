@@ -20,16 +20,16 @@ def ended(code, cpu_ms=None, memory_bytes=None):
 
 
 @pytest.mark.parametrize(
-    ("outcomes", "figures"),
+    ("outcomes", "cpu_ms", "memory_bytes"),
     [
-        pytest.param([ended(0, 30, 180), ended(0, 5, 2)], (35, 180), id="both"),
-        pytest.param([ended(0, 30, 180), ended(0, 1)], (31, 180), id="short action"),
-        pytest.param([ended(1, 30, 180)], (30, 180), id="nothing to do"),
-        pytest.param([ended(0), ended(0, 5, 2)], (5, 2), id="check without figures"),
-        pytest.param([ended(0, 30, 180), ended(0)], (None, None), id="action without figures"),
+        pytest.param([ended(0, 30, 180), ended(0, 5, 2)], 35, 180, id="both"),
+        pytest.param([ended(0, 30, 180), ended(0, 1)], 31, 180, id="short action"),
+        pytest.param([ended(1, 30, 180)], 30, 180, id="nothing to do"),
+        pytest.param([ended(0), ended(0, 5, 2)], 5, 2, id="check without figures"),
+        pytest.param([ended(0, 30, 180), ended(0)], None, None, id="action without figures"),
     ],
 )
-async def test_a_check_counts_in_the_figures_of_its_run(outcomes, figures):
+async def test_a_check_counts_in_the_figures_of_its_run(outcomes, cpu_ms, memory_bytes):
     remaining = iter(outcomes)
 
     async def call(_request, _sink):
@@ -38,7 +38,8 @@ async def test_a_check_counts_in_the_figures_of_its_run(outcomes, figures):
     command = CommandAction(argv=("true",))
     worker = Worker(call, None, None, None, asyncio.Event())
     outcome = await perform(worker, assignment(command), command, None)
-    assert (outcome.cpu_ms, outcome.memory_bytes) == figures
+    assert outcome.cpu_ms == cpu_ms
+    assert outcome.memory_bytes == memory_bytes
 
 
 def test_a_wait_for_the_lease_does_not_count_for_min_duration():

@@ -96,7 +96,9 @@ class Watched:
         is_named = any("1 failing: a" in it.found for it in await examine(services, LOCAL))
         assert found.total == len(own)
         assert found.problems == own
-        assert bool(listed) == bool(shown.attention) == is_named == bool(own)
+        assert bool(listed) == bool(own)
+        assert bool(shown.attention) == bool(own)
+        assert is_named == bool(own)
         return own[0] if own else None
 
 

@@ -138,7 +138,8 @@ def test_retry_after_lengthens_the_wait_and_is_bounded():
     assert due(1.0) == NOW + 5 * US
     assert due(-9.0) == NOW + 5 * US
     assert due(math.nan) == NOW + 5 * US
-    assert due(math.inf) == due(1e300) == NOW + int(RETRY_AFTER_MAX_S * US)
+    assert due(math.inf) == NOW + int(RETRY_AFTER_MAX_S * US)
+    assert due(1e300) == NOW + int(RETRY_AFTER_MAX_S * US)
 
 
 def test_success_resets_the_failures_and_a_cancel_keeps_them():

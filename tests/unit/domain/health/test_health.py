@@ -249,8 +249,12 @@ EXPLAINED = [
 def test_a_problem_says_since_when_which_run_and_what_to_do(case):
     runs, given, code, since, slot, blocker, hint, cause = case
     [it], first = found(runs, 20, **given), run(0, "queued").id
-    slots = [one and one.key.slot_us for one in (it.run, it.blocker)]
-    assert (it.code, it.since_us, *slots) == (code, at(since), at(slot), at(blocker))
+    run_slot_us = it.run and it.run.key.slot_us
+    blocker_slot_us = it.blocker and it.blocker.key.slot_us
+    assert it.code == code
+    assert it.since_us == at(since)
+    assert run_slot_us == at(slot)
+    assert blocker_slot_us == at(blocker)
     assert it.hint == f"everbell {hint.format(first)}"
     assert it.cause.startswith(cause.format(first, t0=time_text(at(0))))
     assert it.is_stall is (code not in {"failed", "parked", "unreadable", "lost", "gave_up"})

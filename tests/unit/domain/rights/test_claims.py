@@ -30,7 +30,8 @@ def identity(token, userinfo=(), trusts=False):
 )
 def test_an_email_counts_only_if_it_is_verified_or_trusted(token, userinfo, counts):
     found = identity(token, userinfo)
-    assert (found.person.email, found.name) == ((MAIL, MAIL) if counts else ("", f"{MAIL} (7)"))
+    assert found.person.email == (MAIL if counts else "")
+    assert found.name == (MAIL if counts else f"{MAIL} (7)")
     assert bool(found.remarks) != counts
     assert identity(token, userinfo, trusts=True).person.email == MAIL
 

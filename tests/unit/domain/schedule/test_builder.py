@@ -85,7 +85,8 @@ def test_unknown_words_are_attribute_errors():
 
 def test_zones_and_equality():
     built = on.monday.at("10:00PM").in_zone("Europe/Stockholm")
-    assert built == When("monday at 10:00PM", "Europe/Stockholm") != on.monday.at("10:00PM")
+    assert built == When("monday at 10:00PM", "Europe/Stockholm")
+    assert When("monday at 10:00PM", "Europe/Stockholm") != on.monday.at("10:00PM")
     assert len({built, built.in_zone("UTC")}) == 2
     assert built != "monday at 10:00PM"
     assert "Stockholm" in repr(built)

@@ -152,7 +152,8 @@ def test_a_value_is_encrypted_and_bound_to_where_it_belongs():
     plain = Secret(project_id=1, name="A", hosts=("a.example",))
     sealed = seal(KEY, plain, ("uuid", "swordfish"), NONCE)
     assert b"swordfish" not in sealed.sealed
-    assert sealed.key_id == key_id(KEY) != key_id(b"another")
+    assert sealed.key_id == key_id(KEY)
+    assert sealed.key_id != key_id(b"another")
     assert unseal([b"older", KEY], sealed, "uuid") == "swordfish"
     from msgspec.structs import replace
 

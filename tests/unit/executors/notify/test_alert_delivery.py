@@ -195,7 +195,8 @@ async def test_a_workflow_of_teams_gets_a_card_beside_the_usual_fields(small):
     await passes(5)
     assert to.titles(TEAMS) == ["a failed: <at>boss</at> disk full"]
     body = json.loads(to.bodies[0])
-    assert (body["type"], body["job"]["data"]["title"]) == ("message", *to.titles(TEAMS))
+    assert body["type"] == "message"
+    assert body["job"]["data"]["title"] == "a failed: <at>boss</at> disk full"
     [attachment] = body["attachments"]
     assert attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
     texts = [block["text"] for block in attachment["content"]["body"]]

@@ -107,7 +107,8 @@ def test_a_trap_is_noted_only_while_it_is_new(text):
     nightly = Definition(name="j", action=WORK, schedule="30 2 * * *", timezone="Europe/Berlin")
     trap = replace(nightly, schedule=text)
 
-    assert schedule_notes(None, trap) == schedule_notes(nightly, trap) != []
+    assert schedule_notes(None, trap) != []
+    assert schedule_notes(nightly, trap) == schedule_notes(None, trap)
     assert schedule_notes(trap, replace(trap, jitter_s=5)) == []
     assert schedule_notes(trap, nightly) == []
 
