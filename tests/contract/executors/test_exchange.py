@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import socket
 import struct
 from typing import get_args
@@ -99,7 +100,7 @@ async def test_a_request_is_repeated_only_if_its_idle_connection_may_have_been_c
 @pytest.mark.parametrize(
     ("header", "is_reset", "error"),
     [
-        (b"", False, ""),
+        (b"", False, "^$"),
         (b"", True, "reset the connection after status 200"),
         (b"content-length: 99\r\n", True, "before the end of its response"),
     ],
@@ -120,7 +121,7 @@ async def test_a_response_without_a_length_must_not_end_in_a_reset(http, header,
     async with target(respond) as url:
         outcome = await call(http, HttpAction(url=url), Sink())
     assert outcome.state == ("failed" if is_reset else "succeeded")
-    assert error in outcome.error
+    assert re.search(error, outcome.error)
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE"])

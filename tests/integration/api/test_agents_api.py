@@ -189,7 +189,7 @@ async def test_reported_times_stay_between_the_start_and_now(server):
     [
         ({"protocol": 2, "workers": "changed"}, 409, "upgrade Everbell on the server"),
         ({"protocol": 0}, 409, "upgrade Everbell on the agent"),
-        ({"later": {"field": 1}}, 200, ""),
+        ({"later": {"field": 1}}, 200, "again_s"),
         ({"workers": 10**6}, 422, "workers"),
         ({"instance": "../../x"}, 422, "instance"),
         ({"version": "<b>\x1b"}, 422, "version"),
@@ -198,7 +198,7 @@ async def test_reported_times_stay_between_the_start_and_now(server):
         ({"runs": [{"run": "1-1", "token": 1}] * 2001}, 422, "runs"),
         ({"runs": [{"run": "1-1", "token": 1, "result": {"state": "lost"}}]}, 422, "state"),
         ({"runs": [{"run": "1-1", "token": 1, "output": [piece(0, b"x")] * 1001}]}, 413, "pieces"),
-        ({"padding": "x" * 1_048_576}, 413, ""),
+        ({"padding": "x" * 1_048_576}, 413, "longer than 1048576 bytes"),
     ],
 )
 async def test_messages_are_checked(server, fields, status, words):

@@ -176,9 +176,9 @@ async def test_a_bad_parameter_is_refused(world, target):
         (b"{", "not JSON"),
         (b"", "empty"),
         (b"\xff\xfe", "JSON"),
-        (b'{"name": "\xff"}', ""),
-        (b'{"name": "\\ud800"}', ""),
-        (b"[" * 100_000, ""),
+        (b'{"name": "\xff"}', "not UTF-8"),
+        (b'{"name": "\\ud800"}', "not JSON"),
+        (b"[" * 100_000, "nested too deeply"),
         (b'{"timeout": NaN}', "not JSON"),
     ],
 )

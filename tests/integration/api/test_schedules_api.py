@@ -28,7 +28,7 @@ async def test_excluded_times_have_no_slots(world):
         ({"exclude": ["--12-25", "--02-30"]}, "/exclude/1", "--MM-DD"),
         ({"exclude": ["--01-01"] * 1001}, "/exclude/1000", "1000"),
         ({"exclude": ["@holidays.ics"]}, "/exclude/0", "command line"),
-        ({"exclude": "sat"}, "/exclude", ""),
+        ({"exclude": "sat"}, "/exclude", "an array"),
         ({"exclude": ["08:00-10:00"]}, "/exclude", "shorten"),
         ({"schedule": None, "exclude": ["x"]}, "/exclude/0", "--12-25"),
         ({"override": "0 25 * * *"}, "/override", "0 to 23"),
@@ -38,9 +38,7 @@ async def test_excluded_times_have_no_slots(world):
         ({"override": "TZ=UTC , , at 10:00"}, "/override", "monday"),
         ({"override_times": "25:00"}, "/override_times", "23:59"),
         ({"override_interval": "5"}, "/override_interval", "MM:SS"),
-        ({"override_interval": 5}, "/override_interval", ""),
-        ({"override_times": ""}, "/override_times", ""),
-        ({"override": "@daily", "override_times": "02:00"}, "/override_times", ""),
+        ({"override": "@daily", "override_times": "02:00"}, "/override_times", "only one of them"),
         ({"override": "@at 2020-01-01T00:00Z"}, "/override", "future"),
     ],
 )
@@ -51,6 +49,24 @@ async def test_invalid_fields_are_reported(world, fields, pointer, hint):
     error = refused.json()["errors"][0]
     assert error["pointer"] == pointer
     assert hint in error["hint"]
+    assert (await world.local.get("/jobs")).json()["page"]["total"] == 0
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "form"),
+    [("override_interval", 5, "MM:SS or HH:MM:SS"), ("override_times", "", "times of day")],
+)
+async def test_an_override_of_the_wrong_form_is_refused_with_the_right_form(
+    world, field, value, form
+):
+    body = {"name": "a", "action": HOOK, "schedule": "0 9 * * *", field: value}
+
+    refused = await world.local.post("/jobs", body)
+
+    assert refused.status == 422, refused.text
+    error = refused.json()["errors"][0]
+    assert error["pointer"] == f"/{field}"
+    assert form in error["message"]
     assert (await world.local.get("/jobs")).json()["page"]["total"] == 0
 
 

@@ -103,8 +103,11 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(bare_cli):
         (["job", "create", "x", "--data", "{", "--", "true"], "not JSON", "double quotes"),
         (["job", "create", "x", "--script", "no.sh"], "can't read no.sh", "stdin"),
         (["job", "create", "x", "--env", "A=1"], "--env needs something to run", "COMMAND"),
-        (["job", "create", "x", "--env", "A", "--", "true"], "--env needs NAME=VALUE", ""),
-        (["job", "create", "x", "--timeout", "soon", "--", "true"], "not a duration", ""),
+        (
+            ["job", "create", "x", "--timeout", "soon", "--", "true"],
+            "not a duration",
+            "job create --help",
+        ),
         (["job", "edit", "x"], "nothing to change", "job edit"),
         (["run", "logs"], "which run?", "--job"),
         (["job", "list"], "neither a configuration nor a database", "everbell init"),
@@ -130,7 +133,14 @@ def test_usage_errors_say_what_and_what_next(bare_cli, args, error, hint):
     first, *rest = bare_cli.err.splitlines()
     assert first.startswith("error: ")
     assert error in first
-    assert not hint or any(line.startswith("hint: ") and hint in line for line in rest)
+    assert any(line.startswith("hint: ") and hint in line for line in rest)
+    assert bare_cli.out == ""
+
+
+def test_a_variable_without_a_value_is_a_usage_error(bare_cli):
+    assert bare_cli("job", "create", "x", "--env", "A", "--", "true") == 2
+
+    assert bare_cli.err == "error: --env needs NAME=VALUE, not `A`\n"
     assert bare_cli.out == ""
 
 

@@ -149,7 +149,7 @@ def test_nicknames_are_kept_and_reboot_is_explained():
         ("@dayly tool", "bad_schedule", 1, "@dayly"),
         ("* * * *", "bad_line", 1, "*"),
         ("hello", "bad_line", 1, "hello"),
-        ("0 1 * * *", "no_command", 10, ""),
+        ("0 1 * * *", "no_command", 10, "$"),
         ("0 0 1 * * * tool", "six_fields", 11, "* tool"),
         ("0 1 * * * root tool", "system_crontab", 11, "root"),
         ("1A=b", "bad_variable", 1, "1A"),
@@ -163,7 +163,7 @@ def test_a_bad_line_is_reported_with_its_position(line, code, column, near):
     assert found.line == 2
     assert found.code == code
     assert found.column == column
-    assert found.text[found.column - 1 :].startswith(near)
+    assert f"{found.text}$"[found.column - 1 :].startswith(near)  # $ marks the end of the line
     assert found.message
     assert [one.command for one in read.entries] == ["good", "better"]
 

@@ -2,6 +2,7 @@
 
 import html
 import json
+import time
 from unittest import mock
 
 import pytest
@@ -110,7 +111,13 @@ def test_what_a_tenant_can_choose_costs_little():
     """Fifty secrets that share their beginnings, and output made to look like them."""
     values = [f"{'a' * 4000}{number}" for number in range(50)]
     pieces = [b"a" * 65_536] * 4
-    assert len(kept(values, *pieces)) <= 4 * 65_536
+    began_s = time.thread_time()
+
+    output = kept(values, *pieces)
+
+    # This takes about 0.2 s. CPU time, unlike the clock, leaves out waiting for a busy machine.
+    assert time.thread_time() - began_s < 3
+    assert len(output) <= 4 * 65_536
 
 
 @pytest.mark.parametrize("value", ["s3cr@t#2026", "p@ss w:rd!", "a&b=c/d?e'ü+%41"])
