@@ -111,7 +111,7 @@ const calls = [
     job: 'a', project: 1, takes: 60, limit: 2, cursor: '1' })],
   ['jobs.run', c => c.jobs.run('n', { project: 1, idempotencyKey: 'k', ...full('RunNow') })],
   ['runs.list', c => c.runs.list({ job: { id: 3 }, project: 1, state: ['failed', 'lost'],
-    running_at: noon, waiting: true,
+    running_at: noon, waiting: true, copies: true,
     late: true, parent: '1-2', grep: 'full', without_alerts: true, include: 'node_name',
     future: false,
     trigger: 'manual', from: noon, to: noon, node: 'n1', limit: 2, cursor: '1-2' }).first()],
