@@ -16,6 +16,7 @@ from everbell.executors.registry import build_executors
 from everbell.ports.agents import Sync
 from everbell.telemetry.disk import Reserve
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
+from everbell.usecases.alerts import alerts
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import doctor, status
 from everbell.usecases.offload import InPlace
@@ -145,6 +146,59 @@ def test_a_crash_is_forgotten_after_a_day(run, starts):
 
     assert run(crashed_after(23)) == ("for 23 hours",)
     assert run(crashed_after(25)) == ()
+
+
+def test_a_bug_in_a_step_of_the_alert_checks_is_shown(run, node, monkeypatch):
+    clock = node.services.clock
+    # The crashes of the fixture are forgotten at once.
+    monkeypatch.setattr("everbell.bootstrap.watches.side_tasks.CRASH_SHOWN_S", 61)
+    monkeypatch.setattr(alerts, "report_runs", AsyncMock(side_effect=ZeroDivisionError))
+
+    run(clock.sleep(120))
+
+    [shown] = run(status.status(node.services, LOCAL)).nodes
+    assert "(alerts)" in shown.reason
+
+
+def test_a_bug_in_a_step_of_the_alert_checks_stops_no_later_step(run, node, monkeypatch):
+    last_step = AsyncMock()
+    monkeypatch.setattr(alerts, "report_runs", AsyncMock(side_effect=ZeroDivisionError))
+    monkeypatch.setattr(alerts, "remind", last_step)
+
+    run(node.services.clock.sleep(120))
+
+    assert last_step.await_count == 2
+
+
+async def count_starts(task, *, cancel_after_s):
+    """Run a side task, cancel it, and return how often it has started a minute later."""
+    clock = SimClock(BASE_US)
+    counted = AsyncMock(side_effect=task)
+    with SideTasks(clock).running("alerts", counted):
+        await clock.sleep(cancel_after_s)
+    await clock.sleep(60)
+    return counted.await_count
+
+
+def test_a_task_whose_cleanup_fails_stays_cancelled(run):
+    failures = [ZeroDivisionError]
+
+    async def fail_in_first_cleanup():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            if failures:
+                raise failures.pop()
+
+    assert run(count_starts(fail_in_first_cleanup, cancel_after_s=1)) == 1
+
+
+def test_a_crash_in_a_task_group_is_not_taken_for_a_cancellation(run):
+    async def crash_in_group():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(AsyncMock(side_effect=ZeroDivisionError)())
+
+    assert run(count_starts(crash_in_group, cancel_after_s=10)) == 2
 
 
 @with_agent

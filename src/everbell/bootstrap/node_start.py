@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterator
 from functools import partial
 
 from everbell.bootstrap.assembly import Program, not_ready_reason
@@ -67,15 +66,6 @@ async def needs_isolation(
     return project_count > 1 or await has_exec_without_admin(store, now_us)
 
 
-@contextlib.contextmanager
-def log_errors(purpose: str) -> Iterator[None]:
-    """Log an unexpected error in one step of a periodic check, so that its other steps run."""
-    try:
-        yield
-    except Exception:  # service loop: after a restart, the same step would fail first again
-        log.exception("can't %s", purpose)
-
-
 def start_watches(
     engine: NodeEngine,
     services: Services,
@@ -100,11 +90,12 @@ def start_watches(
         codes = {problem.code for problem in services.own_problems()}
         return not not_ready_reason(engine) and "cannot_start_python" not in codes
 
+    alert_step = partial(side_tasks.step, "alerts")
     tasks: dict[str, SideTask] = {
         # Gives each job with `run_on: each` a copy for every machine.
         "copies of jobs": partial(keep_copies, services, engine.rest.ended),
         # Alerts about overdue work, and pings `notifications.heartbeat_url` while healthy.
-        "alerts": partial(watch_alerts, services, is_healthy, ping, boundary=log_errors),
+        "alerts": partial(watch_alerts, services, is_healthy, ping, boundary=alert_step),
     }
     if program is not None and program.watch is not None:
         tasks["declared jobs"] = partial(program.watch, engine, services)

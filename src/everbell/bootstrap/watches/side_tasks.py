@@ -13,7 +13,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 
-from everbell.domain.health.server import CRASH_SHOWN_S
+from everbell.domain.health.crashed_tasks import CRASH_SHOWN_S
 from everbell.ports.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -46,17 +46,33 @@ class SideTasks:
         finally:
             task.cancel()
 
+    @contextlib.contextmanager
+    def step(self, name: str, purpose: str) -> Iterator[None]:
+        """Report a bug in one step of the task ``name`` as its crash, but let it continue."""
+        try:
+            yield
+        except Exception:  # service loop: after a restart, the same step would fail first again
+            log.exception("can't %s", purpose)
+            self._last_crash_s[name] = self._clock.monotonic()
+
     def crashed(self) -> tuple[str, ...]:
         """Return the names of the tasks that have crashed recently."""
         since_s = self._clock.monotonic() - CRASH_SHOWN_S
         return tuple(name for name, crash_s in self._last_crash_s.items() if crash_s > since_s)
 
     async def _supervise(self, name: str, run: SideTask) -> None:
+        supervisor = asyncio.current_task()
+        assert supervisor is not None
         pause_s = FIRST_PAUSE_S
         while True:
             try:
-                return await run()
+                # It needs its own task: before Python 3.13, a crash in a `TaskGroup` leaves the
+                # task around that group `cancelling`.
+                return await asyncio.ensure_future(run())
             except Exception:  # service loop: a side task must never stop the jobs
+                if supervisor.cancelling():  # an error of its cleanup replaced the cancellation
+                    log.exception("the task `%s` has a bug in its cleanup", name)
+                    return None
                 log.exception("the task `%s` has a bug; it starts again in %g s", name, pause_s)
             self._last_crash_s[name] = self._clock.monotonic()
             await self._clock.sleep(pause_s)

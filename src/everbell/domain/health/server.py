@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Literal
 
 from everbell.domain.job import Record
@@ -34,16 +33,6 @@ _TROUBLES: dict[ServerCode, str] = {
     "no_scheduler": "has no node with the role scheduler",
     "no_worker": "has no node with the role worker",
 }
-CRASH_SHOWN_S = 24 * 3600.0
-"""For how long a node or an agent reports that one of its side tasks has crashed."""
-
-
-def crashes_text(task_names: Sequence[str]) -> str:
-    """Return the warning about side tasks that have crashed; "" = there are none."""
-    if not task_names:
-        return ""
-    names = ", ".join(sorted(task_names))
-    return f"a bug crashed a task in the last 24 hours ({names}); it restarts, and jobs continue"
 
 
 class ServerProblem(Record, frozen=True):

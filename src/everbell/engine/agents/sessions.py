@@ -22,7 +22,7 @@ from everbell.core.clones import record_refusal
 from everbell.domain.agents.agents import Agent, Session, is_online, latest_sessions
 from everbell.domain.agents.clones import Refusal
 from everbell.domain.errors import ConflictError, StoreConflict, StoreError, StoreUnavailable
-from everbell.domain.health.server import crashes_text
+from everbell.domain.health.crashed_tasks import crashes_text
 from everbell.domain.job import US
 from everbell.domain.records import AGENT_ROLES, Node, name_scope
 from everbell.domain.remembered import topic

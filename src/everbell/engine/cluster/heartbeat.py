@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from everbell.config.schema import NodeSettings
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import StoreError
-from everbell.domain.health.server import crashes_text
+from everbell.domain.health.crashed_tasks import crashes_text
 from everbell.domain.job import US, Record
 from everbell.domain.records import FINISHING_ROLE, Node
 from everbell.domain.runs.waiting import Wait

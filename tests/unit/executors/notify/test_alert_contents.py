@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import re
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
 
-from everbell.bootstrap.node_start import log_errors
+from everbell.bootstrap.watches.side_tasks import SideTasks
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import CommandAction, Definition, Needs, NotifyAction, OnFailure, Then
@@ -203,7 +204,8 @@ async def test_an_unexpected_error_in_one_periodic_check_stops_no_other(small, m
     await receivers.alert(A)
     receivers.refusing.add(A)
     await receivers.run(await small.job("a"), FAILED)
-    checks = alerts.watch(small.services, lambda: True, None, boundary=log_errors)
+    step = partial(SideTasks(small.services.clock).step, "alerts")
+    checks = alerts.watch(small.services, lambda: True, None, boundary=step)
     watch = asyncio.create_task(checks)
     await edit_alert(small, to=(B,))
     await passes(130)
