@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from everbell.core.health.durations import of_successes
 from everbell.core.health.failures import compare
 from everbell.core.health.health import Examiner
+from everbell.core.last_runs import last_runs_of
 from everbell.core.pipelines.needed import read_slots
-from everbell.core.results import last_runs_of
 from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.job import NEW_ALERT_ON, NotifyAction, compile_schedule
 from everbell.domain.run import RetryDecision, Run, RunKey

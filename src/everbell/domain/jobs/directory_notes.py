@@ -14,6 +14,7 @@ from everbell.domain.job import Action, CommandAction, Definition, ScriptAction
 from everbell.domain.jobs.notes import NoteCode, with_code
 from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, command_with_text
 from everbell.domain.shell.calls import shell_calls
+from everbell.domain.shell.directories import DIRECTORY_OPTIONS, LEADING_WORDS
 from everbell.domain.shell.lines import SUBSTITUTION, Command, read_line
 
 _ADVICE = "set its `cwd`, for example with `everbell job edit NAME --cwd DIR`"
@@ -23,24 +24,10 @@ _INSIDE_DIRECTORY = re.compile(r"\./|\.?\w")
 """The start of a path that is surely relative, unlike `$LOG` or `~/log`."""
 _DOT_PATH = re.compile(r"(\.\.?|\$PWD|\$\{PWD\}|\$\(pwd\))(/|$)")
 _OPTION_WITH_VALUE = re.compile(r"--[\w-]+=")
-_DIRECTORY_OPTIONS = {
-    "tar": re.compile(r"-[A-Za-z]{0,9}C|--directory=?"),
-    "git": re.compile(r"-C"),
-    "env": re.compile(r"-C|--chdir=?"),
-    "make": re.compile(r"-C|--directory=?"),
-}
-"""The paths after these options are relative to the option's value."""
 _TAR_FILE = re.compile(r"-[A-Za-z]{0,9}f|--file")
 _TAKE_FILTERS = frozenset({"jq", "yq", "cut", "tr"})
 """For these, a dot is a filter or a character."""
 _CONTAINER_TOOLS = frozenset({"docker", "docker-compose", "podman", "kubectl"})
-_LEADING_WORDS = 6
-"""Such a tool is among the first words, even after `sudo -u USER` or `timeout 60`."""
-_ABSOLUTE_PATH = re.compile(r"(?<![\w.])/[^\s:'\"]+")
-_WORD_OF_ERROR = re.compile(r"[^\s:'\"`\u2018\u2019]+")
-_MISSING_FILE = re.compile(
-    r"no such file|not a git repository|could not open input file", re.IGNORECASE
-)
 
 
 class PossiblePath(NamedTuple):
@@ -56,45 +43,6 @@ class PossiblePath(NamedTuple):
 def runs_in_empty_directory(action: Action) -> bool:
     """Return whether an action is a command or a script without a directory of its own."""
     return isinstance(action, CommandAction | ScriptAction) and not action.cwd
-
-
-def may_lack_directory(action: Action, error_line: str) -> bool:
-    """Return whether the empty directory can explain an error of a run."""
-    if not (runs_in_empty_directory(action) and _MISSING_FILE.search(error_line)):
-        return False
-    if is_about_other_directory(action, error_line):
-        return False
-    _, _, after_program = error_line.partition(": ")
-    command = " ".join(command_with_text(action))
-    # The directory has no effect on a full path that the job itself names.
-    return not any(path in command for path in _ABSOLUTE_PATH.findall(after_program))
-
-
-def is_about_other_directory(action: Action, error_line: str) -> bool:
-    """Return whether a job changes its directory, and an error names no path from before that.
-
-    After `tar czf out.tgz -C /srv .`, an error about `./private` means a file in /srv. Only one
-    about `out.tgz` comes from the job's directory.
-    """
-    words = command_with_text(action)
-    text = "\n".join(call.line for call in shell_calls(words))[:SEARCHED_LENGTH]
-    commands = [words, *(command.argv for command in read_line(text).commands)]
-    if not any(map(_changes_directory, commands)):
-        return False
-    named = set(_WORD_OF_ERROR.findall(error_line))
-    return not any(
-        is_dot_path(path) or (path.text in named and not path.text.startswith("/"))
-        for path in possible_paths(words)
-    )
-
-
-def _changes_directory(words: Sequence[str]) -> bool:
-    """Return whether a command is `cd`, or has an option such as tar's `-C`."""
-    if words and words[0] in {"cd", "pushd"}:
-        return True
-    programs = {word.rpartition("/")[2] for word in words[:_LEADING_WORDS]}
-    options = [option for name, option in _DIRECTORY_OPTIONS.items() if name in programs]
-    return any(option.match(word) for option in options for word in words)
 
 
 def directory_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -193,12 +141,12 @@ def _arguments(words: Sequence[str]) -> Iterator[str]:
 
     For ``git -C app log .``, the last one is ``app``: the dot is relative to that directory.
     """
-    # The program whose options we know, from `_DIRECTORY_OPTIONS` or `_TAKE_FILTERS`; "" = none
+    # The program whose options we know, from `DIRECTORY_OPTIONS` or `_TAKE_FILTERS`; "" = none
     # yet. It needn't be the first word, because `sudo`, `nice` or `env` may come first.
     program = ""
     for at, word in enumerate(words):
         # An option that changes the directory: yield its value (`-Cdir` or `-C dir`), and stop.
-        option = _DIRECTORY_OPTIONS[program].match(word) if program in _DIRECTORY_OPTIONS else None
+        option = DIRECTORY_OPTIONS[program].match(word) if program in DIRECTORY_OPTIONS else None
         if option is not None:
             yield word[option.end() :] or "".join(words[at + 1 : at + 2])
             if program == "tar":  # its archive stays relative to the job's directory
@@ -216,9 +164,9 @@ def _arguments(words: Sequence[str]) -> Iterator[str]:
         # The words after `ssh` or `docker exec` are for another machine or a container.
         name = word.rpartition("/")[2]
         is_value_of_option = at > 0 and words[at - 1] in {"-e", "--rsh"}  # as in rsync -e ssh
-        is_exec = name == "exec" and _runs_elsewhere([*words[:_LEADING_WORDS], name])
+        is_exec = name == "exec" and _runs_elsewhere([*words[:LEADING_WORDS], name])
         if is_exec or (word in {"ssh", "/usr/bin/ssh"} and not is_value_of_option):
             return
 
-        if program in {"", "env"} and name in {*_TAKE_FILTERS, *_DIRECTORY_OPTIONS}:
+        if program in {"", "env"} and name in {*_TAKE_FILTERS, *DIRECTORY_OPTIONS}:
             program = name

@@ -13,10 +13,10 @@ from typing import Literal, NamedTuple
 from everbell.domain.health.facts import Problem
 from everbell.domain.job import Job
 from everbell.domain.jobs.starts import Start, Stop, by_time, next_start, stop_of
-from everbell.domain.ledger.why import awaits_ping
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.records import Hold
 from everbell.domain.run import Run, State
+from everbell.domain.runs.awaited_pings import awaits_ping
 from everbell.domain.runs.keys import repeats_slot
 
 JobState = Stop | Literal["stalled", "retrying", "awaiting_ping"] | State

@@ -26,6 +26,7 @@ from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import PLANNED, UNFINISHED, Run
+from everbell.domain.runs.awaited_pings import awaits_ping
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.retry_pacing import TOO_MANY_REQUESTS
 from everbell.domain.runs.run_rules import retries
@@ -91,12 +92,6 @@ def state_text(state: str, *, has_started: bool = False) -> str:
         return state
     # A short run stays claimed while it runs, to save a write.
     return "running" if has_started else "waiting"
-
-
-def awaits_ping(run: Run, definition: Definition) -> bool:
-    """Return whether a run is "running" only because we wait for a job that runs elsewhere."""
-    is_open = run.state == "running" and not run.cancel_requested
-    return is_open and kind_of(definition.action).runs_elsewhere
 
 
 def reason_text(run: Run) -> str:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 from everbell.core.health.durations import of_successes
-from everbell.core.results import recent_results_of_jobs
 from everbell.domain.health import long_run
 from everbell.domain.health.long_run import SHORTEST_S, LongRun, is_long, usual_s
 from everbell.domain.job import US
@@ -13,6 +12,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import RunFilter, RunStore, Store
 from everbell.usecases.context import Actor, Services, require_on
+from everbell.usecases.health.job_durations import durations_of_jobs
 
 PAGE = 200
 PAGES = 5
@@ -74,24 +74,6 @@ async def _active(
 async def recent_durations(store: Store, run: Run) -> list[float]:
     """Return the durations of the job's last successful runs in seconds."""
     return await of_successes(store, run)
-
-
-async def durations_of_jobs(
-    store: Store, job_ids: Collection[int], now_us: int
-) -> dict[int, list[float]]:
-    """Return the ``recent_durations`` of each job by its id, with the queries of one job."""
-    if not job_ids:
-        return {}
-    where = RunFilter(states=("succeeded",), future=False, now_us=now_us)
-    successes = await recent_results_of_jobs(store, job_ids, where, HISTORY)
-    return {
-        job_id: [
-            (run.finished_us - run.started_us) / US
-            for run in runs
-            if run.started_us is not None and run.finished_us is not None
-        ]
-        for job_id, runs in successes.items()
-    }
 
 
 async def _blocked(store: RunStore, run: Run) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.core.results import last_runs_of
+from everbell.core.last_runs import last_runs_of
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import US, Job
 from everbell.domain.records import Credential, Hold

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from everbell.core.results import LastRuns, last_runs_of
+from everbell.core.last_runs import LastRuns, last_runs_of
 from everbell.domain.job import Job
 from everbell.domain.jobs.status import (
     JobStatus,

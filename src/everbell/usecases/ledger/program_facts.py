@@ -7,7 +7,7 @@ from shlex import quote
 from everbell.core.output import end_of_text
 from everbell.domain.attempts.closing_notes import FILES_NOTE, KEEPS_NO_FILES, stopped_processes_in
 from everbell.domain.job import Job
-from everbell.domain.jobs.directory_notes import may_lack_directory
+from everbell.domain.jobs.directory_errors import may_lack_directory
 from everbell.domain.jobs.script_hints import program_of, silence_hint
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.projects.hints import project_flag

@@ -29,7 +29,6 @@ from everbell.domain.job import US, Job, PythonAction
 from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.ledger.why import (
     FEWER_CALLS,
-    awaits_ping,
     blocked_text,
     blocking_state,
     is_put_off,
@@ -45,6 +44,7 @@ from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, Attempt, Run, RunKey
 from everbell.domain.run_input import UnreadableInput, decode_input
+from everbell.domain.runs.awaited_pings import awaits_ping
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.domain.runs.retry_pacing import TOO_MANY_REQUESTS
 from everbell.domain.runs.run_rules import awaits_retry, holding, ignores_stop, retries, waits

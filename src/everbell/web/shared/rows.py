@@ -12,7 +12,6 @@ from everbell.domain.job import US, Job
 from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.ledger.marks import WRONG, Mark, lateness_us, mark_of
 from everbell.domain.ledger.why import (
-    awaits_ping,
     delay_of,
     reason_text,
     request_text,
@@ -20,6 +19,7 @@ from everbell.domain.ledger.why import (
 )
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
+from everbell.domain.runs.awaited_pings import awaits_ping
 from everbell.usecases import views
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.shared.strips import WORDS
