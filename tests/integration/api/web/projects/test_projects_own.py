@@ -72,7 +72,7 @@ async def test_the_name_of_another_projects_deleted_job_stays_unknown(world, wit
 
 @pytest.mark.usefixtures("projects")
 async def test_a_project_beyond_a_menus_length_can_be_typed(world, admin, monkeypatch):
-    for module in ("jobs.jobs", "lists"):
+    for module in ("jobs.jobs", "shared.lists"):
         monkeypatch.setattr(f"everbell.web.{module}.PROJECTS", 1)
     await admin.open("jobs/new?project=yours")
     await admin.press("Create job", name="a", kind="http", url="http://example.com/", when="none")
