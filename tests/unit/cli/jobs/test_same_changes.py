@@ -204,8 +204,9 @@ def edit_by_form(interfaces, change, kind, *, is_valid):
 def notes_of_command(interfaces):
     lines = interfaces.cli.err.splitlines()
     notes = {line.partition(": ")[2] for line in lines if line.startswith(("note: ", "warning: "))}
-    # Only the command line knows the time zone of the user's machine.
-    return {text for text in notes if "but this machine is in" not in text}
+    # `alert edit` explains its options `--quiet-hours`, by this machine's zone, and `--after`.
+    about_options = ("its quiet hours, reminders", "a job that often fails")
+    return {text for text in notes if not text.startswith(about_options)}
 
 
 def assert_same_warnings(interfaces, entrance, notes):
