@@ -126,8 +126,9 @@ async def moved(
 async def usable(path: Path) -> None:
     """Fail unless a store can open the file and has jobs."""
     store = await SqliteStore.open(path)
-    assert await store.list_jobs(JobFilter(), PAGE)
+    jobs, _ = await store.list_jobs(JobFilter(), PAGE)
     await store.close()
+    assert jobs
 
 
 async def store_contents(store: Store) -> dict[str, object]:
