@@ -198,7 +198,11 @@ def make_heartbeat(store: Any, clock: Any, identity: Identity) -> Heartbeat:
     made = Heartbeat(
         NodeClock(clock, 0.1),
         dependencies=Mock(
-            store=store, load=SimLoad(), entropy=SimEntropy("n"), transports=Transports()
+            store=store,
+            load=SimLoad(),
+            entropy=SimEntropy("n"),
+            transports=Transports(),
+            crashed_tasks=tuple,
         ),
         identity=identity,
         settings=NodeSettings(heartbeat=2.0, lease=6.0),

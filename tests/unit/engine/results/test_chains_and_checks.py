@@ -71,7 +71,6 @@ async def test_a_check_decides_whether_a_planned_run_has_work(small, check, outc
     else:
         assert shown.last_skipped is None
         assert small.calls[:2] == [("a", "check", 1), ("a", "work", 1)]
-    return job.next_slot_us
 
 
 @on_small_cluster()
