@@ -1,6 +1,16 @@
+"""The circuit breaker and the rate limit that protect each destination (scheme, host and port).
+
+A breaker is "closed" while requests pass, "open" while it pauses them, and "half_open" while one
+request, the probe, tests the destination. Its clock only moves when a test changes `clock.now`.
+
+The fixture `server` answers `/fail` with 503. At `/hang`, it begins a response that never ends.
+It answers all other paths with 200, unless a test sets the handler `server.reply`.
+"""
+
 import asyncio
 import contextlib
 import logging
+from typing import NamedTuple
 
 import pytest
 from aiohttp import web
@@ -8,8 +18,9 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks, Settings
 from everbell.domain.job import HttpAction
-from everbell.domain.runs import admission, destinations
+from everbell.domain.runs import admission
 from everbell.domain.runs.admission import Step
+from everbell.domain.runs.destinations import PROBE_WAIT_S
 from everbell.domain.runs.lanes import callback_lane, target_of
 from everbell.domain.runs.shared_rates import Senders
 from everbell.engine.running.admission import new_admission
@@ -19,14 +30,17 @@ from support.contracts.executor_contract import ListSink, assignment
 from support.processes.free_ports import free_port
 
 
-class HandClock(SystemClock):
-    """Time passes for the breaker only when the test says so."""
-
+class ManualClock(SystemClock):
     def __init__(self):
         self.now = 100.0
 
     def monotonic(self):
         return self.now
+
+
+class Refusal(NamedTuple):
+    reason: str
+    ask_again_s: float
 
 
 class Sender:
@@ -37,23 +51,24 @@ class Sender:
         self.executor = HttpExecutor(callbacks, clock, "everbell/test")
         settings = Settings(callbacks=callbacks)
         self.admission = new_admission(settings, Senders(int), is_contested=bool, stuck_threads=int)
+        # By name, such as "http://host:80". The least recently used destination comes first.
+        self.destinations = self.admission.destinations
 
     def refusal(self, url):
+        """Return why the node would not call a URL now, or None if it would."""
         refusal = self.admission.refusal((step_of(HttpAction(url=url)),), self.clock.monotonic())
-        return refusal and (refusal.wait.code, refusal.ask_again_s)
+        return refusal and Refusal(refusal.wait.code, refusal.ask_again_s)
 
-    async def run(self, work, cancel, sink):
-        assert self.refusal(work.action.url) is None
+    async def call(self, url, *, timeout_s=60.0, batch=False, cancel=None):
+        """Call a URL, which the limits must allow, and return the outcome."""
+        assert self.refusal(url) is None
+        work = assignment(HttpAction(url=url, batch=batch), timeout_s=timeout_s)
         permit = self.admission.admit(work.run.key, step_of(work.action), self.clock.monotonic())
+        work = replace(work, request_permit=permit.request_permit)
         try:
-            return await self.executor.run(
-                replace(work, request_permit=permit.request_permit), cancel, sink
-            )
+            return await self.executor.run(work, cancel or asyncio.Event(), ListSink())
         finally:
             self.admission.release(permit)
-
-    def destinations(self):
-        return list(reversed(self.admission.destinations.values()))
 
 
 def step_of(action):
@@ -62,129 +77,148 @@ def step_of(action):
 
 
 @contextlib.asynccontextmanager
-async def executor(clock=None, **settings):
-    sender = Sender(clock or SystemClock(), Callbacks(**settings))
+async def new_sender(clock, **settings):
+    sender = Sender(clock, Callbacks(**settings))
     try:
         yield sender
     finally:
         await sender.executor.close()
 
 
-async def go(http, url, **more):
-    return await http.run(assignment(HttpAction(url=url), **more), asyncio.Event(), ListSink())
-
-
-async def test_it_is_left_alone_then_tried_once_then_called_again(server, caplog):
-    caplog.set_level(logging.INFO)
-    clock, status = HandClock(), 500
-
+def reply_with(status):
     async def reply(request):
         return web.Response(status=status)
 
-    server.reply = reply
-    async with executor(clock, breaker_failures=3, breaker_open=20) as http:
+    return reply
+
+
+async def test_a_failing_destination_is_paused_then_probed_then_resumed(server, caplog):
+    caplog.set_level(logging.INFO)
+    clock = ManualClock()
+
+    async with new_sender(clock, breaker_failures=3, breaker_open=20) as sender:
+        # Three failures open the breaker for 20 s, of which 5 s pass.
+        server.reply = reply_with(500)
         for _ in range(3):
-            assert (await go(http, server.url)).code == 500
+            assert (await sender.call(server.url)).code == 500
         clock.now += 5
-        assert http.refusal(server.url) == ("breaker", 15)
+        assert sender.refusal(server.url) == Refusal("breaker", ask_again_s=15)
         assert len(server.seen) == 3
-        assert http.destinations()[0].state == "open"
+        assert sender.destinations[server.url].state == "open"
+
+        # After the pause, a successful probe closes the breaker, and the next call passes.
         clock.now += 15
-        status = 200
-        assert (await go(http, server.url)).state == "succeeded"
-        assert http.destinations()[0].state == "closed"
-        assert (await go(http, server.url)).state == "succeeded"
-    logged = [one.getMessage() for one in caplog.records if one.name.endswith("admission")]
-    name = f"http://127.0.0.1:{server.port}"
+        server.reply = reply_with(200)
+        assert (await sender.call(server.url)).state == "succeeded"
+        assert sender.destinations[server.url].state == "closed"
+        assert (await sender.call(server.url)).state == "succeeded"
+
+    logged = [record.getMessage() for record in caplog.records if record.name.endswith("admission")]
     assert logged == [
-        f"callbacks to {name} are paused for 20 s: 3 requests in a row failed",
-        f"sending one callback to {name} to check whether it responds again",
-        f"callbacks to {name} resume: it responds again",
+        f"callbacks to {server.url} are paused for 20 s: 3 requests in a row failed",
+        f"sending one callback to {server.url} to check whether it responds again",
+        f"callbacks to {server.url} resume: it responds again",
     ]
 
 
-async def test_only_one_probe_at_a_time(server):
-    clock = HandClock()
-    async with executor(clock, breaker_failures=1, breaker_open=20) as http:
-        assert (await go(http, f"{server.url}/fail")).code == 503
+async def test_only_one_probe_is_sent_at_a_time(server):
+    clock = ManualClock()
+    has_arrived, cancel = asyncio.Event(), asyncio.Event()
+
+    async def hang(request):
+        has_arrived.set()
+        await server.release.wait()
+        return web.Response()
+
+    async with new_sender(clock, breaker_failures=1, breaker_open=20) as sender:
+        # One failure opens the breaker, and its pause passes.
+        assert (await sender.call(f"{server.url}/fail")).code == 503
         clock.now += 20
-        cancel, sink = asyncio.Event(), ListSink()
-        hanging = assignment(HttpAction(url=f"{server.url}/slow"))
-        gone = asyncio.Event()
 
-        async def reply(request):
-            gone.set()
-            await server.release.wait()
-            return web.Response()
+        # While the probe hangs, other calls are refused.
+        server.reply = hang
+        probe = asyncio.ensure_future(sender.call(f"{server.url}/slow", cancel=cancel))
+        await has_arrived.wait()
+        assert sender.refusal(server.url) == Refusal("breaker", ask_again_s=PROBE_WAIT_S)
+        assert sender.destinations[server.url].state == "half_open"
 
-        server.reply = reply
-        probe = asyncio.ensure_future(http.run(hanging, cancel, sink))
-        await gone.wait()
-        assert http.refusal(server.url) == ("breaker", destinations.PROBE_WAIT_S)
-        assert http.destinations()[0].state == "half_open"
+        # A cancelled probe makes room for the next one.
         cancel.set()
         assert (await probe).state == "cancelled"
         server.reply = None
-        assert (await go(http, f"{server.url}/ok")).state == "succeeded"
+        assert (await sender.call(f"{server.url}/ok")).state == "succeeded"
 
 
-async def test_other_destinations_are_called(server):
-    async with executor(HandClock(), breaker_failures=1) as http:
-        refused = f"http://127.0.0.1:{free_port()}/"
-        assert "refused" in (await go(http, refused)).error
-        assert http.refusal(refused) == ("breaker", 30)
-        assert (await go(http, server.url)).state == "succeeded"
-        assert [one.state for one in http.destinations()] == ["closed", "open"]
+async def test_an_open_breaker_blocks_no_other_destination(server):
+    async with new_sender(ManualClock(), breaker_failures=1) as sender:
+        dead_url = f"http://127.0.0.1:{free_port()}"
+        assert "refused" in (await sender.call(dead_url)).error
+        assert sender.refusal(dead_url) == Refusal("breaker", ask_again_s=30)  # the default pause
+
+        outcome = await sender.call(server.url)
+
+        assert outcome.state == "succeeded"
+        assert list(sender.destinations) == [dead_url, server.url]
+        assert sender.destinations[dead_url].state == "open"
+        assert sender.destinations[server.url].state == "closed"
 
 
 @pytest.mark.parametrize("status", [200, 301, 404, 408, 429])
-async def test_who_answers_lives(server, status):
-    async def reply(request):
-        return web.Response(status=status)
+async def test_a_status_below_500_resets_the_count_of_failures(server, status):
+    server.reply = reply_with(status)
 
-    async with executor(HandClock(), breaker_failures=2) as http:
-        for _ in range(2):
-            await go(http, f"{server.url}/fail")
-            server.reply = reply
-            assert (await go(http, f"{server.url}/ok")).code == status
-        assert http.destinations()[0].failures == 0
+    async with new_sender(ManualClock(), breaker_failures=2) as sender:
+        for _ in range(2):  # without the reset, the second failure would open the breaker
+            await sender.call(f"{server.url}/fail")
+            assert (await sender.call(f"{server.url}/ok")).code == status
+
+        assert sender.destinations[server.url].failures == 0
 
 
-async def test_no_answer_in_time_is_a_failure_of_the_destination(server):
-    async def reply(request):
+async def test_a_timeout_counts_against_the_destination_unless_the_response_has_begun(server):
+    async def stay_silent(request):
         await server.release.wait()
 
-    server.reply = reply
-    async with executor(HandClock(), breaker_failures=2) as http:
-        assert (await go(http, server.url, timeout_s=0.05)).state == "timed_out"
-        assert http.destinations()[0].failures == 1
-        # An answer that began in time shows that the destination lives.
-        assert (await go(http, f"{server.url}/hang", timeout_s=3)).state == "timed_out"
-        assert http.destinations()[0].failures == 0
-        batch = assignment(HttpAction(url=server.url, batch=True), timeout_s=0.05)
-        assert (await http.run(batch, asyncio.Event(), ListSink())).state == "timed_out"
-        assert http.destinations()[0].failures == 1
+    server.reply = stay_silent
+
+    async with new_sender(ManualClock(), breaker_failures=2) as sender:
+        unanswered = await sender.call(server.url, timeout_s=0.05)
+        assert unanswered.state == "timed_out"
+        assert sender.destinations[server.url].failures == 1
+
+        begun_in_time = await sender.call(f"{server.url}/hang", timeout_s=3)
+        assert begun_in_time.state == "timed_out"
+        assert sender.destinations[server.url].failures == 0
+
+        unanswered_batch = await sender.call(server.url, batch=True, timeout_s=0.05)
+        assert unanswered_batch.state == "timed_out"
+        assert sender.destinations[server.url].failures == 1
 
 
 async def test_a_request_above_the_rate_is_not_started_and_blocks_no_other_destination(server):
-    async with executor(HandClock(), rate=0.5, burst=1) as http:
-        assert (await go(http, server.url)).state == "succeeded"
-        assert http.refusal(server.url) == ("rate", 2)
-        assert (await go(http, f"http://localhost:{server.port}/")).state == "succeeded"
+    other_destination = f"http://localhost:{server.port}/"  # the same server under another name
+
+    async with new_sender(ManualClock(), rate=0.5, burst=1) as sender:
+        assert (await sender.call(server.url)).state == "succeeded"
+
+        assert sender.refusal(server.url) == Refusal("rate", ask_again_s=2)
+        assert (await sender.call(other_destination)).state == "succeeded"
     assert len(server.seen) == 2
 
 
-async def test_destinations_are_bounded(monkeypatch):
+async def test_only_the_most_recently_used_destinations_are_remembered(monkeypatch):
     monkeypatch.setattr(admission, "DESTINATIONS_MAX", 3)
-    async with executor(HandClock(), rate=1) as http:
+
+    async with new_sender(ManualClock(), rate=1) as sender:
         for number in range(10):
-            assert http.refusal(f"http://h{number}/") is None
-        names = [destination.name for destination in http.destinations()]
-    assert names == ["http://h9:80", "http://h8:80", "http://h7:80"]
+            assert sender.refusal(f"http://h{number}/") is None
+
+        assert list(sender.destinations) == ["http://h7:80", "http://h8:80", "http://h9:80"]
 
 
-async def test_off_means_off(server):
-    async with executor() as http:
+async def test_without_a_breaker_or_a_rate_no_destination_is_tracked(server):
+    async with new_sender(SystemClock()) as sender:
         for _ in range(3):
-            await go(http, f"{server.url}/fail")
-        assert http.destinations() == []
+            await sender.call(f"{server.url}/fail")
+
+        assert list(sender.destinations) == []

@@ -1,4 +1,11 @@
-"""Ending the processes of a run touches no launcher and no other run, for every kind of action."""
+"""Ending the processes of a run touches no launcher and no other run, for every kind of action.
+
+The *launcher* is the process that starts a node's programs. It marks each program with a *launch
+id*, a number from a range that belongs to the run. A *leftover* is a marked process whose launcher
+has died. An attempt with `crashes=1` follows a crash, so it first kills the leftovers of its run.
+
+Here, attempts with the same `job_uuid` belong to the same run. A *bystander* is another job's run.
+"""
 
 import asyncio
 import contextlib
@@ -27,7 +34,7 @@ from everbell.telemetry.clock import SystemClock
 from support.contracts.executor_contract import ListSink, assignment, settled
 from support.offline.loopback_only import python_path
 
-RUNNING_SHELL_TEXT = {
+ACTION_FOR_SHELL_TEXT = {
     "command": lambda text: CommandAction(argv=("sh", "-c", text)),
     "script": lambda text: ScriptAction(text=text, interpreter="sh"),
     "python": lambda text: PythonAction(
@@ -38,17 +45,20 @@ RUNNING_SHELL_TEXT = {
 LAUNCHED = [kind for kind in KINDS if kind.needs_worker and kind.name != "container"]
 STEPS = [(kind.name, "action") for kind in LAUNCHED]
 STEPS += [(kind.name, "check") for kind in LAUNCHED if kind.can_check]
+DO_NOTHING = CommandAction(argv=("true",))
 RLIMIT_LOCKS = 10
+"""The unused resource limit in which a process carries its launch id."""
 
-KEEPS_ITS_MARK = """
+KEEP_THE_LAUNCH_ID = """
 import resource
 def setrlimit(kind, limits, real=resource.setrlimit):
     if limits[0] != resource.RLIM_INFINITY:
         real(kind, limits)
 resource.setrlimit = setrlimit
 """
-"""Makes a launcher behave like one of release 1.4."""
-WAITS_FOR_EVENTS = """
+"""A launcher has a program's launch id while it starts that program. With this patch, it never
+resets the limit afterwards, like a launcher of release 1.4."""
+POLL_FOR_30_SECONDS = """
 import sys
 sys.path += sys.argv[1:]
 from everbell.executors.launcher import main as loop
@@ -60,6 +70,7 @@ DOOMED_NODE = """
 import asyncio, runpy, sys
 asyncio.run(runpy.run_path(sys.argv[1])["attempt_once"](*sys.argv[2:]))
 """
+"""The program of a node in another process. It calls `attempt_once` of this file."""
 
 
 class Node:
@@ -95,7 +106,7 @@ async def attempt_once(job_uuid, action_json, step):
 
 
 class Program:
-    """Shell text that notes each of its starts, and waits until the test opens its gate."""
+    """Shell text that notes each of its starts, and runs until the test calls ``let_exit``."""
 
     def __init__(self, directory):
         self.job_uuid = str(uuid.uuid4())
@@ -110,10 +121,11 @@ class Program:
         return [int(line) for line in self._starts.read_text().split()]
 
     async def started(self, count=1):
+        """Wait until the program has started that often, and return its latest pid."""
         await settled(lambda: len(self.pids()) == count, 300)  # Python may have to start first
         return self.pids()[-1]
 
-    def open_gate(self):
+    def let_exit(self):
         self._gate.close()
 
 
@@ -123,7 +135,7 @@ def new_program(tmp_path):
 
         def create():
             program = Program(tmp_path)
-            stack.callback(program.open_gate)
+            stack.callback(program.let_exit)
             return program
 
         yield create
@@ -143,7 +155,18 @@ def is_alive(pid):
 
 
 def launcher_of(pid):
+    """Return the ancestor that is a launcher, which runs as `python -I -S -c`."""
     return next(parent for parent in psutil.Process(pid).parents() if "-S" in parent.cmdline())
+
+
+def launch_id_of(pid):
+    soft_limit, _ = psutil.Process(pid).rlimit(RLIMIT_LOCKS)
+    return soft_limit
+
+
+def patch_launchers(monkeypatch, code):
+    """Let each new launcher run ``code`` before its own program."""
+    monkeypatch.setattr(connection, "PROGRAM", code + connection.PROGRAM)
 
 
 async def crash_during(program, action, step, directory):
@@ -167,110 +190,159 @@ async def crash_during(program, action, step, directory):
 async def test_a_crash_a_retry_and_a_cancel_end_only_the_processes_of_their_run(
     node, new_program, tmp_path, kind, step
 ):
-    as_action = RUNNING_SHELL_TEXT[kind]
+    as_action = ACTION_FOR_SHELL_TEXT[kind]
     program = new_program()
     action = as_action(program.text)
+
+    # The first attempt's node crashes, and its program stays. Then a bystander starts.
     await crash_during(program, action, step, tmp_path)
-    [leftover] = program.pids()
-    assert is_alive(leftover)
+    [leftover_pid] = program.pids()
+    assert is_alive(leftover_pid)
     bystander = new_program()
-    unrelated = node.start(bystander.job_uuid, as_action(bystander.text))
+    bystander_run = node.start(bystander.job_uuid, as_action(bystander.text))
     await bystander.started()
 
-    repeat = node.start(program.job_uuid, action, step=step, attempt=2, crashes=1)
-    second = await program.started(2)
-    assert not is_alive(leftover)
-    psutil.Process(second).kill()
-    assert (await repeat).state in {"failed", "skipped"}  # a check that exits with 1 skips
+    # The second attempt kills the leftover. It ends when the test kills its program.
+    second = node.start(program.job_uuid, action, step=step, attempt=2, crashes=1)
+    second_pid = await program.started(count=2)
+    assert not is_alive(leftover_pid)
+    psutil.Process(second_pid).kill()
+    assert (await second).state in {"failed", "skipped"}  # a check that exits with 1 skips
 
+    # The third attempt is cancelled, which ends its program.
     cancel = asyncio.Event()
-    retry = node.start(program.job_uuid, action, step=step, cancel=cancel, attempt=3, crashes=1)
-    third = await program.started(3)
+    third = node.start(program.job_uuid, action, step=step, cancel=cancel, attempt=3, crashes=1)
+    third_pid = await program.started(count=3)
     cancel.set()
-    assert (await retry).state == "cancelled"
-    assert not is_alive(third)
+    assert (await third).state == "cancelled"
+    assert not is_alive(third_pid)
 
-    bystander.open_gate()
-    assert (await unrelated).state == "succeeded"
+    # The bystander was neither killed nor started again.
+    bystander.let_exit()
+    assert (await bystander_run).state == "succeeded"
     assert len(bystander.pids()) == 1
 
 
-@pytest.mark.parametrize("prefix", ["", KEEPS_ITS_MARK], ids=["current", "1.4"])
-async def test_what_a_living_launcher_has_is_no_leftover(node, new_program, monkeypatch, prefix):
+async def take_over_on_another_node(program):
+    """Run the next attempt as if the first node had crashed, and return its outcome."""
+    other_node = Node()
+    outcome = await other_node.start(program.job_uuid, DO_NOTHING, crashes=1)
+    await other_node.close()
+    return outcome
+
+
+async def test_a_takeover_spares_a_program_whose_launcher_is_alive(node, new_program):
     """As on a node that is paused, or on the original of a restored copy."""
-    monkeypatch.setattr(connection, "PROGRAM", prefix + connection.PROGRAM)
     program = new_program()
     original = node.start(program.job_uuid, CommandAction(argv=("sh", "-c", program.text)))
     pid = await program.started()
-    mark, _ = psutil.Process(pid).rlimit(RLIMIT_LOCKS)
-    launcher = launcher_of(pid)
-    if not prefix:
-        await settled(lambda: launcher.rlimit(RLIMIT_LOCKS)[0] != mark)
+    launch_id, launcher = launch_id_of(pid), launcher_of(pid)
+    await settled(lambda: launch_id_of(launcher.pid) != launch_id)  # only the program keeps the id
 
-    other_node = Node()
-    repeat = await other_node.start(program.job_uuid, CommandAction(argv=("true",)), crashes=1)
-    await other_node.close()
-    program.open_gate()
-    assert repeat.state == "succeeded"
+    takeover = await take_over_on_another_node(program)
+    program.let_exit()
+
+    assert takeover.state == "succeeded"
     assert (await original).state == "succeeded"
 
 
-async def test_a_kept_program_outlives_the_retries_of_its_run(node, new_program):
+async def test_a_takeover_spares_a_launcher_of_release_1_4_that_has_the_launch_id_itself(
+    node, new_program, monkeypatch
+):
+    patch_launchers(monkeypatch, KEEP_THE_LAUNCH_ID)
     program = new_program()
-    text = f"sh -c '{program.text}' >/dev/null 2>&1 & exit 1"
-    keeps = CommandAction(argv=("sh", "-c", text), keep_background=True)
-    assert (await node.start(program.job_uuid, keeps, crashes=1)).code == 1
+    original = node.start(program.job_uuid, CommandAction(argv=("sh", "-c", program.text)))
+    await program.started()
+
+    takeover = await take_over_on_another_node(program)
+    program.let_exit()
+
+    assert takeover.state == "succeeded"
+    assert (await original).state == "succeeded"
+
+
+async def test_a_program_that_is_kept_in_the_background_outlives_a_retry(node, new_program):
+    program = new_program()
+    start_it_and_fail = f"sh -c '{program.text}' >/dev/null 2>&1 & exit 1"
+    action = CommandAction(argv=("sh", "-c", start_it_and_fail), keep_background=True)
+    first = await node.start(program.job_uuid, action, crashes=1)
+    assert first.code == 1
     kept_pid = await program.started()
-    retry = node.start(program.job_uuid, CommandAction(argv=("true",)), crashes=1)
-    assert (await retry).state == "succeeded"
+
+    retry = await node.start(program.job_uuid, DO_NOTHING, crashes=1)
+
+    assert retry.state == "succeeded"
     assert is_alive(kept_pid)
 
 
-async def test_a_cancel_and_the_end_of_output_can_arrive_in_one_poll(new_program, monkeypatch):
+def record_messages_to_launchers(monkeypatch):
+    """Return a list that gets each message once it is sent."""
+    messages = []
+    send = connection._Connection.send
+
+    def send_and_record(self, message):
+        send(self, message)
+        messages.append(message)
+
+    monkeypatch.setattr(connection._Connection, "send", send_and_record)
+    return messages
+
+
+async def test_a_launcher_survives_a_cancel_and_the_end_of_output_in_one_poll(
+    new_program, monkeypatch
+):
+    patch_launchers(monkeypatch, POLL_FOR_30_SECONDS)
+    executor = CommandExecutor(Execution(kill_grace=900))
+
     def start(text, cancel, **fields):
         work = assignment(CommandAction(argv=("sh", "-c", text), **fields))
         return asyncio.ensure_future(executor.run(work, cancel, ListSink()))
 
-    monkeypatch.setattr(connection, "PROGRAM", WAITS_FOR_EVENTS + connection.PROGRAM)
-    executor = CommandExecutor(Execution(kill_grace=900))
+    # The bystander would fail if the launcher crashed.
     bystander = new_program()
-    unrelated = start(bystander.text, asyncio.Event())
+    bystander_run = start(bystander.text, asyncio.Event())
     launcher = launcher_of(await bystander.started())
-    background = new_program()
-    cancel = asyncio.Event()
-    cancelled = start(f"sh -c '{background.text}' &", cancel, keep_background=True)
+
+    # Another run's program exits, but leaves a background program that keeps its output open.
+    background, cancel = new_program(), asyncio.Event()
+    cancelled_run = start(f"sh -c '{background.text}' &", cancel, keep_background=True)
     background_pid = await background.started()
     # The launcher has adopted the background program, and has reaped the program that started it.
     expected_children = {*bystander.pids(), background_pid}
     await settled(lambda: {child.pid for child in launcher.children()} == expected_children)
 
-    sent = []
-    send = connection._Connection.send
-    monkeypatch.setattr(connection._Connection, "send", lambda *both: sent.append(send(*both)))
+    # While the launcher is suspended, that run is cancelled and its output ends.
+    sent_messages = record_messages_to_launchers(monkeypatch)
     launcher.suspend()
     try:
         await settled(lambda: launcher.status() == psutil.STATUS_STOPPED)
         cancel.set()
-        await settled(lambda: sent)
-        background.open_gate()
+        await settled(lambda: sent_messages)
+        background.let_exit()
         await settled(lambda: not is_alive(background_pid))
     finally:
         launcher.resume()
-    await cancelled
-    bystander.open_gate()
-    assert (await unrelated).state == "succeeded"
+
+    # The launcher gets both events at once. It ends that run, and still serves the bystander.
+    await cancelled_run
+    bystander.let_exit()
+    assert (await bystander_run).state == "succeeded"
     await executor.close()
 
 
-def test_a_run_has_the_marks_that_earlier_releases_gave_it():
-    work = assignment(CommandAction(argv=("true",)))
-    assert connection.launch_ids_of(work) == range(4340472300964806656, 4340472300964872192)
+def test_a_run_has_the_launch_ids_that_earlier_releases_gave_it():
+    """Otherwise, a node wouldn't find the leftovers of a node with another release."""
+    work = assignment(DO_NOTHING)  # always the same job and run, whose hash selects the range
+
+    launch_ids = connection.launch_ids_of(work)
+
+    assert launch_ids == range(4340472300964806656, 4340472300964872192)
 
 
 def test_there_may_be_more_launch_ids_than_len_can_count_as_on_32_bit_python(monkeypatch):
     all_ids = range(4 * sys.maxsize, 8 * sys.maxsize)
     monkeypatch.setattr(connection.messages, "LAUNCH_IDS", all_ids)
 
-    launch_ids = connection.launch_ids_of(assignment(CommandAction(argv=("true",))))
+    launch_ids = connection.launch_ids_of(assignment(DO_NOTHING))
 
     assert connection.Launch(ListSink(), launch_ids, None).launch_id in all_ids

@@ -1,4 +1,9 @@
-"""What happens to the other processes of a run: on Linux, and without its calls, as on macOS."""
+"""What happens to the other processes of a run: on Linux, and without its calls, as on macOS.
+
+The fixture `command` is the executor. It starts programs through a helper process, the *launcher*.
+A test can only change that process through its source text, as `patch_launchers` does.
+*Leftovers* are the processes that a program leaves running when it exits.
+"""
 
 import asyncio
 import contextlib
@@ -9,6 +14,7 @@ import subprocess
 import sys
 import uuid
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 import pytest
@@ -18,7 +24,6 @@ import everbell
 from everbell.config.schema import Execution
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors.launcher import connection
-from everbell.executors.process import running as process
 from everbell.executors.process.commands import CommandExecutor
 from support.contracts.executor_contract import ListSink, assignment, leased, settled
 from support.offline.loopback_only import python_path
@@ -46,12 +51,19 @@ vars(os).pop("copy_file_range", None)
 vars(signal).pop("pidfd_send_signal", None)
 """
 """A Python for Linux that was built for an old C library, as those of conda-forge are."""
+LEAVE_A_BUSY_LOOP = "(while :; do :; done) &"
+
+
+def patch_launchers(monkeypatch, code):
+    """Let each new launcher run ``code`` before its own program."""
+    monkeypatch.setattr(connection, "PROGRAM", code + connection.PROGRAM)
 
 
 @pytest.fixture(params=["linux", "portable", "macos"])
 def system(request, monkeypatch):
-    prefix = {"linux": "", "portable": PORTABLE, "macos": AS_ON_MACOS}[request.param]
-    monkeypatch.setattr(connection, "PROGRAM", prefix + connection.PROGRAM)
+    """The name of the system that the launcher believes it runs on."""
+    patches = {"linux": "", "portable": PORTABLE, "macos": AS_ON_MACOS}
+    patch_launchers(monkeypatch, patches[request.param])
     return request.param
 
 
@@ -60,102 +72,161 @@ def name():
     """A first argument that only the processes of this test have."""
     name = f"sleeper-{uuid.uuid4().hex}"
     yield name
-    for one in living(name):
-        one.kill()
+    for process in living(name):
+        process.kill()
 
 
 def living(name):
+    """Return the processes whose first argument is ``name``."""
     found = []
-    for one in psutil.process_iter():
+    for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error):
-            if one.cmdline()[:1] == [name]:
-                found.append(one)
+            if process.cmdline()[:1] == [name]:
+                found.append(process)
     return found
 
 
 def sleeper(name):
+    """Return a command for an idle process that ``living(name)`` finds."""
     return f"bash -c 'exec -a {name} sleep 900'"
 
 
-def escapes(name, system="linux"):
-    """Return a script whose processes leave its group, session, parent and environment."""
-    lines = [f"timeout 900 {sleeper(name)} &", f"setsid {sleeper(name)} &"]
+def escaping_sleepers(name, system):
+    """Return a script whose sleepers try to get away from their run, and the number of sleepers."""
+    in_new_group = f"timeout 900 {sleeper(name)} &"
+    in_new_session = f"setsid {sleeper(name)} &"
+    orphan_without_environment = f"(trap '' TERM; env -i setsid {sleeper(name)} &)"
+    # The launcher marks a run's processes with a number in the resource limit `-x`.
+    orphan_without_mark = f"(ulimit -Sx unlimited; {sleeper(name)} &)"
+    lines = [in_new_group, in_new_session]
     if system != "macos":
-        lines.append(f"(trap '' TERM; env -i setsid {sleeper(name)} &)")
-        lines.append(f"(ulimit -Sx unlimited; {sleeper(name)} &)")
+        lines += [orphan_without_environment, orphan_without_mark]
     return "\n".join([*lines, "wait"]), len(lines)
 
 
+class Started(NamedTuple):
+    outcome: asyncio.Future
+    cancel: asyncio.Event
+    sink: ListSink
+
+
 def start(executor, text, *, timeout_s=60.0, **fields):
+    """Start a bash script, without waiting for its outcome."""
     cancel, sink = asyncio.Event(), ListSink()
     work = assignment(ScriptAction(text=text, interpreter="bash", **fields), timeout_s=timeout_s)
-    return asyncio.ensure_future(executor.run(work, cancel, sink)), cancel, sink
+    return Started(asyncio.ensure_future(executor.run(work, cancel, sink)), cancel, sink)
+
+
+# --- leftovers ------------------------------------------------------------------------------------
 
 
 @pytest.mark.usefixtures("system")
-async def test_output_filters_finish(tmp_path):
+async def test_output_filters_that_outlive_the_program_can_finish(tmp_path):
     command = CommandExecutor(Execution(kill_grace=60))
-    text = "exec 2> >(sleep 0.1; cat); seq 100000 > >(sleep 0.1; gzip > rows.gz); echo last >&2"
-    running, _, sink = start(command, text, cwd=str(tmp_path))
-    assert (await running).state == "succeeded"
-    assert sink.text() == "last\n"
-    assert gzip.decompress((tmp_path / "rows.gz").read_bytes()).endswith(b"\n100000\n")
+    slow_error_filter = "exec 2> >(sleep 0.1; cat)"
+    slow_compression = "seq 100000 > >(sleep 0.1; gzip > rows.gz)"
+    text = f"{slow_error_filter}; {slow_compression}; echo last >&2"
+
+    run = start(command, text, cwd=str(tmp_path))
+
+    assert (await run.outcome).state == "succeeded"
+    assert run.sink.text() == "last\n"
+    rows = gzip.decompress((tmp_path / "rows.gz").read_bytes())
+    assert rows.endswith(b"\n100000\n")
 
 
 @pytest.mark.usefixtures("system")
-async def test_idle_leftovers_are_stopped_and_named(command, name):
-    running, _, sink = start(command, f"(trap '' TERM; exec {sleeper(name)}) &")
-    assert (await running).state == "succeeded"
-    assert "stopped what the program left running: sleep." in sink.text("err")
+async def test_an_idle_leftover_is_stopped_and_named_even_if_it_ignores_sigterm(command, name):
+    run = start(command, f"(trap '' TERM; exec {sleeper(name)}) &")
+
+    assert (await run.outcome).state == "succeeded"
+    assert "stopped what the program left running: sleep." in run.sink.text("err")
     assert not living(name)
 
 
-async def test_leftovers_that_still_work_at_the_timeout_fail_the_run(command):
-    running, _, _ = start(command, "(while :; do :; done) &", timeout_s=0.7)
-    assert (await running).state == "timed_out"
+async def test_a_run_times_out_if_its_leftovers_still_work_at_the_timeout(command):
+    outcome = await start(command, LEAVE_A_BUSY_LOOP, timeout_s=0.7).outcome
+
+    assert outcome.state == "timed_out"
 
 
 async def test_leftovers_cannot_work_forever(command, monkeypatch):
+    # The launcher lets busy leftovers work for WORKING_MAX_S. Set that to 0 before its `main()`.
     patched = connection.PROGRAM.replace("main()", "main.__globals__['WORKING_MAX_S'] = 0; main()")
     monkeypatch.setattr(connection, "PROGRAM", patched)
-    outcome = await start(command, "(while :; do :; done) &")[0]
+
+    outcome = await start(command, LEAVE_A_BUSY_LOOP).outcome
+
     assert outcome.state == "failed"
     assert outcome.retryable is False
     assert "stopped bash, still working" in outcome.error
 
 
-@pytest.mark.usefixtures("system")
-async def test_a_kept_program_can_write_after_the_run_and_after_the_node(command, tmp_path):
-    os.mkfifo(tmp_path / "gate")
-    text = "(read < gate; seq 100000 && touch done) &"
-    running, _, sink = start(command, text, cwd=str(tmp_path), keep_background=True)
-    assert (await running).state == "succeeded"
+@pytest.mark.parametrize(
+    ("leftovers", "daemon_count"),
+    [
+        pytest.param("stop", 0, id="stop ends daemons too"),
+        pytest.param("stop_group", 1, id="stop_group spares daemons"),
+    ],
+)
+async def test_a_job_can_stop_its_leftovers_at_once(name, leftovers, daemon_count):
+    command, sink = CommandExecutor(Execution(kill_grace=60)), ListSink()
+    start_busy_loop = f"(exec -a {name}-loop bash -c 'while :; do :; done') &"
+    start_daemon = f"setsid {sleeper(name)} &"
+    wait_until_daemon_sleeps = "until grep -q sleep /proc/$!/comm; do :; done"
+    text = f"{start_busy_loop} {start_daemon}\n{wait_until_daemon_sleeps}"
+    work = assignment(ScriptAction(text=text, interpreter="bash"), timeout_s=60)
+
+    outcome = await command.run(replace(work, leftovers=leftovers), asyncio.Event(), sink)
     await command.close()
-    await settled(lambda: _open_gate(tmp_path / "gate"))
-    await settled((tmp_path / "done").exists)
+
+    assert outcome.state == "succeeded"
     assert sink.chunks == []
+    assert not living(f"{name}-loop")
+    assert len(living(name)) == daemon_count
 
 
-def _open_gate(path):
+def release_reader(fifo):
+    """Let a process that reads a named pipe continue; return False if none reads it yet."""
     with contextlib.suppress(OSError):
-        os.close(os.open(path, os.O_WRONLY | os.O_NONBLOCK))
+        os.close(os.open(fifo, os.O_WRONLY | os.O_NONBLOCK))
         return True
     return False
 
 
+@pytest.mark.usefixtures("system")
+async def test_a_kept_program_can_write_after_the_run_and_after_the_node(command, tmp_path):
+    os.mkfifo(tmp_path / "gate")
+    wait_then_write = "(read < gate; seq 100000 && touch done) &"
+    run = start(command, wait_then_write, cwd=str(tmp_path), keep_background=True)
+    assert (await run.outcome).state == "succeeded"
+    await command.close()
+
+    await settled(lambda: release_reader(tmp_path / "gate"))
+
+    await settled((tmp_path / "done").exists)  # `seq` could write all its output
+    assert run.sink.chunks == []
+
+
+# --- cancels and kills ----------------------------------------------------------------------------
+
+
 async def test_a_cancel_ends_all_processes_of_its_run_and_no_others(command, name, system):
-    text, count = escapes(name, system)
-    other_text, _ = escapes(f"{name}-other", system)
-    running, cancel, _ = start(command, text, keep_background=True)
-    other, cancel_other, _ = start(command, other_text)
-    await settled(lambda: len(living(name)) == len(living(f"{name}-other")) == count)
-    cancel.set()
-    assert (await running).state == "cancelled"
-    assert len(living(name)) == 0
-    assert len(living(f"{name}-other")) == count
-    cancel_other.set()
-    await other
-    assert not living(f"{name}-other")
+    other_name = f"{name}-other"
+    text, count = escaping_sleepers(name, system)
+    other_text, _ = escaping_sleepers(other_name, system)
+    run = start(command, text, keep_background=True)
+    other_run = start(command, other_text)
+    await settled(lambda: len(living(name)) == len(living(other_name)) == count)
+
+    run.cancel.set()
+    assert (await run.outcome).state == "cancelled"
+    assert not living(name)
+    assert len(living(other_name)) == count
+
+    other_run.cancel.set()
+    await other_run.outcome
+    assert not living(other_name)
 
 
 NODE = """
@@ -169,54 +240,82 @@ connection.PROGRAM = sys.argv[2]
 work = assignment(ScriptAction(text=sys.argv[1], interpreter="bash"), timeout_s=900)
 asyncio.run(CommandExecutor(Execution()).run(work, asyncio.Event(), ListSink()))
 """
+"""A node that runs one script. Its arguments are that script and the source of the launcher."""
 
 
 @pytest.mark.system
 async def test_all_processes_die_with_a_killed_node(name, system, tmp_path):
-    text, count = escapes(name, system)
+    text, count = escaping_sleepers(name, system)
     path = python_path(Path(everbell.__file__).parents[1], Path(__file__).parents[2])
     env = os.environ | {"PYTHONPATH": path, "TMPDIR": str(tmp_path)}
+
     with subprocess.Popen([sys.executable, "-c", NODE, text, connection.PROGRAM], env=env) as node:
         try:
             await settled(lambda: len(living(name)) == count, 300)  # Python has to start first
         finally:
             node.kill()
+
     await settled(lambda: not living(name))
 
 
 async def test_a_killed_launcher_ends_its_runs_and_is_replaced(command, name):
-    running, _, sink = start(command, f"echo $PPID; setsid {sleeper(name)} & wait")
-    await settled(lambda: living(name) and sink.text())
-    os.kill(int(sink.text()), signal.SIGKILL)
-    assert "launcher" in (await running).error
+    run = start(command, f"echo $PPID; setsid {sleeper(name)} & wait")
+    await settled(lambda: living(name) and run.sink.text())
+    launcher_pid = int(run.sink.text())
+
+    os.kill(launcher_pid, signal.SIGKILL)
+
+    assert "launcher" in (await run.outcome).error
     await settled(lambda: not living(name))
-    assert (await start(command, "true")[0]).state == "succeeded"
+    next_run = start(command, "true")
+    assert (await next_run.outcome).state == "succeeded"
 
 
-async def test_an_order_that_waited_too_long_needs_the_lease_again(command, monkeypatch):
-    monkeypatch.setattr(process, "ORDER_VALID_S", -1)
-    cancel, sink, answers = asyncio.Event(), ListSink(), [True, True]
+# --- starting a program ---------------------------------------------------------------------------
 
-    def holds():
-        return answers.pop() if answers else cancel.set()
 
-    work = assignment(CommandAction(argv=("echo", "started")))
-    outcome = await leased(command, replace(work, holds=holds), cancel, sink)
+async def test_the_lease_is_checked_again_after_each_start_order_that_expired(command, monkeypatch):
+    # Every order has expired when the launcher reads it, so the node keeps sending new ones.
+    monkeypatch.setattr("everbell.executors.process.running.ORDER_VALID_S", -1)
+    cancel, sink = asyncio.Event(), ListSink()
+    confirmations_left = 2
+
+    def holds_lease():
+        """Confirm the lease twice. Then deny it, and cancel the run to end its wait."""
+        nonlocal confirmations_left
+        if confirmations_left == 0:
+            cancel.set()
+            return False
+        confirmations_left -= 1
+        return True
+
+    work = assignment(CommandAction(argv=("echo", "started")), holds=holds_lease)
+
+    outcome = await leased(command, work, cancel, sink)
+
     assert outcome.state == "cancelled"
-    assert sink.chunks == []
-    assert answers == []
+    assert sink.chunks == [], "the program has started"
+    assert confirmations_left == 0
 
 
 @pytest.mark.usefixtures("system")
 async def test_a_program_gets_ordinary_signals_and_only_its_three_files(command):
-    text = "trap; yes | head -1; cd /proc/$$/fd; echo [0-9] [1-9][0-9]"
+    list_ignored_signals = "trap"
+    break_a_pipe = "yes | head -1"
+    list_open_files = "cd /proc/$$/fd; echo [0-9] [1-9][0-9]"
+    text = f"{list_ignored_signals}; {break_a_pipe}; {list_open_files}"
     sink = ListSink()
-    work = assignment(CommandAction(argv=("bash", "-c", text)))
-    await command.run(work, asyncio.Event(), sink)
-    assert sink.text() == "y\n0 1 2 3 [1-9][0-9]\n"  # 3 is the directory that bash lists
+
+    await command.run(assignment(CommandAction(argv=("bash", "-c", text))), asyncio.Event(), sink)
+
+    *ignored_signals, pipe_output, open_files = sink.text().splitlines(keepends=True)
+    assert ignored_signals == []
+    assert pipe_output == "y\n"
+    # 3 is the directory that bash lists. The pattern for two digits stays, because nothing matches.
+    assert open_files == "0 1 2 3 [1-9][0-9]\n"
 
 
-BROKEN = """
+DIVIDE_BY_ZERO_IN_BROKEN_DIRECTORY = """
 import os
 def chdir(path, real=os.chdir):
     return real(path) if b"broken" not in os.fsencode(path) else 1 / 0
@@ -228,25 +327,13 @@ os.chdir = chdir
 async def test_an_unexpected_error_fails_only_the_run_that_it_concerns(
     command, monkeypatch, tmp_path
 ):
-    monkeypatch.setattr(connection, "PROGRAM", BROKEN + connection.PROGRAM)
+    patch_launchers(monkeypatch, DIVIDE_BY_ZERO_IN_BROKEN_DIRECTORY)
     (tmp_path / "broken").mkdir()
-    other, cancel, sink = start(command, "echo up; sleep 60")
-    await settled(sink.text)
-    outcome = await start(command, "true", cwd=str(tmp_path / "broken"))[0]
+    other_run = start(command, "echo up; sleep 60")
+    await settled(other_run.sink.text)
+
+    outcome = await start(command, "true", cwd=str(tmp_path / "broken")).outcome
+
     assert outcome.error == "bash can't be started: ZeroDivisionError: division by zero"
-    cancel.set()
-    assert (await other).state == "cancelled"
-
-
-@pytest.mark.parametrize(("leftovers", "daemons"), [("stop", 0), ("stop_group", 1)])
-async def test_a_job_can_stop_what_is_left_when_its_program_exits(name, leftovers, daemons):
-    command, sink = CommandExecutor(Execution(kill_grace=60)), ListSink()
-    text = f"(exec -a {name}-loop bash -c 'while :; do :; done') & setsid {sleeper(name)} &"
-    text += "\nuntil grep -q sleep /proc/$!/comm; do :; done"
-    work = assignment(ScriptAction(text=text, interpreter="bash"), timeout_s=60)
-    outcome = await command.run(replace(work, leftovers=leftovers), asyncio.Event(), sink)
-    await command.close()
-    assert outcome.state == "succeeded"
-    assert sink.chunks == []
-    assert len(living(f"{name}-loop")) == 0
-    assert len(living(name)) == daemons
+    other_run.cancel.set()
+    assert (await other_run.outcome).state == "cancelled"  # so it was still running

@@ -1,10 +1,18 @@
-"""Random operations: PostgreSQL and rqlite answer as the oracle in memory does."""
+"""PostgreSQL and rqlite answer random calls exactly as the reference store in memory does.
+
+Hypothesis draws sequences of calls from ``support.contracts.model.Model``. They add, change, hold
+and delete jobs; claim, queue, finish, cancel and purge runs; and let nodes join, leave and die.
+
+Each call goes to both stores, and must return the same value or raise the same type of error.
+After each step, both must also list the same jobs and runs, and have the same next due time. A
+failure names the store's method whose answers differ, and prints the steps that led to it.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 import pytest
@@ -15,55 +23,80 @@ from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
 from support.contracts.model import Model, OracleOfSqlite
 from support.effort import EFFORT
+from support.memory_store import MemoryStore
 from support.servers.postgres_server import PostgresServer
 from support.servers.rqlite_cluster import RqliteCluster
 
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300 * EFFORT)]
 
-@pytest.mark.slow
-@pytest.mark.timeout(300 * EFFORT)
-@pytest.mark.parametrize("engine", ["postgres_server", "rqlite_cluster", "rqlite_three"])
-def test_random_verbs(request: pytest.FixtureRequest, engine: str) -> None:
-    opened = _postgres if engine == "postgres_server" else _rqlite
-    server = request.getfixturevalue(engine)
+STEPS_PER_SEQUENCE = 50
+
+
+def test_postgres_answers_random_calls_like_the_reference(postgres_server: PostgresServer) -> None:
+    @asynccontextmanager
+    async def empty_store() -> AsyncIterator[Store]:
+        async with postgres_server.empty_store() as url:
+            store = await PostgresStore.open(url)
+            yield store
+            await store.close()
+
+    assert_same_answers(empty_store, reference=MemoryStore, sequences=8 * EFFORT)
+
+
+@pytest.mark.parametrize(
+    "cluster_fixture", ["rqlite_cluster", "rqlite_three"], ids=["one member", "three members"]
+)
+def test_rqlite_answers_random_calls_like_the_reference(
+    request: pytest.FixtureRequest, cluster_fixture: str
+) -> None:
+    """The reference is a variant, because rqlite differs in one documented detail.
+
+    Among projects, the one with the oldest queued run goes first. On SQLite and rqlite, that
+    includes runs that can't start yet (``RunStore.take_queued``).
+    """
+    cluster: RqliteCluster = request.getfixturevalue(cluster_fixture)
+
+    @asynccontextmanager
+    async def empty_store() -> AsyncIterator[Store]:
+        cluster.empty()
+        store = await cluster.open_store()
+        yield store
+        await store.close()
+
+    assert_same_answers(empty_store, reference=OracleOfSqlite, sequences=2 * EFFORT)
+
+
+def assert_same_answers(
+    empty_store: Callable[[], AbstractAsyncContextManager[Store]],
+    *,
+    reference: type[MemoryStore],
+    sequences: int,
+) -> None:
+    """Run random sequences, each on an empty store and a new reference; fail if they disagree."""
+    # Hypothesis is synchronous, so the model runs each call of the store on this event loop.
     with asyncio.Runner() as runner:
         loop = runner.get_loop()
 
         class ServerModel(Model):
-            oracle = Model.oracle if opened is _postgres else OracleOfSqlite
+            oracle = reference
 
             def open(self) -> Store:
-                self.database = opened(server)
-                return loop.run_until_complete(self.database.__aenter__())
+                self.database = empty_store()
+                return self.wait(self.database.__aenter__())
 
             def wait(self, call: Awaitable[Any]) -> Any:
                 return loop.run_until_complete(call)
 
             def teardown(self) -> None:
                 super().teardown()
-                loop.run_until_complete(self.database.__aexit__(None, None, None))
+                self.wait(self.database.__aexit__(None, None, None))
 
         run_state_machine_as_test(
             ServerModel,
             settings=settings(
-                max_examples=(8 if opened is _postgres else 2) * EFFORT,
-                stateful_step_count=50,
+                max_examples=sequences,
+                stateful_step_count=STEPS_PER_SEQUENCE,
                 deadline=None,
                 suppress_health_check=[HealthCheck.too_slow],
             ),
         )
-
-
-@asynccontextmanager
-async def _postgres(server: PostgresServer) -> AsyncIterator[Store]:
-    async with server.empty_store() as url:
-        store = await PostgresStore.open(url)
-        yield store
-        await store.close()
-
-
-@asynccontextmanager
-async def _rqlite(cluster: RqliteCluster) -> AsyncIterator[Store]:
-    cluster.empty()
-    store = await cluster.open_store()
-    yield store
-    await store.close()

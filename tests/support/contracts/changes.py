@@ -1,4 +1,9 @@
-"""What a change, a disable, a hold or a delete does to slots and claims."""
+"""What a change, a disable, a hold or a delete does to slots and claims.
+
+A job's *cursor* (``next_slot_us``) is its first undecided slot: NOW, unless a test gives another.
+``claimed`` claims that slot for a node, and moves the cursor on by a minute. A *release* records
+how a hold ended. In an empty store, ids and versions begin at 1.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
-from everbell.domain.job import NotifyAction, Pin
+from everbell.domain.job import Job, NotifyAction, Pin
 from everbell.domain.ledger.decision import Release, ReplacementRun, UndecidedSlots
 from everbell.domain.records import Hold
 from everbell.domain.run import NewRun, RunKey
@@ -33,28 +38,63 @@ Choice = Literal["skip", "once", "each"]
 AHEAD = NOW + 3 * SEC
 
 
+async def _change(store: Store, job_id: int, **values: Any) -> None:
+    job = replace(await store.get_job(job_id), **values)
+    await store.change_job(job, job.version, NOW)
+
+
+async def _due_job_ids(store: Store) -> list[int]:
+    return [job.id for job in await store.due(NOW, 10)]
+
+
+async def _releases_of_due_job(store: Store) -> tuple[Release, ...]:
+    [job] = await store.due(NOW, 10)
+    return job.releases
+
+
+async def _queue_alert_and_command(store: Store) -> tuple[Job, Job]:
+    """Queue a run of an alert, and one of a command whose data only looks like an alert."""
+    alert = await add_job(store, "ops", action=NotifyAction(to=("ops@example.com",)), cursor=None)
+    command = await add_job(store, "a", data={"action": {"kind": "notify", "to": []}}, cursor=None)
+    assert await store.list_jobs(JobFilter(notifies=True), Page()) == ([alert], 1)
+    for job in (alert, command):
+        await store.enqueue(new_run(job), NOW)
+    return alert, command
+
+
 class ChangesContract:
     """Claims made in advance, and holds."""
 
-    async def _change(self, store: Store, job_id: int, **values: Any) -> None:
-        job = replace(await store.get_job(job_id), **values)
-        await store.change_job(job, job.version, NOW)
-
-    @pytest.mark.parametrize("how", ["change", "disable", "all", "project", "job"])
-    async def test_a_claim_stays_with_its_node(self, store: Store, how: Any) -> None:
-        """It may have started, whatever the clock of the process that makes the change says."""
+    async def test_a_claim_stays_with_its_node(self, store: Store) -> None:
+        """It may have started, whatever the clock of the process that edits the job says."""
         job = await add_job(store, cursor=AHEAD)
         run = await claimed(store, job)
-        cursor = (await store.get_job(job.id)).next_slot_us
-        if how == "change":
-            cursor = AHEAD + 7
-            await self._change(store, job.id, definition=definition("new"), next_slot_us=cursor)
-        elif how == "disable":
-            await self._change(store, job.id, enabled=False)
-        else:
-            await store.add_hold(hold(how, {"project": job.project_id, "job": job.id}.get(how, 0)))
+
+        await _change(store, job.id, definition=definition("new"), next_slot_us=AHEAD + 7)
+
         assert await store.list_runs(RunFilter(), 10) == [run]
-        assert (await store.get_job(job.id)).next_slot_us == cursor
+        assert (await store.get_job(job.id)).next_slot_us == AHEAD + 7
+
+    async def test_a_claim_stays_when_its_job_is_disabled(self, store: Store) -> None:
+        job = await add_job(store, cursor=AHEAD)
+        run = await claimed(store, job)
+
+        await _change(store, job.id, enabled=False)
+
+        assert await store.list_runs(RunFilter(), 10) == [run]
+        assert (await store.get_job(job.id)).next_slot_us == AHEAD + 60 * SEC
+
+    @pytest.mark.parametrize(("scope", "target_id"), [("all", 0), ("project", 1), ("job", 1)])
+    async def test_a_claim_stays_when_its_job_is_held(
+        self, store: Store, scope: Literal["all", "project", "job"], target_id: int
+    ) -> None:
+        job = await add_job(store, cursor=AHEAD)
+        run = await claimed(store, job)
+
+        await store.add_hold(hold(scope, target_id))
+
+        assert await store.list_runs(RunFilter(), 10) == [run]
+        assert (await store.get_job(job.id)).next_slot_us == AHEAD + 60 * SEC
 
     async def test_undecided_slots_are_marked_under_the_old_version(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW - 3 * SEC)
@@ -62,26 +102,31 @@ class ChangesContract:
             unclaimed(NOW - 3 * SEC, "skipped", "disabled"),
             unclaimed(NOW - SEC, "skipped", "disabled"),
         )
-        off = replace(job, enabled=False, next_slot_us=None)
         undecided = UndecidedSlots(cursor_us=NOW - 3 * SEC, unclaimed_slots=unclaimed_slots)
-        await store.change_job(off, 1, NOW, undecided)
-        found = await store.list_runs(RunFilter(), 10)
-        assert [(run.key.slot_us, run.state, run.reason, run.version) for run in found] == [
+
+        await store.change_job(replace(job, enabled=False, next_slot_us=None), 1, NOW, undecided)
+
+        runs = await store.list_runs(RunFilter(), 10)
+        assert [(run.key.slot_us, run.state, run.reason, run.version) for run in runs] == [
             (NOW - SEC, "skipped", "disabled", 1),
             (NOW - 3 * SEC, "skipped", "disabled", 1),
         ]
         assert (await store.get_job(job.id)).next_slot_us is None
 
-    async def test_the_cursor_guards_a_change_without_marks(self, store: Store) -> None:
+    async def test_a_change_that_marks_no_slot_still_needs_the_current_cursor(
+        self, store: Store
+    ) -> None:
         job = await add_job(store, cursor=AHEAD)
-        with pytest.raises(StoreConflict):
-            await store.change_job(
-                job, 1, NOW, UndecidedSlots(cursor_us=AHEAD - SEC, unclaimed_slots=())
-            )
         pinned = replace(job, definition=replace(job.definition, pins=(Pin(calendar_us=AHEAD),)))
+
+        stale = UndecidedSlots(cursor_us=AHEAD - SEC, unclaimed_slots=())
+        with pytest.raises(StoreConflict):
+            await store.change_job(job, 1, NOW, stale)
+
         await store.change_job(pinned, 1, NOW, UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=()))
         assert (await store.get_job(job.id)).definition == pinned.definition
-        assert (await store.job_versions(job.id))[-1].definition.pins == pinned.definition.pins
+        *_, latest_version = await store.job_versions(job.id)
+        assert latest_version.definition.pins == pinned.definition.pins
 
     async def test_a_run_in_the_place_of_a_slot_is_queued_with_its_mark(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
@@ -89,28 +134,36 @@ class ChangesContract:
         undecided = UndecidedSlots(
             cursor_us=AHEAD, unclaimed_slots=(unclaimed(AHEAD, "skipped"),), instead=instead
         )
+
+        # A change that expects another version stores neither the mark nor the run.
         with pytest.raises(StoreConflict):
             await store.change_job(job, 7, NOW, undecided)
         assert await store.list_runs(RunFilter(), 10) == []
+
+        # With the current version, it stores both.
         await store.change_job(replace(job, next_slot_us=AHEAD + SEC), job.version, NOW, undecided)
-        row, run = await store.list_runs(RunFilter(), 10)
-        assert row.key == RunKey(AHEAD, job.id)
-        assert row.state == "skipped"
+        mark, run = await store.list_runs(RunFilter(), 10)
+        assert mark.key == RunKey(AHEAD, job.id)
+        assert mark.state == "skipped"
         assert run.key == RunKey(NOW + SEC, job.id, "i1")
         assert run.state == "queued"
         assert run.trigger == "manual"
         assert run.due_us == NOW + SEC
         assert run.reason == "instead"
+
+        # A node can take the run only once it is due.
         assert await store.take_queued("n1", NOW, 10) == []
         assert len(await store.take_queued("n1", NOW + SEC, 10)) == 1
 
     async def test_a_moved_run_waits_for_other_jobs(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
         instead = ReplacementRun(at_us=NOW, trigger_id="i1", reason="needs: moved", wait_us=SEC)
-        await store.change_job(
-            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=(), instead=instead)
-        )
+        moved = UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=(), instead=instead)
+
+        await store.change_job(job, 1, NOW, moved)
         assert await store.take_queued("n1", NOW, 10) == []
+
+        # A node advances a waiting run when its needs are met.
         [waiting] = await store.waiting_runs(NOW, 10)
         await store.advance([waiting.key], NOW)
         assert len(await store.take_queued("n1", NOW, 10)) == 1
@@ -118,13 +171,14 @@ class ChangesContract:
     async def test_a_moved_run_waits_while_its_job_is_disabled(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
         instead = ReplacementRun(at_us=NOW, trigger_id="i1", reason="")
-        await store.change_job(
-            job, 1, NOW, UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=(), instead=instead)
-        )
+        moved = UndecidedSlots(cursor_us=AHEAD, unclaimed_slots=(), instead=instead)
+        await store.change_job(job, 1, NOW, moved)
+
         await store.change_job(replace(job, enabled=False), 2, NOW)
         assert await store.take_queued("n1", NOW, 10) == []
         assert await store.take_queued("n1", NOW, 10, [RunKey(NOW, job.id, "i1")]) == []
-        await store.change_job(job, 3, NOW)
+
+        await store.change_job(replace(job, enabled=True), 3, NOW)
         assert len(await store.take_queued("n1", NOW, 10)) == 1
 
     async def test_a_delayed_follower_counts_as_queued_once_it_is_due(self, store: Store) -> None:
@@ -137,178 +191,232 @@ class ChangesContract:
             due_us=NOW + SEC,
         )
         await store.enqueue(follower, NOW)
-        assert [due.queued for due in await store.due(NOW, 10)] == [0]
-        assert [due.queued for due in await store.due(NOW + SEC, 10)] == [1]
+
+        [before_due] = await store.due(NOW, 10)
+        [when_due] = await store.due(NOW + SEC, 10)
+
+        assert before_due.queued == 0
+        assert when_due.queued == 1
 
     async def test_slots_that_were_decided_meanwhile_are_a_conflict(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW)
         undecided = UndecidedSlots(
             cursor_us=NOW - SEC, unclaimed_slots=(unclaimed(NOW - SEC, "skipped"),)
         )
+
         with pytest.raises(StoreConflict):
             await store.change_job(replace(job, enabled=False), 1, NOW, undecided)
+
         assert await store.get_job(job.id) == job
         assert await store.list_runs(RunFilter(), 10) == []
 
     async def test_an_undecided_range_that_meets_a_row_is_a_conflict(self, store: Store) -> None:
+        # The slot NOW is claimed, and the cursor then goes back to the second before it.
         job = await add_job(store, cursor=NOW)
         await claimed(store, job)
         await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
-        whole = replace(unclaimed(NOW - SEC, "skipped"), until_us=NOW + SEC, count=3)
-        undecided = UndecidedSlots(cursor_us=NOW - SEC, unclaimed_slots=(whole,))
+        around_claim = replace(unclaimed(NOW - SEC, "skipped"), until_us=NOW + SEC, count=3)
+        undecided = UndecidedSlots(cursor_us=NOW - SEC, unclaimed_slots=(around_claim,))
+
         with pytest.raises(StoreConflict):
             await store.change_job(replace(job, enabled=False), 2, NOW, undecided)
+
         assert len(await store.list_runs(RunFilter(), 10)) == 1
 
     async def test_changes_move_the_change_counter(self, store: Store) -> None:
         job = await add_job(store)
-        counters = [await store.change_counter()]
-        await self._change(store, job.id)
-        counters.append(await store.change_counter())
+        at_first = await store.change_counter()
+
+        await _change(store, job.id)
+        after_edit = await store.change_counter()
         await store.add_hold(hold())
-        counters.append(await store.change_counter())
+        after_hold = await store.change_counter()
         await store.delete_job(job.id)
-        counters.append(await store.change_counter())
-        assert len(set(counters)) == 4
+        after_delete = await store.change_counter()
+
+        assert after_edit != at_first
+        assert after_hold not in {at_first, after_edit}
+        assert after_delete not in {at_first, after_edit, after_hold}
 
     async def test_the_end_of_a_claim_that_the_database_lost_is_stored(self, store: Store) -> None:
         job = await add_job(store)
-        run = replace(await claimed(store, job), key=RunKey(AHEAD, job.id))
-        [answer] = await store.finish([end(run, code=3, state="failed")], NOW)
+        without_row = replace(await claimed(store, job), key=RunKey(AHEAD, job.id))
+
+        [answer] = await store.finish([end(without_row, code=3, state="failed")], NOW)
+
         assert answer.outcome == "stored"
-        assert answer.run == await store.get_run(run.key)
+        assert answer.run == await store.get_run(without_row.key)
         assert answer.run.state == "failed"
         assert answer.run.code == 3
-        assert answer.run.token == run.token
+        assert answer.run.token == without_row.token
 
-    async def test_not_if_the_slot_was_claimed_again(self, store: Store) -> None:
+    async def test_the_end_of_a_lost_claim_is_stale_if_its_slot_was_claimed_again(
+        self, store: Store
+    ) -> None:
         job = await add_job(store, cursor=AHEAD)
-        again = await claimed(store, job, "n2")
-        [answer] = await store.finish([end(replace(again, node="n1", token=again.token + 9))], NOW)
-        assert answer.outcome == "stale"
-        assert await store.get_run(again.key) == again
+        new_claim = await claimed(store, job, "n2")
+        lost_claim = replace(new_claim, node="n1", token=new_claim.token + 9)
 
-    async def test_not_if_the_job_is_gone(self, store: Store) -> None:
+        [answer] = await store.finish([end(lost_claim)], NOW)
+
+        assert answer.outcome == "stale"
+        assert await store.get_run(new_claim.key) == new_claim
+
+    async def test_the_end_of_a_claim_is_stale_if_its_job_was_deleted(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
         run = await claimed(store, job)
         await store.delete_job(job.id)
-        assert [it.outcome for it in await store.finish([end(run)], NOW)] == ["stale"]
+
+        [answer] = await store.finish([end(run)], NOW)
+
+        assert answer.outcome == "stale"
         assert await store.list_runs(RunFilter(), 10) == []
 
     async def test_a_scope_is_held_once(self, store: Store) -> None:
         await store.add_project(project())
-        first = await store.add_hold(hold("project", 1))
+        of_project = await store.add_hold(hold("project", 1))
+
         with pytest.raises(ConflictError):
             await store.add_hold(hold("project", 1))
-        second = await store.add_hold(hold())
-        assert await store.list_holds() == [first, second]
-        assert first == replace(hold("project", 1), id=1)
+        of_all = await store.add_hold(hold("all"))
+
+        assert await store.list_holds() == [of_project, of_all]
+        assert of_project == replace(hold("project", 1), id=1)
         with pytest.raises(NotFoundError):
-            await store.release(99, "skip", NOW)
+            await store.release(99, "skip", NOW)  # no hold has this id
 
     async def test_a_hold_covers_jobs_added_later_and_nothing_else(self, store: Store) -> None:
         await add_job(store, "a")
         await store.add_hold(hold("project", 1))
         await store.add_project(project("q"))
-        _, other = await add_jobs(store, new_job("b"), new_job("c", 2))
-        assert [job.id for job in await store.due(NOW, 10)] == [other.id]
 
-    @pytest.mark.parametrize("scope", ["all", "project", "job"])
-    async def test_only_its_own_hold_stops_messages_to_people(
-        self, store: Store, scope: Literal["all", "project", "job"]
+        _, of_other_project = await add_jobs(store, new_job("b"), new_job("c", project_id=2))
+
+        assert await _due_job_ids(store) == [of_other_project.id]
+
+    @pytest.mark.parametrize(("scope", "target_id"), [("all", 0), ("project", 1)])
+    async def test_a_global_or_project_hold_stops_a_command_but_no_alert(
+        self, store: Store, scope: Literal["all", "project"], target_id: int
     ) -> None:
-        action = NotifyAction(to=("ops@example.com",))
-        alert = await add_job(store, "ops", action=action, cursor=None)
-        job = await add_job(store, "a", data={"action": {"kind": "notify", "to": []}}, cursor=None)
-        assert await store.list_jobs(JobFilter(notifies=True), Page()) == ([alert], 1)
-        for one in (alert, job):
-            await store.enqueue(new_run(one), NOW)
-        target = {"all": 0, "project": alert.project_id, "job": alert.id}[scope]
-        await store.add_hold(hold(scope, target))
-        taken = await store.take_queued("n1", NOW, 10)
-        assert [run.key.job_id for run in taken] == [job.id if scope == "job" else alert.id]
+        alert, _ = await _queue_alert_and_command(store)
+
+        await store.add_hold(hold(scope, target_id))
+
+        [taken] = await store.take_queued("n1", NOW, 10)
+        assert taken.key.job_id == alert.id
+
+    async def test_its_own_hold_stops_an_alert(self, store: Store) -> None:
+        alert, command = await _queue_alert_and_command(store)
+
+        await store.add_hold(hold("job", alert.id))
+
+        [taken] = await store.take_queued("n1", NOW, 10)
+        assert taken.key.job_id == command.id
 
     async def test_two_holds_over_a_job_need_two_releases(self, store: Store) -> None:
         job = await add_job(store)
-        everything = await store.add_hold(hold())
-        one = await store.add_hold(hold("job", job.id))
-        await store.release(everything.id, "skip", NOW)
+        of_all = await store.add_hold(hold("all"))
+        of_job = await store.add_hold(hold("job", job.id))
+
+        await store.release(of_all.id, "skip", NOW)
         assert await store.due(NOW, 10) == []
         assert await store.next_due_us() is None
-        assert await store.release(one.id, "each", NOW) == one
-        assert [it.id for it in await store.due(NOW, 10)] == [job.id]
+
+        assert await store.release(of_job.id, "each", NOW) == of_job
+        assert await _due_job_ids(store) == [job.id]
 
     async def test_due_jobs_carry_the_releases_of_their_scopes_in_order(self, store: Store) -> None:
         await add_jobs(store, new_job("a"), new_job("b"))
         await store.add_project(project("q"))
-        await add_jobs(store, new_job("c", 2))
-        ends: tuple[tuple[Hold, Choice], ...] = (
-            (hold("job", 1), "skip"),
-            (hold("project", 1), "once"),
-            (hold(), "each"),
-            (hold("job", 2), "skip"),
-            (hold("project", 2), "once"),
+        await add_jobs(store, new_job("c", project_id=2))
+        holds_in_turn: tuple[tuple[Hold, Choice], ...] = (
+            (hold("job", 1), "skip"),  # covers a
+            (hold("project", 1), "once"),  # a and b
+            (hold("all"), "each"),  # a, b and c
+            (hold("job", 2), "skip"),  # b
+            (hold("project", 2), "once"),  # c
         )
-        for turn, (one, choice) in enumerate(ends):
+        for turn, (new_hold, choice) in enumerate(holds_in_turn):
             began_us = NOW + 2 * turn * SEC
-            held = await store.add_hold(replace(one, created_us=began_us))
+            held = await store.add_hold(replace(new_hold, created_us=began_us))
             await store.release(held.id, choice, began_us + SEC)
-        due = await store.due(NOW, 10)
-        assert [[one.choice for one in job.releases] for job in due] == [
-            ["skip", "once", "each"],
-            ["once", "each", "skip"],
-            ["each", "once"],
-        ]
-        first = Release(from_us=NOW, until_us=NOW + SEC, choice="skip", earlier="policy")
-        assert due[0].releases[0] == first
-        assert (await store.get_job(1)).version == 1
 
-    async def test_a_release_is_over_for_a_job_that_has_decided_what_passed(
+        a, b, c = await store.due(NOW, 10)
+
+        assert [release.choice for release in a.releases] == ["skip", "once", "each"]
+        assert [release.choice for release in b.releases] == ["once", "each", "skip"]
+        assert [release.choice for release in c.releases] == ["each", "once"]
+        first = Release(from_us=NOW, until_us=NOW + SEC, choice="skip", earlier="policy")
+        assert a.releases[0] == first
+        assert (await store.get_job(1)).version == 1  # holds don't edit the job
+
+    async def test_a_job_carries_a_release_only_until_it_has_decided_the_held_slots(
         self, store: Store
     ) -> None:
-        jobs = await add_jobs(store, new_job("a"), new_job("b", cursor=NOW + 1))
+        # Both jobs have a slot during a hold that lasts from NOW until a second later.
+        decided, undecided = await add_jobs(store, new_job("a"), new_job("b", cursor=NOW + 1))
+        hold_end_us = NOW + SEC
         held = await store.add_hold(hold())
-        await store.release(held.id, "once", NOW + SEC)
-        await store.decide("n1", [decision(jobs[0], next_us=NOW + SEC)], NOW)
-        due = await store.due(NOW + SEC, 10)
-        assert [(job.id, len(job.releases)) for job in due] == [(2, 1), (1, 0)]
+        await store.release(held.id, "once", hold_end_us)
+
+        await store.decide("n1", [decision(decided, next_us=hold_end_us)], NOW)
+
+        due = await store.due(hold_end_us, 10)
+        release_counts = [(job.id, len(job.releases)) for job in due]
+        assert release_counts == [(undecided.id, 1), (decided.id, 0)]
 
     async def test_old_releases_are_forgotten_once_no_job_waits_for_them(
         self, store: Store
     ) -> None:
+        """A job only carries releases that end after its cursor, so the test moves that back."""
         job = await add_job(store)
+        hold_end_us = NOW + SEC
         held = await store.add_hold(hold())
-        await store.release(held.id, "once", NOW + SEC)
-        await store.purge(NOW + 9 * SEC, 10)
-        assert len((await store.due(NOW, 10))[0].releases) == 1
-        await store.decide("n1", [decision(job, next_us=NOW + SEC)], NOW)
-        await store.purge(NOW + SEC, 10)
-        await self._change(store, job.id, next_slot_us=NOW)
-        assert len((await store.due(NOW, 10))[0].releases) == 1
-        await self._change(store, job.id, next_slot_us=NOW + SEC)
-        await store.purge(NOW + 2 * SEC, 10)
-        await self._change(store, job.id, next_slot_us=NOW)
-        assert (await store.due(NOW, 10))[0].releases == ()
+        await store.release(held.id, "once", hold_end_us)
+
+        # The release is old enough for this purge, but the job hasn't decided its held slot.
+        await store.purge(hold_end_us + 8 * SEC, 10)
+        assert len(await _releases_of_due_job(store)) == 1
+
+        # The job has decided that slot, but the release isn't old enough for this purge.
+        await store.decide("n1", [decision(job, next_us=hold_end_us)], NOW)
+        await store.purge(hold_end_us, 10)
+        await _change(store, job.id, next_slot_us=NOW)
+        assert len(await _releases_of_due_job(store)) == 1
+
+        # The job is past the hold again, and the release is old enough: the purge deletes it.
+        await _change(store, job.id, next_slot_us=hold_end_us)
+        await store.purge(hold_end_us + SEC, 10)
+        await _change(store, job.id, next_slot_us=NOW)
+        assert await _releases_of_due_job(store) == ()
 
     async def test_a_hold_keeps_when_it_ends_and_how(self, store: Store) -> None:
         timed = replace(hold(), until_us=NOW + SEC, then="each")
+
         added = await store.add_hold(timed)
+
         assert await store.list_holds() == [added]
-        assert [replace(timed, id=added.id)] == [added]
+        assert added == replace(timed, id=added.id)
 
     async def test_deleting_a_job_ends_its_hold(self, store: Store) -> None:
         job = await add_job(store)
         await store.add_hold(hold("job", job.id))
+
         await store.delete_job(job.id)
+
         assert await store.list_holds() == []
-        assert await store.list_projects(None, Page(limit=0)) == ([], 1)
+        assert await store.list_projects(None, Page(limit=0)) == ([], 1)  # its project remains
 
     async def test_a_hold_follows_an_edit_to_or_from_an_alert(self, store: Store) -> None:
-        alert = await add_job(store, "a", action=NotifyAction(to=("ops@example.com",)))
-        command = await add_job(store, "b")
-        await store.add_hold(hold("project", alert.project_id))
-        await self._change(store, alert.id, definition=replace(command.definition, name="a"))
-        await self._change(store, command.id, definition=replace(alert.definition, name="b"))
-        for job in (alert, command):
+        was_alert = await add_job(store, "a", action=NotifyAction(to=("ops@example.com",)))
+        was_command = await add_job(store, "b")
+        await store.add_hold(hold("project", was_alert.project_id))
+
+        # The jobs swap their actions. A project's hold stops commands, but no alerts.
+        await _change(store, was_alert.id, definition=replace(was_command.definition, name="a"))
+        await _change(store, was_command.id, definition=replace(was_alert.definition, name="b"))
+        for job in (was_alert, was_command):
             await store.enqueue(new_run(job), NOW)
-        assert [run.key.job_id for run in await store.take_queued("n1", NOW, 9)] == [command.id]
+
+        [taken] = await store.take_queued("n1", NOW, 9)
+        assert taken.key.job_id == was_command.id

@@ -1,4 +1,9 @@
-"""What the store does for the slots that jobs owe."""
+"""What the store does for the slots that jobs owe: planned times whose work is still undone.
+
+``new_run(job, name)`` is a manual run at the slot NOW, whose trigger id is that name.
+``retry(job, name, slot)`` is such a run that repeats the work of the slot. ``ended`` claims a
+queued run and stores its result. Times are microseconds.
+"""
 
 import asyncio
 
@@ -9,18 +14,25 @@ from everbell.domain.runs.owed import Dismissal
 from everbell.ports.store import RunFilter
 from everbell.ports.work import SlotEnd
 from support.contracts.making import NOW, SEC, add_job, decision, new_run, unclaimed
-from support.contracts.work import ended, failed, retry
+from support.contracts.work import INPUT, ended, retry
+
+
+async def add_ended_run(store, job, state, *, input="", finished_us=NOW + 2):
+    run = await store.enqueue(replace(new_run(job), input=input), NOW)
+    await ended(store, run.key, state=state, finished_us=finished_us)
 
 
 class OwedSlotsContract:
     async def test_runs_that_are_not_done_are_read_oldest_first(self, store):
         job = await add_job(store)
-        reasons = ("held", "nothing_to_do", "overlap", "backlog")
-        unclaimed_slots = [
-            unclaimed(NOW + n * SEC, "skipped", reason) for n, reason in enumerate(reasons)
-        ]
-        await store.decide("n1", [decision(job, unclaimed_slots=tuple(unclaimed_slots))], NOW)
-        await failed(store, job, "good", state="succeeded")
+        skipped = (
+            unclaimed(NOW, "skipped", "held"),
+            unclaimed(NOW + SEC, "skipped", "nothing_to_do"),  # counts as done
+            unclaimed(NOW + 2 * SEC, "skipped", "overlap"),
+            unclaimed(NOW + 3 * SEC, "skipped", "backlog"),  # beyond the limit of two
+        )
+        await store.decide("n1", [decision(job, unclaimed_slots=skipped)], NOW)
+        await add_ended_run(store, job, "succeeded", input=INPUT)
 
         where = RunFilter(without_done=True, oldest_first=True)
         found = await store.runs_of_jobs({job.id: NOW}, where, 2)
@@ -29,31 +41,34 @@ class OwedSlotsContract:
 
     async def test_the_runs_at_a_slot_leave_out_deferred_runs_and_other_jobs(self, store):
         job = await add_job(store)
-        other = await add_job(store, "other")
-        for new in (
-            new_run(job, "r1"),
-            new_run(job, "1-ab"),
-            new_run(job, "at-0ab"),
-            new_run(other),
-        ):
-            await store.enqueue(new, NOW)
+        other_job = await add_job(store, "other")
+        manual_retry = await store.enqueue(new_run(job, "r1"), NOW)
+        follower = await store.enqueue(new_run(job, "1-ab"), NOW)
+        await store.enqueue(new_run(job, "at-0ab"), NOW)  # "at-" marks a deferred run
+        await store.enqueue(new_run(other_job), NOW)
 
-        found = await store.runs_at_slots([RunKey(NOW, job.id), RunKey(NOW, job.id, "r1")])
+        # Both keys name the same slot.
+        found = await store.runs_at_slots([RunKey(NOW, job.id), manual_retry.key])
 
-        assert [run.key.trigger_id for run in found] == ["1-ab", "r1"]
+        assert [run.key for run in found] == [follower.key, manual_retry.key]
 
     async def test_only_a_later_run_without_input_that_has_not_failed_counts(self, store):
-        names = ("done", "queued", "failed", "input", "earlier")
-        jobs = {name: await add_job(store, name) for name in names}
-        await failed(store, jobs["done"], "a", "", state="succeeded", finished_us=NOW + 9)
-        await store.enqueue(new_run(jobs["queued"]), NOW)
-        await failed(store, jobs["failed"], "a", "", finished_us=NOW + 9)
-        await failed(store, jobs["input"], "a", state="succeeded", finished_us=NOW + 9)
-        await failed(store, jobs["earlier"], "a", "", state="succeeded")
+        """Each job left a slot undone at `undone_us`. A run is later if it hadn't ended by then."""
+        undone_us, later_us, earlier_us = NOW + 5, NOW + 9, NOW + 2
+        names = ("done", "queued", "failed", "with input", "earlier")
+        jobs = [await add_job(store, name) for name in names]
+        done, queued, failed, with_input, earlier = jobs
+        await add_ended_run(store, done, "succeeded", finished_us=later_us)
+        await store.enqueue(new_run(queued), NOW)
+        await add_ended_run(store, failed, "failed", finished_us=later_us)
+        await add_ended_run(store, with_input, "succeeded", input=INPUT, finished_us=later_us)
+        await add_ended_run(store, earlier, "succeeded", finished_us=earlier_us)
+        undone_slots = [
+            SlotEnd(job.id, slot_us=NOW + 3, ended_us=undone_us, searched_from_us=NOW)
+            for job in jobs
+        ]
 
-        ends = [SlotEnd(job.id, NOW + 3, NOW + 5, NOW) for job in jobs.values()]
-
-        assert await store.jobs_with_later_run(ends, NOW) == {jobs["done"].id, jobs["queued"].id}
+        assert await store.jobs_with_later_run(undone_slots, NOW) == {done.id, queued.id}
 
     async def test_a_retry_inherits_the_period_version_of_the_run_that_it_retries(self, store):
         job = await add_job(store)
@@ -68,7 +83,7 @@ class OwedSlotsContract:
         found = await store.period_versions([backfill.key, of_backfill.key, of_slot.key, slot])
         assert found == {backfill.key: 7, of_backfill.key: 7}
 
-    async def test_only_the_retry_that_was_queued_so_asks_the_check(self, store):
+    async def test_a_retry_does_not_inherit_the_request_to_run_the_check(self, store):
         job = await add_job(store)
         slot = RunKey(NOW, job.id)
         checked = replace(retry(job, "r1", slot), asks_check=True)
@@ -81,29 +96,39 @@ class OwedSlotsContract:
         assert not await store.asks_check(plain.key)
 
     async def test_a_slot_gets_one_retry_at_a_time_until_it_is_done(self, store):
+        """``retry_slots`` returns how many retries it has queued."""
         job = await add_job(store)
         slot = RunKey(NOW, job.id)
-        retries = [replace(retry(job, f"r{n}", slot), parent="7-1") for n in range(4)]
+        first, rival, second, third = [
+            replace(retry(job, f"r{number}", slot), parent="7-1") for number in range(4)
+        ]
 
-        assert await store.retry_slots([replace(retries[0], version=9)]) == 0
-        assert sum(await asyncio.gather(*(store.retry_slots([new]) for new in retries[:2]))) == 1
-        [(_, queued)] = await store.stand_ins([slot])
-        assert queued.parent == "7-1"
+        # A retry for another version of the job is refused.
+        assert await store.retry_slots([replace(first, version=9)]) == 0
 
-        await ended(store, queued.key, listing="no")
-        assert await store.retry_slots([replace(retries[0], key=queued.key)]) == 0
-        assert await store.retry_slots([retries[2]]) == 1
+        # Of two simultaneous retries, one is queued.
+        counts = await asyncio.gather(store.retry_slots([first]), store.retry_slots([rival]))
+        assert sorted(counts) == [0, 1]
+        [(_, winner)] = await store.stand_ins([slot])
+        assert winner.parent == "7-1"
 
-        await ended(store, retries[2].key, "succeeded", "no")
-        assert await store.retry_slots([retries[3]]) == 0
+        # Once it has failed, the slot gets another retry, but only under a new key.
+        await ended(store, winner.key, state="failed", listing="no")
+        assert await store.retry_slots([replace(first, key=winner.key)]) == 0
+        assert await store.retry_slots([second]) == 1
 
-    async def test_dismissals_are_stored_once_and_go_with_their_job(self, store):
+        # After a success, the slot gets no more retries.
+        await ended(store, second.key, state="succeeded", listing="no")
+        assert await store.retry_slots([third]) == 0
+
+    async def test_dismissals_are_stored_once_and_deleted_with_their_job(self, store):
         job = await add_job(store)
         dismissal = Dismissal(job_id=job.id, first_us=1, last_us=2, at_us=NOW)
+        of_unknown_job = replace(dismissal, job_id=99)
 
         for _ in range(2):
-            await store.add_dismissals([dismissal, replace(dismissal, job_id=99)])
+            await store.add_dismissals([dismissal, of_unknown_job])
+        assert await store.list_dismissals([job.id, of_unknown_job.job_id]) == [dismissal]
 
-        assert await store.list_dismissals([job.id, 99]) == [dismissal]
         await store.delete_job(job.id)
         assert await store.list_dismissals([job.id]) == []
