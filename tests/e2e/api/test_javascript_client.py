@@ -1,4 +1,8 @@
-"""The JavaScript client: checked against the API's description, and run against a real node."""
+"""The JavaScript client: checked against the API's description, and run against a real node.
+
+Each test runs a short program in Node.js, where `api` is the client's module. An *operation* is a
+verb and a path in `openapi.json`, and a *method* is a function of the client, such as `jobs.list`.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
+from everbell.domain.run import FINAL
 from support.processes.free_ports import free_port
 from support.processes.nodes import NodeProcess
 
@@ -25,12 +30,24 @@ ROOT = Path(__file__).resolve().parents[3]
 CLIENT = ROOT / "clients" / "javascript"
 SPEC = json.loads((ROOT / "docs/reference/openapi.json").read_text())
 SCHEMAS = SPEC["components"]["schemas"]
-HEAD = f"import * as api from {json.dumps((CLIENT / 'everbell.js').as_uri())}\n"
-OLDER_WORDS = {"jobs_list": {"projectId"}}
-SENT_BY_FOLLOW = {"follow", "last-event-id"}
-BUILT_ON_OTHERS = {"runs.wait"}
+OPERATIONS = {
+    operation["operationId"]: operation | {"verb": verb.upper(), "path": path}
+    for path, verbs in SPEC["paths"].items()
+    for verb, operation in verbs.items()
+}
+IMPORT = f"import * as api from {json.dumps((CLIENT / 'everbell.js').as_uri())}\n"
 
-# Method, operation, call with all that can be given: a body is made of the schema named by `full`.
+COMMON_HEADERS = {"accept", "content-type", "x-api-key", "x-secret-key"}
+NEVER_SENT = {
+    "jobs.list": {"projectId"},  # another name for `project`
+    # These two methods share one operation, and each uses its own parameters.
+    "runs.output": {"follow", "last-event-id"},
+    "runs.follow": {"offset"},
+}
+"""The parameters of its operation that a method leaves out on purpose."""
+
+# This program calls each method with every option, and prints the requests instead of sending them.
+# `full(name)` is a body with every field of that schema.
 CALLS = """
 const noon = new Date('2027-03-28T12:00:00Z')
 const where = { project: 'ops', ifMatch: '"3"' }
@@ -170,15 +187,16 @@ const client = new api.Everbell({ url: 'http://h' })
 const methods = Object.entries(client).filter(([, it]) => typeof it === 'object').flatMap(
   ([group, it]) => Object.getOwnPropertyNames(Object.getPrototypeOf(it))
     .filter(name => name !== 'constructor').map(name => `${group}.${name}`))
-console.log(JSON.stringify({ seen, methods, operations: api.OPERATIONS,
-  final: [...api.FINAL_STATES], names: Object.keys(api) }))
+console.log(JSON.stringify({ requests: seen, methods, operations: api.OPERATIONS,
+  final_states: [...api.FINAL_STATES], exports: Object.keys(api) }))
 """
 
 
-def node_runs(program: str, *words: str, **environment: str) -> str:
+def run_javascript(program: str, *words: str, **environment: str) -> str:
+    """Return what a program has printed. Fails if the program throws."""
     done = subprocess.run(
         ["node", "--input-type=module", "-", *words],
-        input=HEAD + program,
+        input=IMPORT + program,
         capture_output=True,
         text=True,
         timeout=60,
@@ -189,32 +207,43 @@ def node_runs(program: str, *words: str, **environment: str) -> str:
     return done.stdout
 
 
+# --- against the API's description ----------------------------------------------------------------
+
+
 @pytest.fixture(scope="module")
-def client_calls() -> Any:
+def recorded() -> Any:
+    """What `CALLS` prints: the client's requests, methods, table of operations, and exports."""
     fields = {name: list(shape["properties"]) for name, shape in SCHEMAS.items()}
-    return json.loads(node_runs(CALLS, json.dumps(fields)))
+    return json.loads(run_javascript(CALLS, json.dumps(fields)))
 
 
-def operations() -> dict[str, tuple[str, str, dict[str, Any]]]:
-    return {
-        one["operationId"]: (method.upper(), path, one)
-        for path, methods in SPEC["paths"].items()
-        for method, one in methods.items()
-    }
-
-
-def operation_of(verb: str, path: str) -> str:
-    """Return the operation that an address belongs to; words win over ``{id}``."""
-    found = [
-        (given.count("{"), name)
-        for name, (method, given, _) in operations().items()
-        if method == verb and re.fullmatch(re.sub(r"{\w+}", "[^/]+", "/api/v1" + given), path)
+def operation_of(request: dict[str, Any]) -> dict[str, Any]:
+    """Return the operation that a request reaches. A fixed word in a path wins over `{id}`."""
+    path = urlsplit(request["url"]).path
+    matches = [
+        operation
+        for operation in OPERATIONS.values()
+        if operation["verb"] == request["verb"]
+        and re.fullmatch(re.sub(r"{\w+}", "[^/]+", "/api/v1" + operation["path"]), path)
     ]
-    return min(found)[1]
+    return min(matches, key=lambda it: (it["path"].count("{"), it["operationId"]))
+
+
+def parameters_of(operation: dict[str, Any], place: str) -> set[str]:
+    return {it["name"] for it in operation["parameters"] if it["in"] == place}
+
+
+def body_fields_of(operation: dict[str, Any]) -> set[str] | None:
+    """Return the fields of an operation's body, or None if it takes no body."""
+    if "requestBody" not in operation:
+        return None
+    schema = operation["requestBody"]["content"]["application/json"]["schema"]
+    reference = schema.get("$ref") or schema["anyOf"][0]["$ref"]
+    return set(SCHEMAS[reference.rpartition("/")[2]]["properties"])
 
 
 @pytest.mark.parametrize("file", ["everbell.js", "examples/first.mjs"])
-def test_it_is_javascript(file: str) -> None:
+def test_the_file_has_valid_syntax(file: str) -> None:
     subprocess.run(["node", "--check", str(CLIENT / file)], check=True, timeout=30)
 
 
@@ -224,89 +253,108 @@ def test_the_types_are_those_of_the_description() -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_every_operation_has_a_row_and_one_method(client_calls: Any) -> None:
-    wanted = {name: [verb, path] for name, (verb, path, _) in operations().items()}
-    assert {name: row[:2] for name, row in client_calls["operations"].items()} == wanted
-    keyed = {name for name, row in client_calls["operations"].items() if row[2:] == ["key"]}
-    assert keyed == {
-        name
-        for name, (_, _, one) in operations().items()
-        if any(p["name"] == "idempotency-key" for p in one["parameters"])
+def test_the_clients_table_has_the_verb_and_path_of_every_operation(recorded: Any) -> None:
+    described = {name: (it["verb"], it["path"]) for name, it in OPERATIONS.items()}
+
+    in_client = {name: (verb, path) for name, (verb, path, *_) in recorded["operations"].items()}
+
+    assert in_client == described
+
+
+def test_the_clients_table_marks_the_operations_with_an_idempotency_key(recorded: Any) -> None:
+    described = {
+        name for name, it in OPERATIONS.items() if "idempotency-key" in parameters_of(it, "header")
     }
-    asked = [
-        operation_of(one["verb"], urlsplit(one["url"]).path)
-        for one in client_calls["seen"]
-        if one["method"] != "runs.follow"
-    ]
-    assert sorted(asked) == sorted(wanted)
-    called = {one["method"] for one in client_calls["seen"]}
-    assert set(client_calls["methods"]) == called | BUILT_ON_OTHERS
+
+    marked = {name for name, (_, _, *marks) in recorded["operations"].items() if marks == ["key"]}
+
+    assert marked == described
 
 
-def test_a_method_sends_all_that_its_operation_takes(client_calls: Any) -> None:
-    for one in client_calls["seen"]:
-        parts = urlsplit(one["url"])
-        name = operation_of(one["verb"], parts.path)
-        operation = operations()[name][2]
-        taken: dict[str, set[str]] = {"query": set(), "header": set(), "path": set()}
-        for parameter in operation["parameters"]:
-            taken[parameter["in"]].add(parameter["name"])
-        query = dict(parse_qsl(parts.query, keep_blank_values=True))
-        own = {"accept", "content-type", "x-api-key", "x-secret-key"}
-        headers = set(one["headers"]) - own
-        left_out = set(OLDER_WORDS.get(name, ()))
-        if name == "runs_output":
-            left_out |= {"offset"} if one["method"] == "runs.follow" else SENT_BY_FOLLOW
-        assert set(query) == taken["query"] - left_out, one["method"]
-        assert headers == taken["header"] - left_out, one["method"]
-        assert ("requestBody" in operation) == (one["body"] is not None), one["method"]
-        if one["body"] is not None:
-            schema = operation["requestBody"]["content"]["application/json"]["schema"]
-            reference = schema.get("$ref") or schema["anyOf"][0]["$ref"]
-            properties = SCHEMAS[reference.rpartition("/")[2]]["properties"]
-            assert set(json.loads(one["body"])) == set(properties), one["method"]
+def test_every_operation_has_exactly_one_method(recorded: Any) -> None:
+    # `runs.follow` is the exception: it streams the operation of `runs.output`.
+    requests = [request for request in recorded["requests"] if request["method"] != "runs.follow"]
+
+    reached = [operation_of(request)["operationId"] for request in requests]
+
+    assert sorted(reached) == sorted(OPERATIONS)
 
 
-def test_every_name_has_a_type(client_calls: Any) -> None:
+def test_the_list_of_calls_covers_every_method(recorded: Any) -> None:
+    called = {request["method"] for request in recorded["requests"]}
+
+    # `runs.wait` has no request of its own: it repeats `runs.get`.
+    assert set(recorded["methods"]) == called | {"runs.wait"}
+
+
+def test_a_method_sends_every_query_parameter_and_header_of_its_operation(recorded: Any) -> None:
+    for request in recorded["requests"]:
+        method, operation = request["method"], operation_of(request)
+        left_out = NEVER_SENT.get(method, set())
+
+        query = dict(parse_qsl(urlsplit(request["url"]).query, keep_blank_values=True))
+        headers = set(request["headers"]) - COMMON_HEADERS
+
+        assert set(query) == parameters_of(operation, "query") - left_out, method
+        assert headers == parameters_of(operation, "header") - left_out, method
+
+
+def test_a_method_sends_every_body_field_of_its_operation(recorded: Any) -> None:
+    for request in recorded["requests"]:
+        body = request["body"]
+
+        sent_fields = None if body is None else set(json.loads(body))
+
+        assert sent_fields == body_fields_of(operation_of(request)), request["method"]
+
+
+def test_the_types_declare_every_export(recorded: Any) -> None:
     types = (CLIENT / "everbell.d.ts").read_text()
+
     declared = set(re.findall(r"export (?:class|const) (\w+)", types))
-    assert declared == set(client_calls["names"]) - {"default"}
-    for group in re.findall(r"readonly (\w+): [A-Z]\w+\n", types):
+
+    assert declared == set(recorded["exports"]) - {"default"}
+
+
+def test_the_types_declare_every_method_of_each_group(recorded: Any) -> None:
+    types = (CLIENT / "everbell.d.ts").read_text()
+    groups = re.findall(r"readonly (\w+): [A-Z]\w+\n", types)  # such as `readonly jobs: Jobs`
+
+    for group in groups:
         body = re.search(rf"export interface {group.capitalize()} {{\n(.*?)\n}}", types, re.DOTALL)
         assert body is not None, group
-        methods = set(re.findall(r"^  (\w+) \(", body[1], re.MULTILINE))
-        real = {
-            name.partition(".")[2]
-            for name in client_calls["methods"]
-            if name.startswith(group + ".")
-        }
-        assert methods == real, group
+        declared = {f"{group}.{name}" for name in re.findall(r"^  (\w+) \(", body[1], re.MULTILINE)}
+        implemented = {method for method in recorded["methods"] if method.startswith(f"{group}.")}
+        assert declared == implemented
 
 
-def test_the_final_states_are_the_domains(client_calls: Any) -> None:
-    from everbell.domain.run import FINAL
-
-    assert set(client_calls["final"]) == set(FINAL)
+def test_the_final_states_are_those_of_the_server(recorded: Any) -> None:
+    assert set(recorded["final_states"]) == set(FINAL)
 
 
 # --- against a server that fails -----------------------------------------------------------------
 
+DISCONNECT = None
+
 
 class Server:
-    """Answers by a script: (status, headers, body), or None to break off."""
+    """Gives each request the next entry of `script`: (status, headers, body), or DISCONNECT.
+
+    `requests` has the headers of each request that has arrived.
+    """
 
     def __init__(self) -> None:
         self.script: list[tuple[int, dict[str, str], str] | None] = []
-        self.seen: list[tuple[str, dict[str, str]]] = []
+        self.requests: list[dict[str, str]] = []
         outer = self
 
         class Handler(BaseHTTPRequestHandler):
             def answer(self) -> None:
                 self.rfile.read(int(self.headers.get("content-length", 0)))
-                outer.seen.append((self.command, {k.lower(): v for k, v in self.headers.items()}))
+                outer.requests.append({k.lower(): v for k, v in self.headers.items()})
                 self.close_connection = True
                 given = outer.script.pop(0)
-                if given is None:
+                if given is DISCONNECT:
                     return
                 status, headers, body = given
                 self.send_response(status)
@@ -343,25 +391,31 @@ def problem(status: int, code: str, **headers: str) -> tuple[int, dict[str, str]
     return status, named, json.dumps({"code": code, "detail": "so it is", "hint": "wait"})
 
 
-def good(data: Any, **headers: str) -> tuple[int, dict[str, str], str]:
-    return 200, headers, json.dumps({"data": data, "success": True})
+def success(data: Any) -> tuple[int, dict[str, str], str]:
+    return 200, {}, json.dumps({"data": data, "success": True})
 
 
-def said_by(server: Server, expression: str, options: str = "{}") -> Any:
+def result_of(server: Server, code: str, options: str = "{}") -> Any:
+    """Run code with a `client` for the server. Return its result, or the error that it throws."""
     program = f"""
 const client = new api.Everbell({{ url: {json.dumps(server.url)}, ...{options} }})
 const describe = error => ({{ name: error.name, message: error.message, code: error.code }})
-const answer = await (async () => {{ {expression} }})().catch(describe)
+const answer = await (async () => {{ {code} }})().catch(describe)
 console.log(JSON.stringify(answer ?? null))
 """
-    return json.loads(node_runs(program))
+    return json.loads(run_javascript(program))
 
 
 def test_a_creation_is_repeated_under_one_key(server: Server) -> None:
-    server.script = [None, problem(503, "store_unknown_outcome", retry_after="0"), good({"id": 3})]
-    assert said_by(server, "return client.projects.create({ name: 'ops' })") == {"id": 3}
-    assert len(server.seen) == 3
-    assert len({headers["idempotency-key"] for _, headers in server.seen}) == 1
+    unknown_outcome = problem(503, "store_unknown_outcome", retry_after="0")
+    server.script = [DISCONNECT, unknown_outcome, success({"id": 3})]
+
+    project = result_of(server, "return client.projects.create({ name: 'ops' })")
+
+    assert project == {"id": 3}
+    keys = [headers["idempotency-key"] for headers in server.requests]
+    assert len(keys) == 3
+    assert len(set(keys)) == 1
 
 
 @pytest.mark.parametrize(
@@ -374,131 +428,221 @@ def test_a_creation_is_repeated_under_one_key(server: Server) -> None:
     ],
 )
 def test_what_might_be_done_twice_is_not_repeated(server: Server, call: str) -> None:
-    server.script = [None]
-    assert said_by(server, f"return {call}")["name"] == "AnswerLost"
-    assert len(server.seen) == 1
+    server.script = [DISCONNECT]
+
+    error = result_of(server, f"return {call}")
+
+    assert error["name"] == "AnswerLost"
+    assert len(server.requests) == 1
 
 
 def test_a_repeat_does_not_blame_another_client_for_a_new_version(server: Server) -> None:
-    server.script = [None, problem(412, "version_mismatch")]
+    server.script = [DISCONNECT, problem(412, "version_mismatch")]
     call = """return client.jobs.change(1, { timeout: 1 }, { ifMatch: '"3"' })"""
-    assert said_by(server, call)["name"] == "AnswerLost"
-    assert [headers["if-match"] for _, headers in server.seen] == ['"3"', '"3"']
+
+    error = result_of(server, call)
+
+    assert error["name"] == "AnswerLost"
+    versions = [headers["if-match"] for headers in server.requests]
+    assert versions == ['"3"', '"3"']
 
 
 def test_what_was_not_done_is_repeated(server: Server) -> None:
-    server.script = [problem(429, "rate_limited", retry_after="0"), good({"id": "1-3"})]
-    assert said_by(server, "return client.runs.retry('1-2')") == {"id": "1-3"}
+    server.script = [problem(429, "rate_limited", retry_after="0"), success({"id": "1-3"})]
+
+    assert result_of(server, "return client.runs.retry('1-2')") == {"id": "1-3"}
 
 
-@pytest.mark.parametrize("lost_response", [(502, {}, ""), problem(503, "store_unknown_outcome")])
+@pytest.mark.parametrize(
+    ("response", "status"),
+    [
+        pytest.param((502, {}, ""), 502, id="at a proxy"),
+        pytest.param(problem(503, "store_unknown_outcome"), 503, id="at the database"),
+    ],
+)
 def test_a_response_that_was_lost_upstream_counts_as_lost(
-    server: Server, lost_response: Any
+    server: Server, response: Any, status: int
 ) -> None:
-    server.script = [lost_response]
-    call = """
+    server.script = [response]
+    code = """
 const error = await client.runs.retry('1-2').catch(error => error)
-const isLost = error instanceof api.AnswerLost
-return [isLost, error instanceof api.ServerFailed, error.status, error.hint]
+const [isLost, isServerFailure] = [api.AnswerLost, api.ServerFailed].map(it => error instanceof it)
+return { isLost, isServerFailure, status: error.status, hint: error.hint }
 """
-    hint = "check whether the request took effect"
-    assert said_by(server, call) == [True, True, lost_response[0], hint]
-    assert len(server.seen) == 1
+
+    error = result_of(server, code)
+
+    assert error["isLost"] is True
+    assert error["isServerFailure"] is True
+    assert error["status"] == status
+    assert error["hint"] == "check whether the request took effect"
+    assert len(server.requests) == 1
 
 
 def test_a_host_that_vanishes_may_have_received_the_request(server: Server) -> None:
     options = """{ fetch: async () => {
   throw new TypeError('fetch failed', { cause: { code: 'EHOSTUNREACH', syscall: 'read' } })
 } }"""
-    assert said_by(server, "return client.runs.retry('1-2')", options)["name"] == "AnswerLost"
+
+    error = result_of(server, "return client.runs.retry('1-2')", options)
+
+    assert error["name"] == "AnswerLost"
+
+
+JOB_WITH_NOTES = (201, {}, json.dumps({"data": {"id": 3}, "notes": ["first", "second"]}))
 
 
 def test_notes_reach_the_caller(server: Server) -> None:
-    noted_job = json.dumps({"data": {"id": 3}, "notes": ["first", "second"]})
-    noted_page = json.dumps({"data": [], "notes": ["third"]})
-    server.script = [(201, {}, noted_job), (200, {}, noted_page), good({"id": 3})]
-    calls = """
+    page_with_a_note = (200, {}, json.dumps({"data": [], "notes": ["third"]}))
+    server.script = [JOB_WITH_NOTES, page_with_a_note, success({"id": 3})]
+    options = "{ onNote: note => (globalThis.notes ??= []).push(note) }"
+    code = """
 const job = await client.jobs.create({})
 await client.jobs.list().first()
 await client.jobs.get(3)
 return [job, globalThis.notes]
 """
-    options = "{ onNote: note => (globalThis.notes ??= []).push(note) }"
-    assert said_by(server, calls, options) == [{"id": 3}, ["first", "second", "third"]]
 
-    server.script = [(201, {}, noted_job)]
-    assert said_by(server, "return client.jobs.create({})") == {"id": 3}
+    job, notes = result_of(server, code, options)
+
+    assert job == {"id": 3}
+    assert notes == ["first", "second", "third"]
+
+
+def test_notes_are_ignored_without_on_note(server: Server) -> None:
+    server.script = [JOB_WITH_NOTES]
+
+    assert result_of(server, "return client.jobs.create({})") == {"id": 3}
 
 
 def test_a_response_without_a_body_has_its_note_in_a_header(server: Server) -> None:
     server.script = [(204, {"x-everbell-note": "b%C3%BCro (id 3)"}, "")]
-    calls = "await client.people.remove('ann'); return globalThis.note"
     options = "{ onNote: note => { globalThis.note = note } }"
-    assert said_by(server, calls, options) == "büro (id 3)"
+
+    note = result_of(server, "await client.people.remove('ann'); return globalThis.note", options)
+
+    assert note == "büro (id 3)"
 
 
 def test_an_error_of_on_note_doesnt_repeat_the_request(server: Server) -> None:
     server.script = [(201, {}, json.dumps({"data": {"id": 3}, "notes": ["first"]}))]
     options = "{ onNote: note => { throw new RangeError(note) } }"
-    assert said_by(server, "return client.jobs.create({})", options)["name"] == "RangeError"
-    assert len(server.seen) == 1
+
+    error = result_of(server, "return client.jobs.create({})", options)
+
+    assert error["name"] == "RangeError"
+    assert len(server.requests) == 1
 
 
-def test_errors_say_what_and_what_next(server: Server) -> None:
+def test_an_error_has_the_servers_code_message_and_hint(server: Server) -> None:
     server.script = [problem(404, "not_found")]
-    assert said_by(server, "return client.jobs.get(1)") == {
-        "name": "NotFound",
-        "message": "so it is\nhint: wait",
-        "code": "not_found",
-    }
+
+    error = result_of(server, "return client.jobs.get(1)")
+
+    assert error == {"name": "NotFound", "message": "so it is\nhint: wait", "code": "not_found"}
+    assert len(server.requests) == 1
+
+
+def test_a_response_that_is_not_json_is_unreadable(server: Server) -> None:
     server.script = [(200, {}, "<html>")]
-    assert said_by(server, "return client.jobs.get(1)")["name"] == "AnswerUnreadable"
+
+    error = result_of(server, "return client.jobs.get(1)")
+
+    assert error["name"] == "AnswerUnreadable"
+    assert len(server.requests) == 1
+
+
+def test_a_redirect_is_not_followed(server: Server) -> None:
     server.script = [(302, {"location": server.url}, "")]
-    assert said_by(server, "return client.jobs.get(1)")["name"] == "ApiError"
+
+    error = result_of(server, "return client.jobs.get(1)")
+
+    assert error["name"] == "ApiError"
+    assert len(server.requests) == 1
+
+
+def test_the_client_gives_up_if_it_should_retry_only_after_an_hour(server: Server) -> None:
     server.script = [problem(503, "not_ready", retry_after="3600")]
-    assert said_by(server, "return client.jobs.get(1)")["name"] == "ServerFailed"
-    assert len(server.seen) == 4
-    for name in ("", ".", "..", "a/enable"):
-        call = f"return client.jobs.get({json.dumps(name)})"
-        assert said_by(server, f"await null; {call}")["name"] == "TypeError"
-    gone = f"http://127.0.0.1:{free_port()}"
-    call = "return client.runs.retry('1')"
-    assert said_by(server, call, f"{{ url: '{gone}', retries: 1 }}")["name"] == "Unreachable"
+
+    error = result_of(server, "return client.jobs.get(1)")
+
+    assert error["name"] == "ServerFailed"
+    assert len(server.requests) == 1
 
 
-def events(*given: tuple[str, Any, str]) -> tuple[int, dict[str, str], str]:
-    body = ": hello\n\n"
-    for name, data, number in given:
-        body += f"event: {name}\n" + (f"id: {number}\n" if number else "")
-        body += f"data: {json.dumps(data)}\n\n"
-    size = str(len(body.encode()) + 100)  # more was to come
+@pytest.mark.parametrize("name", ["", ".", "..", "a/enable"])
+def test_a_name_that_would_change_the_path_is_refused(server: Server, name: str) -> None:
+    error = result_of(server, f"return client.jobs.get({json.dumps(name)})")
+
+    assert error["name"] == "TypeError"
+
+
+def test_a_closed_port_is_unreachable(server: Server) -> None:
+    options = f"{{ url: 'http://127.0.0.1:{free_port()}', retries: 1 }}"
+
+    error = result_of(server, "return client.runs.retry('1')", options)
+
+    assert error["name"] == "Unreachable"
+
+
+def event(name: str, data: Any, *, id: str = "") -> str:
+    id_line = f"id: {id}\n" if id else ""
+    return f"event: {name}\n{id_line}data: {json.dumps(data)}\n\n"
+
+
+def broken_stream(*events: str) -> tuple[int, dict[str, str], str]:
+    """Return a response that sends these events, and then breaks off 100 bytes too early."""
+    body = ": hello\n\n" + "".join(events)
+    size = str(len(body.encode()) + 100)
     return 200, {"content-type": "text/event-stream", "content-length": size}, body
 
 
+FOLLOW_A_RUN = """
+const events = []
+for await (const event of client.runs.follow('1')) events.push(event)
+return events
+"""
+
+
 def test_a_stream_resumes_where_it_was_interrupted(server: Server) -> None:
-    error_event = {"code": "store_unavailable", "detail": "x"}
+    outage = event("error", {"code": "store_unavailable", "detail": "x"})
     server.script = [
-        events(("output", {"text": "one"}, "1-3")),
-        None,
+        broken_stream(event("output", {"text": "one"}, id="1-3")),
+        DISCONNECT,
         problem(503, "store_unavailable", retry_after="0"),
-        events(("output", {"text": "two"}, "1-6"), ("error", error_event, "")),
-        events(("end", {"state": "succeeded"}, "")),
+        broken_stream(event("output", {"text": "two"}, id="1-6"), outage),
+        broken_stream(event("end", {"state": "succeeded"})),
     ]
-    follow = "const seen = []; for await (const e of client.runs.follow('1')) seen.push(e); "
-    seen = said_by(server, follow + "return seen")
-    assert [one.get("text") for one in seen] == ["one", "two", None]
-    assert seen[-1] == {"type": "end", "run": {"state": "succeeded"}}
-    places = [headers["last-event-id"] for _, headers in server.seen]
-    assert places == ["1-0", "1-3", "1-3", "1-3", "1-6"]
-    server.script = [events(("error", {"code": "unauthenticated", "detail": "revoked"}, ""))]
-    assert said_by(server, follow)["name"] == "Unauthenticated"
+
+    first, second, end = result_of(server, FOLLOW_A_RUN)
+
+    assert first["text"] == "one"
+    assert second["text"] == "two"
+    assert end == {"type": "end", "run": {"state": "succeeded"}}
+    resumed_after = [headers["last-event-id"] for headers in server.requests]
+    assert resumed_after == ["1-0", "1-3", "1-3", "1-3", "1-6"]  # 1-0 is the start of attempt 1
+
+
+def test_a_stream_ends_when_its_credential_is_revoked(server: Server) -> None:
+    revoked = event("error", {"code": "unauthenticated", "detail": "revoked"})
+    server.script = [broken_stream(revoked)]
+
+    error = result_of(server, FOLLOW_A_RUN)
+
+    assert error["name"] == "Unauthenticated"
 
 
 @pytest.mark.parametrize("stream", ["runs.follow('1')", "overview.events()"])
 @pytest.mark.parametrize(("code", "name"), [("forbidden", "Forbidden"), ("not_found", "NotFound")])
 def test_an_error_event_keeps_its_class(server: Server, stream: str, code: str, name: str) -> None:
-    server.script = [events(("error", {"code": code, "detail": "so it is"}, ""))]
-    assert said_by(server, f"await client.{stream}.next()", "{ retries: 0 }")["name"] == name
+    server.script = [broken_stream(event("error", {"code": code, "detail": "so it is"}))]
+
+    error = result_of(server, f"await client.{stream}.next()", "{ retries: 0 }")
+
+    assert error["name"] == name
+
+
+# --- without a server -----------------------------------------------------------------------------
 
 
 def test_the_secret_is_not_printed() -> None:
@@ -506,37 +650,51 @@ def test_the_secret_is_not_printed() -> None:
 const client = new api.Everbell({ url: 'http://h', apiKey: 'key-1', apiSecret: 'secret-1' })
 console.log(client, JSON.stringify(client))
 """
-    assert "secret-1" not in node_runs(program)
+
+    assert "secret-1" not in run_javascript(program)
 
 
-# --- against a node ------------------------------------------------------------------------------
-
-STORY = """
-const client = new api.Everbell()
-const made = await client.jobs.create([1, 2, 3].map(n => (
-  { name: `j${n}`, action: { kind: 'script', text: 'echo grüße; exit 1' } })))
-const names = []
-for await (const job of client.jobs.list({ limit: 2 })) names.push(job.name)
-const job = await client.jobs.get('j1')
-const changed = await client.jobs.change(job, { timeout: 9 }, { ifMatch: job.etag })
-const late = await client.jobs.change(job, { timeout: 8 }, { ifMatch: made[0].etag }).catch(e => e)
-const again = await client.jobs.replace(job, job)
-const key = { idempotencyKey: 'once' }
-const [run, same] = [await client.jobs.run(job, key), await client.jobs.run(job, key)]
-const done = await client.runs.wait(run, { timeoutMs: 20_000 })
-const seen = await client.schedules.preview({ schedule: '0 25 * * *' }).catch(e => e)
-const sleep = { kind: 'command', argv: ['sleep', '9'] }
-const slow = await client.jobs.create({ name: 's', action: sleep })
-const running = await client.jobs.run(slow)
-const timeout = await client.runs.wait(running, { timeoutMs: 100 }).catch(e => e)
-await client.runs.cancel(running)
-console.log(JSON.stringify({
-  names, timeout: [changed.timeout, again.timeout], late: late.name, same: run.id === same.id,
-  state: done.state, output: await client.runs.output(run),
-  wrong: [seen.name, seen.position, seen.where],
-  waited: timeout.name, cancelled: (await client.runs.wait(running)).state
-}))
+def test_retry_after_may_have_a_fraction() -> None:
+    program = """
+const fetch = async () => new Response('', { status: 429, headers: { 'retry-after': '2.5' } })
+const client = new api.Everbell({ url: 'http://127.0.0.1:9', retries: 0, fetch })
+await client.overview.status().catch(error => console.log(error.retryAfterMs))
 """
+
+    printed = run_javascript(program, EVERBELL_API_KEY="key", EVERBELL_API_SECRET="secret")
+
+    assert printed == "2500\n"
+
+
+def test_the_slots_of_a_job_are_added_up_over_pages() -> None:
+    # Three pages have three slots of one job. The slot that was left out is counted separately.
+    program = """
+const [early, late] = ['2027-03-28T12:00:00Z', '2027-03-28T12:00:00.500000Z']
+const slot = (at, why) => ({ job_id: 1, count: 1, first_slot: at, last_slot: at, left_out: why })
+const pages = [[slot(late, null)], [], [slot(early, null), slot(late, 'never_ran')]]
+const fetch = async () => Response.json({
+  data: { count: 0, retrying: 0, scheduled: pages.shift(), next: pages.length ? '1' : null } })
+const client = new api.Everbell({ url: 'http://127.0.0.1:9', fetch })
+const { scheduled } = await client.failed.retry({ include: ['scheduled'] })
+console.log(JSON.stringify(scheduled))
+"""
+
+    printed = run_javascript(program, EVERBELL_API_KEY="key", EVERBELL_API_SECRET="secret")
+
+    added_up, _left_out = json.loads(printed)
+    assert added_up["count"] == 2
+    assert added_up["first_slot"] == "2027-03-28T12:00:00Z"
+    assert added_up["last_slot"] == "2027-03-28T12:00:00.500000Z"
+
+
+# --- against a real Everbell node -----------------------------------------------------------------
+
+
+@pytest.fixture
+def node(new_node: Callable[..., NodeProcess]) -> NodeProcess:
+    made = new_node()
+    made.start()
+    return made
 
 
 def environment(node: NodeProcess) -> dict[str, str]:
@@ -547,20 +705,77 @@ def environment(node: NodeProcess) -> dict[str, str]:
     }
 
 
-def test_against_a_node(new_node: Callable[..., NodeProcess]) -> None:
-    node = new_node()
-    node.start()
-    assert json.loads(node_runs(STORY, **environment(node))) == {
-        "names": ["j1", "j2", "j3"],
-        "timeout": [9, None],
-        "late": "VersionMismatch",
-        "same": True,
-        "state": "failed",
-        "output": "grüße\n",
-        "wrong": ["InvalidSchedule", 2, ["/schedule"]],
-        "waited": "WaitTimeout",
-        "cancelled": "cancelled",
-    }
+def result_on(node: NodeProcess, code: str) -> Any:
+    """Run code with a `client` that finds the node through variables, and return its result."""
+    program = f"""
+const client = new api.Everbell()
+console.log(JSON.stringify(await (async () => {{ {code} }})()))
+"""
+    return json.loads(run_javascript(program, **environment(node)))
+
+
+def test_the_client_manages_jobs_and_runs_on_a_real_node(node: NodeProcess) -> None:
+    # Create three jobs at once, and list them in pages of two.
+    code = """
+const action = { kind: 'script', text: 'echo grüße; exit 1' }
+const [first] = await client.jobs.create(['j1', 'j2', 'j3'].map(name => ({ name, action })))
+const names = []
+for await (const job of client.jobs.list({ limit: 2 })) names.push(job.name)
+return [names, first.etag]
+"""
+    names, first_etag = result_on(node, code)
+    assert names == ["j1", "j2", "j3"]
+
+    # A change needs the current version. Replacing the job by its old record undoes the change.
+    code = f"""
+const job = await client.jobs.get('j1')
+const changed = await client.jobs.change(job, {{ timeout: 9 }}, {{ ifMatch: job.etag }})
+const outdated = {{ ifMatch: {json.dumps(first_etag)} }}
+const error = await client.jobs.change(job, {{ timeout: 8 }}, outdated).catch(error => error)
+const replaced = await client.jobs.replace(job, job)
+return [changed.timeout, error.name, replaced.timeout]
+"""
+    changed_timeout, error_name, replaced_timeout = result_on(node, code)
+    assert changed_timeout == 9
+    assert error_name == "VersionMismatch"
+    assert replaced_timeout is None
+
+    # Two requests with one idempotency key start one run, whose result and output can be read.
+    code = """
+const job = await client.jobs.get('j1')
+const run = await client.jobs.run(job, { idempotencyKey: 'once' })
+const repeated = await client.jobs.run(job, { idempotencyKey: 'once' })
+const ended = await client.runs.wait(run, { timeoutMs: 20_000 })
+return [run.id, repeated.id, ended.state, await client.runs.output(run)]
+"""
+    run_id, repeated_id, state, output = result_on(node, code)
+    assert repeated_id == run_id
+    assert state == "failed"
+    assert output == "grüße\n"
+
+    # The error for an invalid schedule points at the field, and at the hour 25 in it.
+    code = """
+const error = await client.schedules.preview({ schedule: '0 25 * * *' }).catch(error => error)
+return { name: error.name, where: error.where, position: error.position }
+"""
+    error = result_on(node, code)
+    assert error == {"name": "InvalidSchedule", "where": ["/schedule"], "position": 2}
+
+    # Waiting for a slow run times out, and the run can then be cancelled.
+    code = """
+const action = { kind: 'command', argv: ['sleep', '9'] }
+const run = await client.jobs.run(await client.jobs.create({ name: 's', action }))
+const error = await client.runs.wait(run, { timeoutMs: 100 }).catch(error => error)
+await client.runs.cancel(run)
+const ended = await client.runs.wait(run)
+return [error.name, ended.state]
+"""
+    error_name, state = result_on(node, code)
+    assert error_name == "WaitTimeout"
+    assert state == "cancelled"
+
+
+def test_the_example_follows_a_run_and_removes_its_project(node: NodeProcess) -> None:
     done = subprocess.run(
         ["node", str(CLIENT / "examples" / "first.mjs")],
         capture_output=True,
@@ -569,14 +784,17 @@ def test_against_a_node(new_node: Callable[..., NodeProcess]) -> None:
         check=False,
         env={**os.environ, **environment(node)},
     )
+
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines() == ["page 1", "page 2", "page 3", "succeeded", "manual try"]
-    assert [p["name"] for p in node.call("GET", "/projects")[1]["data"]] == ["default"]
+    _, projects = node.call("GET", "/projects")
+    project_names = [project["name"] for project in projects["data"]]
+    assert project_names == ["default"]
 
 
-def test_a_record_is_not_taken_for_its_namesake(new_node: Callable[..., NodeProcess]) -> None:
-    program = """
-const client = new api.Everbell()
+def test_a_jobs_record_is_not_taken_for_a_job_that_is_named_like_its_id(node: NodeProcess) -> None:
+    # `report` gets the id 1, and the second job gets the name "1".
+    code = """
 const action = { kind: 'command', argv: ['true'] }
 const job = await client.jobs.create({ name: 'report', action })
 await client.jobs.create({ name: String(job.id), action })
@@ -584,33 +802,10 @@ await client.jobs.run(job, { at: '2h' })
 const runs = await client.runs.list({ job, project: job.project }).first()
 await client.jobs.delete(job, { project: job.project })
 const jobs = await client.jobs.list().first()
-console.log(JSON.stringify([runs.items.map(run => run.job), jobs.items.map(kept => kept.name)]))
+return [runs.items.map(run => run.job), jobs.items.map(kept => kept.name)]
 """
-    node = new_node()
-    node.start()
-    assert json.loads(node_runs(program, **environment(node))) == [["report"], ["1"]]
 
+    jobs_of_listed_runs, remaining_jobs = result_on(node, code)
 
-def test_retry_after_may_have_a_fraction() -> None:
-    program = """
-const fetch = async () => new Response('', { status: 429, headers: { 'retry-after': '2.5' } })
-const client = new api.Everbell({ url: 'http://127.0.0.1:9', retries: 0, fetch })
-await client.overview.status().catch(error => console.log(error.retryAfterMs))
-"""
-    assert node_runs(program, EVERBELL_API_KEY="key", EVERBELL_API_SECRET="secret") == "2500\n"
-
-
-def test_the_slots_of_a_job_are_added_up_over_pages() -> None:
-    program = """
-const [early, late] = ['2027-03-28T12:00:00Z', '2027-03-28T12:00:00.500000Z']
-const slot = (at, why) => ({ job_id: 1, count: 1, first_slot: at, last_slot: at, left_out: why })
-const pages = [[slot(late, null)], [], [slot(early, null), slot(late, 'never_ran')]]
-const fetch = async () => Response.json({
-  data: { count: 0, retrying: 0, scheduled: pages.shift(), next: pages.length ? '1' : null } })
-const client = new api.Everbell({ url: 'http://127.0.0.1:9', fetch })
-const { scheduled } = await client.failed.retry({ include: ['scheduled'] })
-const [sum] = scheduled
-console.log(scheduled.length, sum.count, sum.first_slot === early, sum.last_slot === late)
-"""
-    printed = node_runs(program, EVERBELL_API_KEY="key", EVERBELL_API_SECRET="secret")
-    assert printed == "2 2 true true\n"
+    assert jobs_of_listed_runs == ["report"]
+    assert remaining_jobs == ["1"]

@@ -1,12 +1,19 @@
-"""Real nodes, killed under load, compared with what the targets themselves wrote down."""
+"""Real nodes on SQLite are killed, and their stored runs are compared with what really started.
+
+Most jobs run every second, and their command appends a line to a log file each time it starts.
+A *slot* is a planned time, and the id of a scheduled run is `JOB-SLOT`, with the slot in
+microseconds. Each claim of a run has its own fencing *token*.
+"""
 
 from __future__ import annotations
 
 import random
 import time
 from collections import Counter
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -16,190 +23,243 @@ pytestmark = [pytest.mark.timeout(300), pytest.mark.basic]
 
 APPEND = 'printf "%s %s %s\\n" "$EVERBELL_RUN_ID" "$EVERBELL_ATTEMPT" "$EVERBELL_TOKEN" >> "$0"'
 FINAL = {"succeeded", "failed", "timed_out", "cancelled", "skipped", "missed", "lost"}
+SECOND_US = 1_000_000
+RUN_EVERY_SLOT = {
+    "overlap": "allow",
+    "misfire": {"policy": "all", "window": 600, "max_catch_up": 500},
+}
 
 
-def _job(name: str, log: str, **more: Any) -> dict[str, Any]:
-    command = {"kind": "command", "argv": ["sh", "-c", APPEND, log]}
-    return {"name": name, "schedule": "@every 1s", "action": command, **more}
+class Start(NamedTuple):
+    """A line of the log: a command has really started."""
+
+    job_id: int
+    run_id: str
+    attempt: int
+    token: int
 
 
-def _written(path: Any) -> list[tuple[str, int, int]]:
-    lines = path.read_text().splitlines() if path.exists() else []
-    rows = [line.split() for line in lines]
-    return [(run_id, int(attempt), int(token)) for run_id, attempt, token in rows]
+def read_starts(log: Path) -> list[Start]:
+    lines = log.read_text().splitlines() if log.exists() else []
+    return [
+        Start(job_id_of(run_id), run_id, int(attempt), int(token))
+        for run_id, attempt, token in map(str.split, lines)
+    ]
 
 
-def _accounted(node: NodeProcess, job: dict[str, Any], until_us: int) -> list[str]:
-    """Return the slots of a job, up to an instant, that the ledger does not account for."""
-    runs = node.runs(f"&job={job['id']}")
-    slots: set[int] = set()
-    for run in runs:
-        first = int(run["id"].split("-")[1])
-        count = run.get("count") or 1
-        slots.update(first + k * 1_000_000 for k in range(count))
-    start = min(slots)
-    expected = range(start, until_us, 1_000_000)
-    return [str(slot) for slot in expected if slot not in slots]
+def job_id_of(run_id: str) -> int:
+    return int(run_id.split("-")[0])
+
+
+def duplicates(values: Iterable[Any]) -> list[Any]:
+    return [value for value, count in Counter(values).items() if count > 1]
+
+
+def create_logging_jobs(
+    node: NodeProcess, prefix: str, log: Path, *, count: int, **fields: Any
+) -> list[int]:
+    """Create jobs that append to the log every second, and return their ids."""
+    action = {"kind": "command", "argv": ["sh", "-c", APPEND, str(log)]}
+    job = {"schedule": "@every 1s", "action": action, **fields}
+    return [
+        node.make("/api/v1/jobs", {"name": f"{prefix}-{number}", **job})["id"]
+        for number in range(count)
+    ]
+
+
+def create_job_and_run_it(node: NodeProcess, name: str, argv: list[str], **fields: Any) -> str:
+    """Return the id of the run."""
+    action = {"kind": "command", "argv": argv}
+    job = node.make("/api/v1/jobs", {"name": name, "action": action, **fields})
+    return node.make(f"/api/v1/jobs/{job['id']}/runs", {})["id"]
+
+
+def get_run(node: NodeProcess, run_id: str) -> dict[str, Any]:
+    _, response = node.call("GET", f"/api/v1/runs/{run_id}")
+    return response["data"]
+
+
+def node_states(node: NodeProcess) -> list[str]:
+    _, response = node.call("GET", "/api/v1/nodes")
+    return sorted(listed["state"] for listed in response["data"])
+
+
+def have_all_runs_ended(node: NodeProcess) -> bool:
+    return all(run["state"] in FINAL for run in node.runs())
+
+
+def slots_without_a_run(node: NodeProcess, job_id: int, before_us: int) -> list[int]:
+    """Return the seconds from a job's first slot to `before_us` that no stored run covers."""
+    covered: set[int] = set()
+    for run in node.runs(f"&job={job_id}"):
+        first_us = int(run["id"].split("-")[1])
+        count = run.get("count") or 1  # one record can cover consecutive slots that didn't run
+        covered.update(first_us + number * SECOND_US for number in range(count))
+    return [slot for slot in range(min(covered), before_us, SECOND_US) if slot not in covered]
+
+
+def assert_starts_match_runs(starts: list[Start], runs: list[dict[str, Any]]) -> None:
+    """Compare one log with the stored runs of the jobs that appear in it."""
+    attempts = [(start.run_id, start.attempt) for start in starts]
+    assert duplicates(attempts) == [], "these attempts started twice"
+
+    started = {start.run_id for start in starts}
+    stored = {run["id"] for run in runs}
+    assert started - stored == set(), "these runs started, but aren't stored"
+
+    job_ids = {start.job_id for start in starts}
+    runs_of_these_jobs = [run for run in runs if job_id_of(run["id"]) in job_ids]
+    succeeded = {run["id"] for run in runs_of_these_jobs if run["state"] == "succeeded"}
+    assert succeeded - started == set(), "these runs are stored as successes, but never started"
+
+    tokens = [(start.job_id, start.token) for start in starts]
+    assert duplicates(tokens) == [], "these jobs used a token twice"
 
 
 def test_kill_9_in_a_loop_under_load_loses_and_doubles_nothing(
-    new_node: Callable[..., NodeProcess], tmp_path: Any
+    new_node: Callable[..., NodeProcess], tmp_path: Path
 ) -> None:
     # A run can meet each of the kills before it starts, and would be given up as `lost`.
     node = new_node(config=FAST_NODE.replace("[engine]", "[engine]\nmax_crashes = 50"))
     node.start()
-    log = tmp_path / "outside.log"
-    all_in = {"misfire": {"policy": "all", "window": 600, "max_catch_up": 500}}
-    twice = [
-        node.make("/api/v1/jobs", _job(f"job-{k}", str(log), overlap="allow", **all_in))
-        for k in range(8)
-    ]
-    once_log = tmp_path / "once.log"
-    once = [
-        node.make(
-            "/api/v1/jobs",
-            _job(f"once-{k}", str(once_log), delivery="at_most_once", overlap="allow", **all_in),
-        )
-        for k in range(4)
-    ]
+
+    # Eight jobs may repeat an interrupted run. Four at-most-once jobs have their own log.
+    log, once_log = tmp_path / "outside.log", tmp_path / "once.log"
+    job_ids = create_logging_jobs(node, "job", log, count=8, **RUN_EVERY_SLOT)
+    job_ids += create_logging_jobs(
+        node, "once", once_log, count=4, delivery="at_most_once", **RUN_EVERY_SLOT
+    )
+
+    # Kill and restart the node five times, at random moments.
     chance = random.Random(7)
     for _ in range(5):
         time.sleep(chance.uniform(0.6, 2.2))
         node.kill()
         node.start()
+
+    # Let the node catch up to a second ago. Then disable the jobs, and let their runs end.
     time.sleep(2)
-    stopped_us = int(time.time()) * 1_000_000 - 1_000_000
+    cutoff_us = (int(time.time()) - 1) * SECOND_US
     until(
-        lambda: not any(_accounted(node, job, stopped_us) for job in (*twice, *once)),
+        lambda: not any(slots_without_a_run(node, job_id, cutoff_us) for job_id in job_ids),
         20,
         "the node has caught up",
     )
-    for job in (*twice, *once):
-        assert node.call("POST", f"/api/v1/jobs/{job['id']}/disable")[0] == 200
-    until(lambda: all(run["state"] in FINAL for run in node.runs()), 60, "every run has an outcome")
-    runs = {run["id"]: run for run in node.runs()}
-    for job in (*twice, *once):
-        assert _accounted(node, job, stopped_us) == []
-    _compare(runs, _written(log))
-    once_rows = _written(once_log)
-    _compare(runs, once_rows)
-    assert max(Counter(run_id for run_id, _, _ in once_rows).values()) == 1
-    assert all(run["started_at"] for run in runs.values() if run["state"] == "lost")
+    for job_id in job_ids:
+        status, _ = node.call("POST", f"/api/v1/jobs/{job_id}/disable")
+        assert status == 200
+    until(lambda: have_all_runs_ended(node), 60, "every run has an outcome")
+
+    # Every slot has a stored run, and the stored runs agree with both logs.
+    runs = node.runs()
+    for job_id in job_ids:
+        assert slots_without_a_run(node, job_id, cutoff_us) == []
+    assert_starts_match_runs(read_starts(log), runs)
+    assert_starts_match_runs(read_starts(once_log), runs)
+
+    # No at-most-once run has started twice, even under another attempt.
+    once_run_ids = [start.run_id for start in read_starts(once_log)]
+    assert once_run_ids != []
+    assert duplicates(once_run_ids) == []
+
+    # A run is only given up if it may have started.
+    lost_unstarted = [run for run in runs if run["state"] == "lost" and not run["started_at"]]
+    assert lost_unstarted == []
     assert node.stop() == 0
 
 
-def _compare(runs: dict[str, Any], rows: list[tuple[str, int, int]]) -> None:
-    """Hold the ledger against the log that the targets wrote."""
-    starts = Counter((run_id, attempt) for run_id, attempt, _ in rows)
-    assert not [start for start, count in starts.items() if count > 1]
-    assert not {run_id for run_id, _, _ in rows} - set(runs)
-    written = {run_id for run_id, _, _ in rows}
-    jobs = {run_id.split("-")[0] for run_id in written}
-    succeeded = {
-        run_id
-        for run_id, run in runs.items()
-        if run["state"] == "succeeded" and run_id.split("-")[0] in jobs
-    }
-    assert succeeded <= written
-    by_job: dict[str, list[tuple[int, int, int]]] = {}
-    for run_id, attempt, token in rows:
-        job, slot = run_id.split("-")[:2]
-        by_job.setdefault(job, []).append((token, int(slot), attempt))
-    for claims in by_job.values():
-        assert len({token for token, _, _ in claims}) == len(claims)
-
-
-def test_a_run_left_by_kill_9_is_taken_over_or_lost_by_policy_and_leaves_no_process(
-    new_node: Callable[..., NodeProcess], tmp_path: Any
+def test_a_run_left_by_kill_9_is_taken_over_or_lost_by_policy(
+    new_node: Callable[..., NodeProcess], tmp_path: Path
 ) -> None:
+    # Two runs log their attempt and process id, and hang unless it is the second attempt.
     node = new_node()
     node.start()
     log = tmp_path / "outside.log"
     script = f'echo "$EVERBELL_ATTEMPT $$" >> {log}; [ "$EVERBELL_ATTEMPT" = 2 ] || exec sleep 60'
-    action = {"kind": "command", "argv": ["sh", "-c", script]}
-    again = node.make("/api/v1/jobs", {"name": "again", "action": action})
-    once = node.make("/api/v1/jobs", {"name": "once", "action": action, "delivery": "at_most_once"})
-    first = node.make(f"/api/v1/jobs/{again['id']}/runs", {})
-    second = node.make(f"/api/v1/jobs/{once['id']}/runs", {})
+    argv = ["sh", "-c", script]
+    repeatable = create_job_and_run_it(node, "again", argv)
+    at_most_once = create_job_and_run_it(node, "once", argv, delivery="at_most_once")
     until(lambda: log.exists() and len(log.read_text().splitlines()) == 2, 10, "both started")
+
     node.kill()
     node.start()
 
-    def state(run: dict[str, Any]) -> str:
-        return str(node.call("GET", f"/api/v1/runs/{run['id']}")[1]["data"]["state"])
+    # Only the repeatable run gets a second attempt.
+    until(lambda: get_run(node, repeatable)["state"] == "succeeded", 30, "the run is taken over")
+    until(lambda: get_run(node, at_most_once)["state"] == "lost", 30, "the run is given up")
+    logged_attempts = [line.split()[0] for line in log.read_text().splitlines()]
+    assert logged_attempts == ["1", "1", "2"]
 
-    until(lambda: state(first) == "succeeded", 30, "the run is taken over")
-    until(lambda: state(second) == "lost", 30, "the run is given up")
-    assert [line.split()[0] for line in log.read_text().splitlines()] == ["1", "1", "2"]
-    found = node.call("GET", f"/api/v1/runs/{first['id']}")[1]["data"]
-    assert found["attempt"] == 2
-    assert [attempt["attempt"] for attempt in found["attempts"]] == [1]
+    # Its record keeps the interrupted attempt.
+    taken_over = get_run(node, repeatable)
+    assert taken_over["attempt"] == 2
+    [earlier] = taken_over["attempts"]
+    assert earlier["attempt"] == 1
     assert node.stop() == 0
 
 
 def test_after_kill_9_jobs_continue_without_waiting_for_a_lease(
-    new_node: Callable[..., NodeProcess], tmp_path: Any
+    new_node: Callable[..., NodeProcess], tmp_path: Path
 ) -> None:
-    """The leases here last ten minutes."""
+    """Leases last ten minutes here, so any wait for one would time out."""
     node = new_node(config=FAST_NODE.replace("lease = 1.5", "lease = 600"))
     node.start()
     log = tmp_path / "outside.log"
-    jobs = [node.make("/api/v1/jobs", _job(f"job-{k}", str(log))) for k in range(5)]
+    job_ids = set(create_logging_jobs(node, "job", log, count=5))
 
-    def all_ran(since: int) -> bool:
-        return {run_id.split("-")[0] for run_id, _, _ in _written(log)[since:]} == {
-            str(job["id"]) for job in jobs
-        }
+    def jobs_started(*, after_line: int) -> set[int]:
+        return {start.job_id for start in read_starts(log)[after_line:]}
 
-    until(lambda: all_ran(0), 20, "every job ran")
-    action = {"kind": "command", "argv": ["sleep", "2"]}
-    long = node.make("/api/v1/jobs", {"name": "long", "action": action})
-    run = node.make(f"/api/v1/jobs/{long['id']}/runs", {})
+    until(lambda: jobs_started(after_line=0) == job_ids, 20, "every job ran")
+
+    # Kill the node in the middle of a long run.
+    long_run = create_job_and_run_it(node, "long", ["sleep", "2"])
     time.sleep(1)
     node.kill()
-    before = len(_written(log))
+    lines = len(read_starts(log))
+
+    # After a restart, the jobs continue, and the long run is taken over.
     node.start()
-    until(lambda: all_ran(before), 20, "every job continues")
-    path = f"/api/v1/runs/{run['id']}"
-    until(lambda: node.call("GET", path)[1]["data"]["state"] == "succeeded", 20, "taken over")
-    # The same with a node that lives on.
-    other = node.sibling()
-    try:
-        other.start()
+    until(lambda: jobs_started(after_line=lines) == job_ids, 20, "every job continues")
+    until(lambda: get_run(node, long_run)["state"] == "succeeded", 20, "the run is taken over")
+
+    with closing(node.sibling()) as survivor:
+        # Kill the node again, this time while another node is running.
+        survivor.start()
         node.kill()
-        before = len(_written(log))
+        lines = len(read_starts(log))
 
-        def states() -> list[str]:
-            return sorted(it["state"] for it in other.call("GET", "/api/v1/nodes")[1]["data"])
+        # The survivor lists both killed processes as dead, and continues the jobs.
+        until(lambda: node_states(survivor) == ["dead", "dead", "up"], 10, "the death is seen")
+        until(lambda: jobs_started(after_line=lines) == job_ids, 20, "the jobs continue elsewhere")
+        assert survivor.stop() == 0
 
-        until(lambda: states() == ["dead", "dead", "up"], 10, "the death is seen")
-        until(lambda: all_ran(before), 20, "every job continues elsewhere")
-        assert other.stop() == 0
-    finally:
-        other.close()
-    assert not list(node.directory.glob("*-node-*"))
+    # A node's lock file is how others notice its death at once. No such file is left behind.
+    lock_files = list(node.directory.glob("*-node-*"))
+    assert lock_files == []
 
 
 def test_two_nodes_on_one_file_run_each_slot_once(
-    new_node: Callable[..., NodeProcess], tmp_path: Any
+    new_node: Callable[..., NodeProcess], tmp_path: Path
 ) -> None:
-    one = new_node("shared")
-    one.start()
+    first = new_node("shared")
+    first.start()
     log = tmp_path / "outside.log"
-    jobs = [one.make("/api/v1/jobs", _job(f"job-{k}", str(log))) for k in range(10)]
-    two = one.sibling()
-    try:
-        two.start()
-        nodes = one.call("GET", "/api/v1/nodes")[1]["data"]
-        assert [node["state"] for node in nodes] == ["up", "up"]
-        before = len(_written(log))
-        until(lambda: len(_written(log)) >= before + 40, 20, "jobs run while both nodes are up")
-        assert two.stop() == 0
-    finally:
-        two.close()
-    for job in jobs:
-        one.call("POST", f"/api/v1/jobs/{job['id']}/disable")
-    until(lambda: all(run["state"] in FINAL for run in one.runs()), 30, "every run has an outcome")
-    starts = Counter((run_id, attempt) for run_id, attempt, _ in _written(log))
-    assert len(starts) >= 30
-    assert max(starts.values()) == 1
+    job_ids = create_logging_jobs(first, "job", log, count=10)
+
+    # A second node joins for 40 starts, and shuts down.
+    with closing(first.sibling()) as second:
+        second.start()
+        assert node_states(first) == ["up", "up"]
+        lines = len(read_starts(log))
+        until(lambda: len(read_starts(log)) >= lines + 40, 20, "jobs run while both nodes are up")
+        assert second.stop() == 0
+
+    # Disable the jobs, and let their runs end.
+    for job_id in job_ids:
+        first.call("POST", f"/api/v1/jobs/{job_id}/disable")
+    until(lambda: have_all_runs_ended(first), 30, "every run has an outcome")
+
+    attempts = [(start.run_id, start.attempt) for start in read_starts(log)]
+    assert len(attempts) >= 30
+    assert duplicates(attempts) == []

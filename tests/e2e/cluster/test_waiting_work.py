@@ -1,4 +1,12 @@
-"""Real nodes are killed and paused while runs wait. A real receiver counts what arrives."""
+"""Real nodes are killed and paused while runs wait. A real receiver counts what arrives.
+
+Each run sends one HTTP request to a *destination*. A run *waits* if the rate limit or a lack of
+connections holds it back. Its request is *in flight* if it has arrived, but has no response yet.
+A kill may only affect a run in flight: that run is repeated, or `lost` if it is at-most-once.
+
+Starting the nodes is slow, so each of the two tests is a list of steps. Each `check_...` function
+is one scenario, with its own jobs and destinations.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +17,7 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from socketserver import ThreadingMixIn
 from typing import Any
@@ -26,9 +34,11 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 DATABASES = ("sqlite", "postgres", "rqlite")
 UNFINISHED = "&state=queued,claimed,running"
 MAX_CRASHES = 1
+"""A run that is interrupted more often than this is given up as `lost`."""
 MAX_CONNECTIONS = 12
 BATCH_MAX = 2
 BACKLOG = 12
+"""How many requests wait for each destination of a `Backlog`."""
 STEADY_LEASE_S = 10.0
 """A node must not count as dead because a busy machine has paused it."""
 SHORT_LEASE_S = 2.5
@@ -89,6 +99,14 @@ def arrivals(*destinations: Destination) -> Counter[str]:
     """Return how often each run has arrived at these destinations."""
     requests = [request for destination in destinations for request in destination.requests]
     return Counter(run_id for request in requests for run_id in request)
+
+
+def once_each(run_ids: Iterable[str]) -> dict[str, int]:
+    return dict.fromkeys(run_ids, 1)
+
+
+def twice_each(run_ids: Iterable[str]) -> dict[str, int]:
+    return dict.fromkeys(run_ids, 2)
 
 
 class Cluster:
@@ -178,8 +196,8 @@ def request_runs(node: NodeProcess, job: str, count: int = 1) -> list[str]:
     return [node.make(f"/jobs/{job}/runs", {})["id"] for _ in range(count)]
 
 
-def ledger(node: NodeProcess) -> dict[str, dict[str, Any]]:
-    return {run["id"]: run for run in node.runs()}
+def values_of(field: str, runs: list[dict[str, Any]]) -> set[Any]:
+    return {run[field] for run in runs}
 
 
 def wait_until_all_runs_end(node: NodeProcess) -> None:
@@ -190,19 +208,22 @@ def wait_until_all_runs_end(node: NodeProcess) -> None:
 
 
 class Backlog:
-    """Runs of four kinds, each kind with its own destination. ``observer`` is not a worker."""
+    """Runs of four kinds, each kind with its own destination.
+
+    Only ``worker`` executes runs, and only it is killed. ``observer`` serves the API meanwhile.
+    """
 
     def __init__(self, cluster: Cluster, observer: NodeProcess) -> None:
         self._cluster = cluster
-        self._observer = observer
+        self.observer = observer
         self.worker = observer.sibling()
         kinds = ("ordinary", "once", "batched", "checked")
         self.destinations = {kind: cluster.destination() for kind in kinds}
         self.checks = cluster.destination()
 
     def fill(self) -> None:
-        """Create the jobs and their runs."""
-        node = self._observer
+        """Create 60 runs: 12 with a check, 12 ordinary, 12 at-most-once, and 12 batches of two."""
+        node = self.observer
         for number in range(BACKLOG):
             create_job(
                 node,
@@ -231,48 +252,48 @@ class Backlog:
         From then on, the worker has no request in flight and can't send another one.
         """
         destinations = self.destinations.values()
-        expected = [len(destination.requests) + 1 for destination in destinations]
+        one_more_each = [len(destination.requests) + 1 for destination in destinations]
         self._cluster.start(self.worker, rate=ONE_REQUEST, lease_s=lease_s)
 
-        def has_sent_all() -> bool:
-            return [len(destination.requests) for destination in destinations] == expected
+        def request_counts() -> list[int]:
+            return [len(destination.requests) for destination in destinations]
 
         unfinished: list[dict[str, Any]] = []
 
         def has_stored_results() -> bool:
-            unfinished[:] = self._observer.runs(UNFINISHED)
-            return {run["id"] for run in unfinished}.isdisjoint(self.arrivals())
+            unfinished[:] = self.observer.runs(UNFINISHED)
+            return values_of("id", unfinished).isdisjoint(self.arrivals())
 
-        until(has_sent_all, 10, "each destination has received one more request")
+        until(lambda: request_counts() == one_more_each, 10, "each destination got one request")
         until(has_stored_results, 10, "the results of these requests are stored")
         # No further query: the worker keeps these runs for only a second, and must die by then.
         return [run for run in unfinished if run["state"] == "claimed"]
 
-    def lost_runs(self) -> Counter[str]:
-        """Return how many runs of each job are lost."""
-        return Counter(run["job"] for run in self._observer.runs("&state=lost"))
-
     def wait_for_takeover(self) -> None:
         """Wait until the worker's runs are back in the queue."""
-        until(lambda: not self._observer.runs("&state=claimed,running"), 10, "the takeover")
+        until(lambda: not self.observer.runs("&state=claimed,running"), 10, "the takeover")
 
 
-def kill_while_runs_wait(backlog: Backlog, lease_s: float) -> None:
+def check_kills_lose_no_waiting_run(backlog: Backlog, lease_s: float) -> None:
     """Kill the worker until a waiting run of each kind has met more kills than ``MAX_CRASHES``.
 
-    A worker returns waiting runs to the queue after a second, so a late kill can miss them.
+    If these kills counted as crashes of the run, it would be lost. A worker returns waiting runs to
+    the queue after a second, so a late kill can miss them, and the number of rounds varies.
     """
-    kills: Counter[str] = Counter()
+    kills_by_run: Counter[str] = Counter()
     remaining_kinds = set(backlog.destinations)
-    for _ in range(BACKLOG - 2):
-        held = backlog.start_worker_until_runs_only_wait(lease_s)
+    for _ in range(BACKLOG - 2):  # each round uses up one request of each kind; two must remain
+        waiting = backlog.start_worker_until_runs_only_wait(lease_s)
         backlog.worker.kill()
         backlog.wait_for_takeover()
-        assert backlog.lost_runs() == {}
-        for run in held:
-            kills[run["id"]] += 1
-            if kills[run["id"]] > MAX_CRASHES:
-                remaining_kinds.discard(run["job"].partition("-")[0])
+
+        assert backlog.observer.runs("&state=lost") == []
+
+        for run in waiting:
+            kills_by_run[run["id"]] += 1
+            if kills_by_run[run["id"]] > MAX_CRASHES:
+                kind = run["job"].partition("-")[0]  # `checked-3` is of the kind `checked`
+                remaining_kinds.discard(kind)
         if not remaining_kinds:
             return
     pytest.fail(f"too few kills have met the waiting runs of {remaining_kinds}")
@@ -305,61 +326,86 @@ def fill_connections(cluster: Cluster, node: NodeProcess, stuck: Destination) ->
     return hanging
 
 
-@pytest.mark.parametrize("database", DATABASES)
-def test_kills_and_a_pause_only_affect_runs_whose_request_is_in_flight(cluster, database, tmp_path):
-    observer = NodeProcess(tmp_path / "cluster", cluster.database_config())
-    # A new node declares no other node dead until its own lease has passed once.
-    cluster.start(observer, lease_s=cluster.kill_lease_s, roles=("scheduler", "api"))
-    backlog = Backlog(cluster, observer)
-    worker = backlog.worker
-    backlog.fill()
+def check_the_backlog_succeeded_and_arrived_once(backlog: Backlog) -> None:
+    runs = backlog.observer.runs()
+    at_most_once_runs = [run for run in runs if run["job"] == "once"]
 
-    # Runs wait for the rate limit, and no request is in flight.
-    kill_while_runs_wait(backlog, cluster.kill_lease_s)
-    if database == "sqlite" or IS_DEEP:  # the pause takes seconds
-        pause_while_runs_wait(backlog)
-    cluster.start(worker, rate=50, lease_s=cluster.kill_lease_s)
-    wait_until_all_runs_end(observer)
-    waited = ledger(observer)
-    assert backlog.arrivals() == Counter(waited.keys())
-    assert len(waited) == BACKLOG * (3 + BATCH_MAX)
-    assert {run["state"] for run in waited.values()} == {"succeeded"}
+    assert len(runs) == 60
+    assert backlog.arrivals() == once_each(values_of("id", runs))
+    assert values_of("state", runs) == {"succeeded"}
     # The API doesn't show crashes, but each one begins a new attempt, and no call has failed.
-    assert max(run["attempt"] for run in waited.values()) <= 2
-    assert {run["attempt"] for run in waited.values() if run["job"] == "once"} == {1}
-    assert backlog.checks.requests
+    assert max(values_of("attempt", runs)) <= 2
+    assert values_of("attempt", at_most_once_runs) == {1}
+    assert backlog.checks.requests, "the checks of the checked jobs were called"
 
-    # Runs wait for a connection, because destinations hang. A healthy one is still served.
+
+def check_a_kill_only_affects_requests_in_flight(cluster: Cluster, backlog: Backlog) -> None:
+    observer, worker = backlog.observer, backlog.worker
+
+    # An at-most-once request hangs. Ordinary requests that hang take the other connections, so
+    # three more at-most-once runs have to wait.
     stuck = cluster.destination(hangs=True)
     create_job(observer, "stuck", stuck, delivery="at_most_once")
     [once_in_flight] = request_runs(observer, "stuck")
     until(lambda: stuck.requests, 10, "the request is in flight")
     hanging = fill_connections(cluster, observer, stuck)
     once_waiting = request_runs(observer, "stuck", 3)
+
+    # A healthy destination is still served, through the reserved connections.
     healthy = cluster.destination()
     create_job(observer, "healthy", healthy)
     served = request_runs(observer, "healthy", 5)
-    until(lambda: len(healthy.requests) == len(served), 10, "the healthy destination is served")
+    until(lambda: len(healthy.requests) == 5, 10, "the healthy destination is served")
     until(lambda: not observer.runs(f"{UNFINISHED}&job=healthy"), 10, "its results are stored")
 
-    # This kill interrupts the requests that hang.
+    # Kill the worker. The requests that hang had never taken all of its connections.
     worker.kill()
     backlog.wait_for_takeover()
-    in_flight = arrivals(*hanging)
-    assert len(in_flight) + len(stuck.requests) < MAX_CONNECTIONS
+    interrupted = set(arrivals(*hanging))
+    assert len(interrupted) + len(stuck.requests) < MAX_CONNECTIONS
+
+    # All destinations respond again, and the restarted worker finishes the runs.
     for destination in (stuck, *hanging):
         destination.may_answer.set()
     cluster.start(worker, rate=50)
     wait_until_all_runs_end(observer)
-    runs = ledger(observer)
-    hanging_runs = [run["id"] for run in runs.values() if run["job"].startswith("hangs")]
-    assert arrivals(*hanging) == Counter(hanging_runs) + in_flight
-    assert arrivals(stuck) == Counter([once_in_flight, *once_waiting])
-    assert arrivals(healthy) == Counter(served)
-    assert backlog.arrivals() == Counter(waited.keys())
-    unsuccessful = {run["id"]: run["state"] for run in runs.values() if run["state"] != "succeeded"}
+    runs = observer.runs()
+
+    # Only the ordinary requests that were in flight have arrived twice.
+    hanging_ids = {run["id"] for run in runs if run["job"].startswith("hangs")}
+    only_waited = hanging_ids - interrupted
+    assert arrivals(*hanging) == twice_each(interrupted) | once_each(only_waited)
+    assert arrivals(stuck) == once_each([once_in_flight, *once_waiting])
+    assert arrivals(healthy) == once_each(served)
+    assert max(values_of("attempt", runs)) == 2
+
+    # Only the at-most-once run that was in flight is lost.
+    unsuccessful = {run["id"]: run["state"] for run in runs if run["state"] != "succeeded"}
     assert unsuccessful == {once_in_flight: "lost"}
-    assert max(run["attempt"] for run in runs.values()) == 2
+
+
+@pytest.mark.parametrize("database", DATABASES)
+def test_kills_and_a_pause_only_affect_runs_whose_request_is_in_flight(cluster, database, tmp_path):
+    observer = NodeProcess(tmp_path / "cluster", cluster.database_config())
+    # A new node declares no other node dead until its own lease has passed once.
+    cluster.start(observer, lease_s=cluster.kill_lease_s, roles=("scheduler", "api"))
+    backlog = Backlog(cluster, observer)
+    backlog.fill()
+
+    # Kill and pause the worker while runs wait for the rate limit, and no request is in flight.
+    check_kills_lose_no_waiting_run(backlog, cluster.kill_lease_s)
+    if database == "sqlite" or IS_DEEP:  # the pause takes seconds
+        pause_while_runs_wait(backlog)
+
+    # With a higher rate limit, the worker finishes the backlog as if nothing had happened.
+    cluster.start(backlog.worker, rate=50, lease_s=cluster.kill_lease_s)
+    wait_until_all_runs_end(observer)
+    check_the_backlog_succeeded_and_arrived_once(backlog)
+    backlog_ids = values_of("id", observer.runs())
+
+    # Kill the worker while some requests hang, and other runs wait for a connection.
+    check_a_kill_only_affects_requests_in_flight(cluster, backlog)
+    assert backlog.arrivals() == once_each(backlog_ids), "that kill repeated a finished run"
 
 
 # A node of the previous release runs beside a new one ----------------------------------------
@@ -374,6 +420,7 @@ class MixedCluster:
     """A node of the previous release, and a new node that has migrated the tables beside it."""
 
     RATE = 10
+    """How many requests per second a node may send to each destination."""
 
     def __init__(self, cluster: Cluster, old: ReleasedNode) -> None:
         self.cluster = cluster
@@ -403,8 +450,8 @@ class MixedCluster:
         """Wait for the runs of these jobs, and compare them with what has arrived."""
         wait_until_all_runs_end(self.new)
         runs = [run for run in self.new.runs() if run["job"] in jobs]
-        assert arrivals(destination) == Counter(run["id"] for run in runs)
-        assert {run["state"] for run in runs} == {"succeeded"}
+        assert arrivals(destination) == once_each(values_of("id", runs))
+        assert values_of("state", runs) == {"succeeded"}
 
 
 def check_both_nodes_share_a_backlog(mixed: MixedCluster) -> None:
@@ -415,7 +462,7 @@ def check_both_nodes_share_a_backlog(mixed: MixedCluster) -> None:
     def have_both_worked() -> bool:
         mixed.keep_backlog("ordinary")
         mixed.keep_backlog("once")
-        workers = {run["node"] for run in mixed.new.runs("&state=succeeded")}
+        workers = values_of("node", mixed.new.runs("&state=succeeded"))
         return workers == {mixed.old_id, mixed.new_id}
 
     until(have_both_worked, 10, "both nodes have sent callbacks")
@@ -437,24 +484,32 @@ def check_why_names_the_rate_limit(mixed: MixedCluster, job: str, asked: NodePro
 
 
 def check_jobs_of_the_old_node_pass_a_blocked_destination(mixed: MixedCluster) -> None:
+    """The new node executes all runs, and must notice the destinations that the old node sets."""
     blocked = mixed.cluster.destination(hangs=True)
     healthy = mixed.cluster.destination()
-    create_job(mixed.new, "blocked", blocked)
-    create_job(mixed.new, "moved", blocked)
-    request_runs(mixed.new, "blocked", MAX_CONNECTIONS)
-    expected = request_runs(mixed.new, "moved")
 
     def is_blocked() -> bool:
         return "callbacks.max_connections" in get(mixed.new, "/jobs/moved/why")["verdict"]
 
+    # A run of the job `moved` waits behind requests that hang.
+    create_job(mixed.new, "blocked", blocked)
+    create_job(mixed.new, "moved", blocked)
+    request_runs(mixed.new, "blocked", MAX_CONNECTIONS)
+    expected = request_runs(mixed.new, "moved")
     until(is_blocked, 10, "the run waits for a connection to its first destination")
-    assert mixed.old.call("PATCH", "/jobs/moved", {"action": healthy.action})[0] == 200
+
+    # The old node points that job, and a new one, at the healthy destination. Both nodes add runs.
+    status, _ = mixed.old.call("PATCH", "/jobs/moved", {"action": healthy.action})
+    assert status == 200
     expected += request_runs(mixed.old, "moved")
     expected += request_runs(mixed.new, "moved")
     create_job(mixed.old, "created", healthy)
     expected += request_runs(mixed.old, "created")
     expected += request_runs(mixed.new, "created")
-    until(lambda: arrivals(healthy) == Counter(expected), 10, "the runs pass the blocked ones")
+
+    # These five runs arrive while the first destination still hangs.
+    until(lambda: arrivals(healthy) == once_each(expected), 10, "the runs pass the blocked ones")
+
     blocked.may_answer.set()
     mixed.assert_all_arrive_once(blocked, "blocked")
     mixed.assert_all_arrive_once(healthy, "moved", "created")
@@ -463,32 +518,45 @@ def check_jobs_of_the_old_node_pass_a_blocked_destination(mixed: MixedCluster) -
 def check_a_kill_of_the_old_node_repeats_no_at_most_once_run(mixed: MixedCluster) -> None:
     destination = mixed.cluster.destination(hangs=True)
     create_job(mixed.new, "killed", destination, delivery="at_most_once")
+
+    # Kill the old node while requests hang. There are more runs than it has connections.
     with mixed.drained(mixed.new):
         requested = request_runs(mixed.new, "killed", MAX_CONNECTIONS + 4)
         until(lambda: destination.requests, 10, "a request is in flight")
         mixed.old.kill()
         in_flight = set(arrivals(destination))
         destination.may_answer.set()
+
+    # The new node finishes the remaining runs.
     wait_until_all_runs_end(mixed.new)
-    runs = ledger(mixed.new)
+    states = {run["id"]: run["state"] for run in mixed.new.runs()}
+    lost = {run_id for run_id in requested if states[run_id] == "lost"}
+    succeeded = {run_id for run_id in requested if states[run_id] == "succeeded"}
     arrived = arrivals(destination)
-    assert set(arrived.values()) == {1}
-    lost = {run_id for run_id in requested if runs[run_id]["state"] == "lost"}
-    succeeded = {run_id for run_id in requested if runs[run_id]["state"] == "succeeded"}
-    assert lost | succeeded == set(requested)
-    assert in_flight <= lost
-    assert succeeded
-    assert succeeded <= set(arrived)
+
+    assert set(arrived.values()) == {1}, "no run arrives twice"
+    assert lost | succeeded == set(requested), "each run is either lost or a success"
+    assert in_flight <= lost, "each run that was in flight is lost"
+    assert succeeded, "the new node has executed some runs"
+    assert succeeded <= set(arrived), "each success has really arrived"
 
 
 @pytest.mark.parametrize("is_migrated", [False], ids=["empty"])
 @pytest.mark.parametrize("database", deep_except(["sqlite"], among=DATABASES))
 def test_a_node_of_the_previous_release_shares_waiting_runs_with_a_new_one(cluster, tmp_path):
     mixed = MixedCluster(cluster, ReleasedNode(PREVIOUS, tmp_path / "cluster", cluster.url))
+
+    # Both nodes execute runs.
     check_both_nodes_share_a_backlog(mixed)
+
+    # Only the old node executes runs, and the new node can explain why they wait.
     with mixed.drained(mixed.new):
         check_why_names_the_rate_limit(mixed, "waits-on-old", asked=mixed.new)
+
+    # Only the new node executes runs, and the old node can explain and redirect them.
     with mixed.drained(mixed.old):
         check_why_names_the_rate_limit(mixed, "waits-on-new", asked=mixed.old)
         check_jobs_of_the_old_node_pass_a_blocked_destination(mixed)
+
+    # The old node dies, and the new node takes over.
     check_a_kill_of_the_old_node_repeats_no_at_most_once_run(mixed)

@@ -1,4 +1,9 @@
-"""The dashboard in a real browser, on the demo: every page and action, and live updates."""
+"""The dashboard in a real browser, on the demo: every page and action, and live updates.
+
+All tests share one `everbell demo`, and keep the jobs that they add. The demo's project `demo` has
+sample jobs with a history, such as `backup-database` (01:00 UTC) and `nightly-report` (02:00 UTC,
+with a failed run). `visit(path)` opens a page as a person who is signed in. A phone is 390 px wide.
+"""
 
 import json
 import re
@@ -19,7 +24,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900), pytest.mark.xdist_group
 expect.set_options(timeout=120_000)  # other tests use the machine
 
 AXE = Path(__file__).resolve().parents[2] / "support/axe/node_modules/axe-core/axe.min.js"
-FINDINGS = """async () => {
+AXE_VIOLATIONS_AND_OVERFLOW = """async () => {
   const tags = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"];
   const found = await axe.run(document, { runOnly: tags, resultTypes: ["violations"] });
   const wide = document.documentElement.scrollWidth - document.documentElement.clientWidth;
@@ -27,8 +32,8 @@ FINDINGS = """async () => {
     .concat(wide > 0 ? [`${wide} px too wide`] : []);
 }"""
 IS_SEEN = "element => element.checkVisibility({ opacityProperty: true })"
-MORE = {"kind": "command", "argv": ["true"]}
-LOOKS = (("light", 1360), ("dark", 390))
+PHONE = {"width": 390, "height": 844}
+LAPTOP = {"width": 1366, "height": 768}
 NOT_VISITED = {"runs/{id}/output", "switch", "password"}
 """A download, and pages that only people with several access rules, or with a password, have."""
 
@@ -64,18 +69,27 @@ def click(page, name, role="button"):
     page.get_by_role(role, name=name, exact=True).last.click()
 
 
-def says(page, text):
+def expect_status(page, text):
     expect(page.locator(".status")).to_contain_text(text)
 
 
+def fill(page, label, text):
+    page.get_by_label(label, exact=True).fill(text)
+
+
+# --- every page -----------------------------------------------------------------------------------
+
+
 def route_of(url):
+    """Return the route that serves a URL, such as `runs/{id}`, or None."""
     path = urlsplit(url).path.removeprefix("/ui/")
     patterns = {re.sub(r"{\w+}", "[^/]+", it.path): it.path for it in ROUTES}
     return next((it for pattern, it in patterns.items() if re.fullmatch(pattern, path)), None)
 
 
-@pytest.mark.requires("axe")
-def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path):
+@pytest.fixture
+def start_pages(demo, tmp_path):
+    """Add one thing of each kind, so that its pages are linked. Yield the paths to begin with."""
     (tmp_path / "token").write_text("swordfish")
     demo.cli("secret", "set", "TOKEN", "--file", str(tmp_path / "token"), "-p", "demo")
     demo.cli("limit", "set", "database", "2", "-p", "demo")
@@ -83,179 +97,324 @@ def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path)
     demo.cli("agent", "add", "web1", "--label", "role=web")
     demo.cli("alert", "create", "ops", "--to", demo.url, "--on", "parked", "-p", "demo")
     demo.cli("job", "create", "elsewhere", "--external", "--every", "1h")
-    demo.cli("job", "create", "long-" + "x" * 150, "--", "sleep", "600")
+    long_name = "long-" + "x" * 150
+    demo.cli("job", "create", long_name, "--", "sleep", "600")
+
+    # A run gives up waiting for a job that fails.
     demo.cli("job", "create", "hooked", "--start-url", "--every", "1s", "--once", "--", "false")
-    after = ("--needs", "hooked", "--needs-wait", "1s", "--every", "2s", "--once")
-    demo.cli("job", "create", "after", *after, "--", "true")
-    failed = ("run", "list", "--job", "after", "--state", "failed", "-o", "name")
-    gave_up = until(lambda: demo.cli(*failed).strip(), 120, "the end of the wait")
+    needs_hooked = ("--needs", "hooked", "--needs-wait", "1s", "--every", "2s", "--once")
+    demo.cli("job", "create", "after", *needs_hooked, "--", "true")
+    list_failed = ("run", "list", "--job", "after", "--state", "failed", "-o", "name")
+    given_up_run = until(lambda: demo.cli(*list_failed).strip(), 120, "the end of the wait")
+
+    # A job has a history, a run is unfinished, a hold is active, and another hold is planned.
     demo.cli("job", "edit", "elsewhere", "--description", "changed")
-    waiting = demo.cli("job", "run", "long-" + "x" * 150, "-o", "name").strip()
+    unfinished_run = demo.cli("job", "run", long_name, "-o", "name").strip()
     demo.cli("hold", "project", "demo", "--reason", "maintenance")
-    plan = demo.cli(
-        "hold", "job", "elsewhere", "--from", "3h", "--until", "1h", "-o", "name"
-    ).strip()
-    page, seen, findings = visit(), set(NOT_VISITED), {}
-    jobs = [f"jobs/{it}" for it in ("1", "elsewhere", "elsewhere/history", "hooked", "nightly")]
-    first = ("", *jobs, f"runs/{waiting}", f"runs/{gave_up}", "none", "sign-in")
-    first += ("finished/delete",)  # only linked while there are finished jobs
-    first += tuple(f"selected/{it}?job=1,2" for it in ("delete", "tag", "release"))
-    queue = [demo.url + path for path in first]
-    try:
-        for number, url in enumerate(queue):
-            if number >= len(first) and route_of(url) in seen:
-                continue
-            seen.add(route_of(url))
-            page.goto(url)
-            page.evaluate(AXE.read_text())
-            page.evaluate("document.querySelectorAll('main details').forEach(it => it.open = true)")
-            for colors, width in LOOKS:
-                page.emulate_media(color_scheme=colors)
-                page.set_viewport_size({"width": width, "height": 860})
-                if found := page.evaluate(FINDINGS):
-                    findings[url, colors] = found
-            queue += page.eval_on_selector_all("a:not(svg a)", "all => all.map(it => it.href)")
-    finally:
-        demo.cli("hold", "release", demo.cli("hold", "list", "-o", "name").strip(), "--missed=skip")
-        demo.cli("hold", "release", plan)
-        demo.cli("run", "cancel", waiting)
-    assert not findings, str(findings)
-    private = {it.path for it in ROUTES if "GET" in it.methods and not it.is_public}
-    assert private - seen == set()
+    later = ("--from", "3h", "--until", "1h")
+    planned_hold = demo.cli("hold", "job", "elsewhere", *later, "-o", "name").strip()
+
+    yield [
+        "",
+        "jobs/1",
+        "jobs/elsewhere",
+        "jobs/elsewhere/history",
+        "jobs/hooked",
+        "jobs/nightly",
+        f"runs/{unfinished_run}",
+        f"runs/{given_up_run}",
+        "none",  # no such page
+        "sign-in",
+        "finished/delete",  # only linked while there are finished jobs
+        "selected/delete?job=1,2",
+        "selected/tag?job=1,2",
+        "selected/release?job=1,2",
+    ]
+
+    active_hold = demo.cli("hold", "list", "-o", "name").strip()
+    demo.cli("hold", "release", active_hold, "--missed=skip")
+    demo.cli("hold", "release", planned_hold)
+    demo.cli("run", "cancel", unfinished_run)
 
 
-def test_the_failed_job_its_reason_and_the_button_that_repeats_it(visit):
+def crawl(page, start_urls):
+    """Open each start page, and then one linked page of each other route. Yield each open URL."""
+    seen_routes, links = set(NOT_VISITED), []
+
+    def urls():
+        yield from start_urls
+        yield from (link for link in links if route_of(link) not in seen_routes)
+
+    for url in urls():
+        seen_routes.add(route_of(url))
+        page.goto(url)
+        yield url
+        links.extend(page.eval_on_selector_all("a:not(svg a)", "all => all.map(it => it.href)"))
+
+
+def problems_of(page):
+    """Return accessibility violations and overflow, on a light desktop and on a dark phone."""
+    page.evaluate(AXE.read_text())
+    page.evaluate("document.querySelectorAll('main details').forEach(it => it.open = true)")
+    problems = []
+    for colors, width in (("light", 1360), ("dark", 390)):
+        page.emulate_media(color_scheme=colors)
+        page.set_viewport_size({"width": width, "height": 860})
+        found = page.evaluate(AXE_VIOLATIONS_AND_OVERFLOW)
+        problems += [f"{page.url}, {colors}, {width} px: {problem}" for problem in found]
+    return problems
+
+
+@pytest.mark.requires("axe")
+def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, start_pages):
+    page = visit()
+    problems, visited_routes = [], set()
+
+    for url in crawl(page, [demo.url + path for path in start_pages]):
+        visited_routes.add(route_of(url))
+        problems += problems_of(page)
+
+    assert problems == [], "\n".join(problems)
+    private_routes = {it.path for it in ROUTES if "GET" in it.methods and not it.is_public}
+    unlinked_routes = private_routes - visited_routes - NOT_VISITED
+    assert unlinked_routes == set()
+
+
+# --- actions and live updates ---------------------------------------------------------------------
+
+
+def test_the_overview_leads_to_a_failed_run_and_its_retry(visit):
     page = visit()
     expect(page.get_by_role("heading", level=1)).to_contain_text("attention")
+
     page.get_by_role("link", name=re.compile("Failed .*sales_current")).click()
     click(page, "Retry")
+
     expect(page.get_by_role("log")).to_contain_text("collecting orders")
     expect(page.locator(".verdict")).to_contain_text("Failed")
 
 
+def open_menu(page, job_url):
+    page.goto(job_url)
+    page.get_by_text("More", exact=True).last.click()
+
+
+def follow(page, link):
+    page.get_by_role("link", name=link, exact=True).dispatch_event("click")
+
+
+def open_form(page, job_url, link):
+    open_menu(page, job_url)
+    follow(page, link)
+
+
+def open_form_in_history(page, job_url, link):
+    open_menu(page, job_url)
+    click(page, "History of changes", "link")
+    follow(page, link)
+
+
+def button_named(page, name):
+    return page.locator("dialog[open], main").get_by_role("button", name=name, exact=True)
+
+
+def submit(page, name):
+    """Click a button of the open form, although the page behind it may have one of that name."""
+    buttons_of_forms = page.locator(".hold button, .edit button, .restore button")
+    button_named(page, name).and_(buttons_of_forms).click()
+
+
+def press_in_menu(page, job_url, name):
+    open_menu(page, job_url)
+    button_named(page, name).and_(page.locator("button")).click()
+
+
 @pytest.mark.parametrize("scripts", [True, False], ids=["with scripts", "without scripts"])
-def test_a_job_from_its_creation_to_its_deletion(visit, scripts):
-    page, name = visit("jobs", java_script_enabled=scripts), f"dump-{scripts}"
+def test_each_action_on_a_job_works_from_its_creation_to_its_deletion(visit, scripts):
+    name = f"dump-{scripts}"
+    page = visit("jobs", java_script_enabled=scripts)
+
+    # The form for a new job marks an invalid time.
     click(page, "New job", "link")
-    page.get_by_label("Name", exact=True).fill(name)
+    fill(page, "Name", name)
     page.get_by_role("textbox", name="Command").fill("echo one | tr a-z A-Z")
-    page.get_by_label("Times", exact=True).fill("25:00")
+    fill(page, "Times", "25:00")
     click(page, "Create job")
     expect(page.get_by_label("Times", exact=True)).to_have_attribute("aria-invalid", "true")
+
+    # It previews a valid schedule, and Enter creates the job.
     page.get_by_label("Cron or words").check()
-    page.get_by_label("Schedule", exact=True).fill("30 4 1 1 *")
-    if not scripts:
+    fill(page, "Schedule", "30 4 1 1 *")
+    if not scripts:  # a script would update the preview automatically
         click(page, "Preview")
     expect(page.locator(".preview")).to_contain_text("1 Jan")
     page.get_by_label("Name", exact=True).press("Enter")
-    says(page, f"Created {name}")
-    home = page.url
-    for link, button, typed, said in (
-        ("Hold…", "Hold", {"Reason": "moving"}, "The hold is on"),
-        ("Release…", "Release", {}, "Released the hold"),
-        ("Edit", "Save", {"Description": "edited"}, "Saved"),
-        ("Skip or move the next run…", "Skip the run", {}, "Skipped"),
-        ("Override the schedule…", "Save", {"Schedule": "@yearly"}, "Saved the override"),
-        ("Restore version 1…", "Restore", {}, "Restored version 1"),
-        ("Erase earlier scripts…", "Erase for good", {}, "Erased"),
-        ("Catch up on past runs…", "Start the runs", {"From": "2020-01-01T00:00"}, None),
-        ("Run with parameters…", "Run now", {"Variables": "A=1"}, "started"),
-        (None, "Disable", {}, "disabled"),
-        (None, "Enable", {}, "enabled"),
-        ("Delete…", "Delete", {}, "Deleted"),
-    ):
-        page.goto(home)
-        page.get_by_text("More", exact=True).last.click()
-        if button in {"Restore", "Erase for good"}:
-            click(page, "History of changes", "link")
-        if link:
-            page.get_by_role("link", name=link, exact=True).dispatch_event("click")
-        if link == "Edit":
-            page.get_by_text("More settings").click()
-        for label, text in typed.items():
-            page.get_by_label(label, exact=True).fill(text)
-        page.locator("dialog[open], main").get_by_role("button", name=button, exact=True).and_(
-            page.locator(".hold button, .edit button, .restore button" if link else "button")
-        ).click()
-        if said:
-            says(page, said)
-        else:
-            expect(page.locator(".status:not(:empty), .problem")).to_be_visible()
+    expect_status(page, f"Created {name}")
+    job_url = page.url
+
+    # Hold the job, and release it.
+    open_form(page, job_url, "Hold…")
+    fill(page, "Reason", "moving")
+    submit(page, "Hold")
+    expect_status(page, "The hold is on")
+
+    open_form(page, job_url, "Release…")
+    submit(page, "Release")
+    expect_status(page, "Released the hold")
+
+    # Edit its description.
+    open_form(page, job_url, "Edit")
+    page.get_by_text("More settings").click()
+    fill(page, "Description", "edited")
+    submit(page, "Save")
+    expect_status(page, "Saved")
+
+    # Skip its next run, and override its schedule.
+    open_form(page, job_url, "Skip or move the next run…")
+    submit(page, "Skip the run")
+    expect_status(page, "Skipped")
+
+    open_form(page, job_url, "Override the schedule…")
+    fill(page, "Schedule", "@yearly")
+    submit(page, "Save")
+    expect_status(page, "Saved the override")
+
+    # Restore its first version, and erase the scripts of earlier versions.
+    open_form_in_history(page, job_url, "Restore version 1…")
+    submit(page, "Restore")
+    expect_status(page, "Restored version 1")
+
+    open_form_in_history(page, job_url, "Erase earlier scripts…")
+    submit(page, "Erase for good")
+    expect_status(page, "Erased")
+
+    # A request to catch up gets a response, which may be a refusal.
+    open_form(page, job_url, "Catch up on past runs…")
+    fill(page, "From", "2020-01-01T00:00")
+    submit(page, "Start the runs")
+    expect(page.locator(".status:not(:empty), .problem")).to_be_visible()
+
+    # Run it with a variable.
+    open_form(page, job_url, "Run with parameters…")
+    fill(page, "Variables", "A=1")
+    submit(page, "Run now")
+    expect_status(page, "started")
+
+    # Disable it, enable it, and delete it.
+    press_in_menu(page, job_url, "Disable")
+    expect_status(page, "disabled")
+
+    press_in_menu(page, job_url, "Enable")
+    expect_status(page, "enabled")
+
+    open_form(page, job_url, "Delete…")
+    submit(page, "Delete")
+    expect_status(page, "Deleted")
 
 
 def test_a_run_for_later_is_listed_with_its_job_until_it_is_cancelled(visit, demo):
     demo.cli("job", "create", "remind", "--", "true")
     page = visit("jobs/remind")
+
     click(page, "Run later…", "link")
-    page.get_by_label("Run at", exact=True).fill("tomorrow 09:00")
+    fill(page, "Run at", "tomorrow 09:00")
     click(page, "Run later")
     expect(page.locator("#future")).to_contain_text("09:00")
+
     page.locator("#future").get_by_role("link", name="Cancel").click()
     click(page, "Cancel the run")
-    says(page, "Run cancelled")
+    expect_status(page, "Run cancelled")
     expect(visit("jobs/remind").locator("#future")).to_have_count(0)
 
 
 def test_the_keyboard_reaches_jobs_selections_and_slots(visit):
     page = visit()
+
+    # `/` begins a search.
     page.keyboard.press("/")
     page.keyboard.type("nightly\n")
     page.wait_for_url(re.compile("search=nightly"))
+
+    # `j` moves to the first job, and `x` selects it.
     page.keyboard.type("jx")
     expect(page.locator("output")).to_have_text("1 selected")
+
+    # Enter opens the job. In its timeline, Home moves to the first slot.
     page.keyboard.press("Enter")
     page.locator(".large [tabindex='0']").focus()
     page.keyboard.press("Home")
     expect(page.locator(".verdict")).to_have_text("Succeeded")
     expect(page.locator(".large a").first).to_be_focused()
+
+    # `g n` opens the nodes, where Enter drains and resumes the node.
     page.keyboard.type("gn")
     page.get_by_role("link", name="Drain").press("Enter")
     page.locator("dialog[open]").get_by_role("button", name="Drain").press("Enter")
-    says(page, "drained")
+    expect_status(page, "drained")
     page.get_by_role("button", name="Resume").press("Enter")
-    says(page, "resumed")
+    expect_status(page, "resumed")
 
 
 def test_updates_keep_typed_text_selections_and_the_order_of_rows(visit, demo):
-    for name in ("live-a", "live-b"):
-        demo.cli("job", "create", name, "--", "sh", "-c", "exit $0", str(int(name == "live-b")))
+    demo.cli("job", "create", "live-a", "--", "sh", "-c", "exit $0", "0")
+    demo.cli("job", "create", "live-b", "--", "sh", "-c", "exit $0", "1")
     page = visit("jobs?search=live-")
-    rows = page.locator("#rows th a")
+    names = page.locator("#rows th a")
     page.get_by_label("Select live-a").check()
     page.get_by_label("Name, command or #tag").fill("half a wor")
+
+    # The failure of `live-b` appears in its row, which stays in place.
     demo.cli("job", "run", "live-b", "--wait")
     expect(page.locator("#rows")).to_contain_text("Failed")
-    expect(rows).to_have_text(["live-a", "live-b"])
+    expect(names).to_have_text(["live-a", "live-b"])
+
+    # On request, the failed job moves to the top. The selection and the typed text remain.
     click(page, "Show the updates")
-    expect(rows).to_have_text(["live-b", "live-a"])
+    expect(names).to_have_text(["live-b", "live-a"])
     expect(page.get_by_label("Select live-a")).to_be_checked()
     expect(page.get_by_label("Name, command or #tag")).to_have_value("half a wor")
+
+    # An action still applies to the selected job.
     click(page, "Run now")
-    says(page, "live-a started")
+    expect_status(page, "live-a started")
+
+
+SET_TAB_HIDDEN = """isHidden => {
+  Object.defineProperty(document, 'hidden', { value: isHidden, configurable: true });
+  document.dispatchEvent(new Event('visibilitychange'));
+}"""
 
 
 def test_output_is_followed_as_text_and_resumes_without_a_gap(visit, demo, tmp_path):
+    # The job prints three parts. Between them, it waits for the files `1` and `2`.
     tmp_path.chmod(0o777)
-    wait = f"until test -e {tmp_path}/$0; do sleep 0.1; done"
+    wait_for_file = f"sh -c 'until test -e {tmp_path}/$0; do sleep 0.1; done'"
     script = (
-        f"printf '\\033[31mone\\033[0m <script>x()</script>\\ntw'; sh -c '{wait}' 1;"
-        f" printf 'o\\nthree\\n'; sh -c '{wait}' 2; echo four; sleep 600"
+        r"printf '\033[31mone\033[0m <script>x()</script>\ntw';"
+        rf" {wait_for_file} 1; printf 'o\nthree\n';"
+        f" {wait_for_file} 2; echo four; sleep 600"
     )
     demo.cli("job", "create", "follow", "--", "sh", "-c", script)
     page = visit("jobs/follow")
+    lines, red_text = page.locator(".log li"), page.locator(".log .a1")
+    first_line = "one <script>x()</script>"
+
+    # HTML is shown as text, a color code as a color, and half a line at once.
     click(page, "Run now")
-    lines, first = page.locator(".log li"), "one <script>x()</script>"
-    expect(lines).to_have_text([first, "tw"])
-    expect(page.locator(".log .a1")).to_have_text("one")
+    expect(lines).to_have_text([first_line, "tw"])
+    expect(red_text).to_have_text("one")
+
+    # The second part completes that line.
     (tmp_path / "1").touch()
-    expect(lines).to_have_text([first, "two", "three"])
-    # A hidden tab closes its stream, as a lost connection does.
-    hide = "it => { Object.defineProperty(document, 'hidden', { value: it, configurable: true });"
-    hide += " document.dispatchEvent(new Event('visibilitychange')); }"
-    page.evaluate(hide, True)
+    expect(lines).to_have_text([first_line, "two", "three"])
+
+    # A hidden tab closes its stream, as a lost connection does, and then misses nothing.
+    page.evaluate(SET_TAB_HIDDEN, True)
     (tmp_path / "2").touch()
-    page.evaluate(hide, False)
-    expect(lines).to_have_text([first, "two", "three", "four"])
+    page.evaluate(SET_TAB_HIDDEN, False)
+    expect(lines).to_have_text([first_line, "two", "three", "four"])
+
+    # The page notices the end of the run.
     click(page, "Cancel…", "link")
     click(page, "Cancel the run")
     expect(page.get_by_role("button", name="Retry")).to_be_visible()
@@ -263,10 +422,14 @@ def test_output_is_followed_as_text_and_resumes_without_a_gap(visit, demo, tmp_p
 
 def test_times_are_in_the_browsers_zone_until_another_is_chosen(visit):
     page = visit("jobs/backup-database", timezone_id="Asia/Tokyo")
+
+    # The first reload stores the browser's zone in a cookie, and the second one sends it.
     page.context.clear_cookies(name="everbell_zone")
     page.reload()
     page.reload()
     expect(page.locator(".slots")).to_contain_text("10:00 JST")
+
+    # Choose UTC, and the dark theme in the same form.
     page.get_by_text("Account and display").click(force=True)
     page.get_by_label("Show times in").fill("UTC")
     page.get_by_label("Dark").check()
@@ -276,51 +439,93 @@ def test_times_are_in_the_browsers_zone_until_another_is_chosen(visit):
     expect(page.locator(".slots")).to_contain_text("01:00 UTC")
 
 
-def test_no_text_is_cut_off_with_long_names_and_errors_and_pages_stay_short(visit, demo, tmp_path):
-    run, page, cut = messy.add_jobs(demo.cli), visit(), {}
-    for path, wanted in (
-        ("", (messy.SYNC, messy.DUMP, "No such file or directory", "Resume")),
-        ("jobs?project=default", (messy.SYNC, messy.HELD, "Release")),
-        (f"jobs/{messy.SYNC}", ("echo comparing", "No such file or directory")),
-        (f"runs/{run}", ("Last success",)),
-        ("runs?show=failed", (messy.SYNC,)),
-    ):
-        page.goto(demo.url + path)
-        for text in wanted:
-            expect(page.get_by_role("main")).to_contain_text(text)
-        for width in (390, 1366, 1920):
-            page.set_viewport_size({"width": width, "height": 860})
-            if found := page.evaluate(messy.CUT_OFF):
-                cut[path, width] = found
-    assert not cut, str(cut)
-    page.set_viewport_size({"width": 360, "height": 860})
-    page.goto(f"{demo.url}jobs/nightly-report")
+# --- layout ---------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def messy_run(demo):
+    """Add jobs with long names and long errors, and return the id of a failed run."""
+    return messy.add_jobs(demo.cli)
+
+
+@pytest.fixture(scope="module")
+def many_jobs(demo, messy_run, tmp_path_factory):
+    """Add 15 hourly jobs to the messy ones."""
+    action = {"kind": "command", "argv": ["true"]}
+    jobs = [{"name": f"more-{it}", "schedule": "@hourly", "action": action} for it in range(15)]
+    file = tmp_path_factory.mktemp("jobs") / "jobs.json"
+    file.write_text(json.dumps({"jobs": jobs}))
+    demo.cli("apply", "-f", str(file), "--yes")
+
+
+@pytest.mark.parametrize(
+    ("path", "texts"),
+    [
+        ("", [messy.SYNC, messy.DUMP, "No such file or directory", "Resume"]),
+        ("jobs?project=default", [messy.SYNC, messy.HELD, "Release"]),
+        (f"jobs/{messy.SYNC}", ["echo comparing", "No such file or directory"]),
+        ("runs/{run}", ["Last success"]),
+        ("runs?show=failed", [messy.SYNC]),
+    ],
+    ids=["overview", "jobs", "one job", "one run", "failed runs"],
+)
+def test_long_names_and_errors_are_not_cut_off(visit, messy_run, path, texts):
+    page = visit(path.format(run=messy_run))
+    for text in texts:
+        expect(page.get_by_role("main")).to_contain_text(text)
+
+    for width in (390, 1366, 1920):
+        page.set_viewport_size({"width": width, "height": 860})
+        assert page.evaluate(messy.CUT_OFF) == [], f"cut off at {width} px"
+
+
+def test_the_menu_of_a_job_fits_a_small_phone(visit, messy_run):
+    page = visit("jobs/nightly-report", viewport={"width": 360, "height": 860})
+
     page.locator("#more summary").click()
+
     expect(page.get_by_role("link", name="Skip or move the next run")).to_be_in_viewport(ratio=1)
-    jobs = [{"name": f"more-{it}", "schedule": "@hourly", "action": MORE} for it in range(15)]
-    (tmp_path / "jobs.json").write_text(json.dumps({"jobs": jobs}))
-    demo.cli("apply", "-f", str(tmp_path / "jobs.json"), "--yes")
-    for path, width, height, screens in (
-        ("", 1366, 768, 2),
-        ("", 390, 844, 3),
-        ("jobs/new", 1366, 768, 1),
-    ):
-        page.set_viewport_size({"width": width, "height": height})
-        page.goto(demo.url + path)
-        bottom = page.evaluate(
-            "document.querySelector('main').lastElementChild.getBoundingClientRect().bottom"
-        )
-        assert bottom <= screens * height, (path, width)
-    page.set_viewport_size({"width": 390, "height": 844})
-    page.goto(demo.url)
-    tops = page.evaluate(
+
+
+@pytest.mark.parametrize(
+    ("path", "viewport", "screens"),
+    [
+        pytest.param("", LAPTOP, 2, id="the overview on a laptop"),
+        pytest.param("", PHONE, 3, id="the overview on a phone"),
+        pytest.param("jobs/new", LAPTOP, 1, id="the form for a new job on a laptop"),
+    ],
+)
+def test_a_page_stays_short_with_many_jobs(visit, many_jobs, path, viewport, screens):
+    page = visit(path, viewport=viewport)
+
+    bottom = page.evaluate(
+        "document.querySelector('main').lastElementChild.getBoundingClientRect().bottom"
+    )
+
+    assert bottom <= screens * viewport["height"]
+
+
+def test_on_a_phone_problems_and_next_runs_come_before_the_timeline(visit, many_jobs):
+    page = visit(viewport=PHONE)
+
+    problems_top, next_runs_top, totals_top, timeline_top = page.evaluate(
         "ids => ids.map(id => document.getElementById(id).getBoundingClientRect().top)",
         ["needy", "coming", "checked", "all"],
     )
-    assert tops == sorted(tops), "on a phone, problems and next runs come before the timeline"
-    everything, *names = page.locator("#ledger tr:has(td.time:visible) th").all_inner_texts()
-    sizes = [int(name.split()[0]) if name.endswith(" jobs") else 1 for name in names]
-    assert everything == f"All {sum(sizes)} jobs", "the rows of the timeline account for every job"
+
+    assert problems_top <= next_runs_top
+    assert next_runs_top <= totals_top
+    assert totals_top <= timeline_top
+
+
+def test_on_a_phone_the_rows_of_the_timeline_account_for_every_job(visit, many_jobs):
+    page = visit(viewport=PHONE)
+
+    total, *rows = page.locator("#ledger tr:has(td.time:visible) th").all_inner_texts()
+
+    # A row is either one job, or a group such as "15 jobs".
+    job_count = sum(int(row.split()[0]) if row.endswith(" jobs") else 1 for row in rows)
+    assert total == f"All {job_count} jobs"
 
 
 COVERED_LABELS = """() => {
@@ -359,28 +564,34 @@ def test_only_a_phone_folds_the_empty_filters_of_runs(visit):
     field = page.get_by_label("Printed this text")
     assert field.is_visible()
 
-    page.set_viewport_size({"width": 390, "height": 844})
+    page.set_viewport_size(PHONE)
     expect(field).to_be_hidden()
 
     page.get_by_text("Filter by job").click()
     expect(field).to_be_visible()
 
 
-def test_a_phone_shows_six_jobs_and_the_filters_of_runs_line_up(visit):
-    page = visit("jobs?project=demo", viewport={"width": 390, "height": 844})
+def test_a_phone_shows_six_jobs_above_the_pager(visit):
+    page = visit("jobs?project=demo", viewport=PHONE)
     expect(page.locator("#groups small").first).to_be_visible()
+
     sixth = page.locator("#rows tr").nth(5).bounding_box()
     sixth_bottom = sixth["y"] + sixth["height"]
-    assert sixth_bottom <= 844
+
+    assert sixth_bottom <= PHONE["height"]
     assert page.locator("#pages").bounding_box()["y"] >= sixth_bottom, "the pager covers a job"
 
+
+def test_the_filters_of_runs_line_up_in_columns(visit):
     page = visit("runs?name=report")
+
     for width in (390, 820, 1280):
         page.set_viewport_size({"width": width, "height": 844})
         boxes = [field.bounding_box() for field in page.locator("main .field input").all()]
-        first_line = [box for box in boxes if box["y"] == boxes[0]["y"]]
-        columns = {round(box["x"]) for box in first_line}
-        assert {round(box["x"]) for box in boxes} == columns, width
+        left_edges = {round(box["x"]) for box in boxes}
+        left_edges_in_first_line = {round(box["x"]) for box in boxes if box["y"] == boxes[0]["y"]}
+
+        assert left_edges == left_edges_in_first_line, width
         assert page.evaluate(messy.CUT_OFF) == [], width
 
 
@@ -410,7 +621,7 @@ def test_a_touch_screen_asks_before_it_skips(visit, width):
     button.tap()
     page.get_by_role("button", name="Skip the run").tap()
 
-    says(page, "Skipped")
+    expect_status(page, "Skipped")
 
 
 @pytest.mark.parametrize("path", ["", "jobs?search=nightly"])
@@ -439,8 +650,10 @@ def test_the_next_heading_names_the_zone_of_its_times(visit, path, scripts):
 
 def test_the_legend_names_each_mark_of_the_timeline(visit):
     page = visit()
-    expect(page.locator("#ledger use[href='#f']").first).to_be_attached()
+    failure_marks = page.locator("#ledger use[href='#f']")
+    expect(failure_marks.first).to_be_attached()
 
+    # `#g` is the background grid, which needs no legend.
     unexplained = page.evaluate("""() => {
       const signs = id => everbell.$$(`#${id} use`).map(sign => sign.getAttribute("href"));
       return signs("ledger").filter(sign => sign !== "#g" && !signs("legend").includes(sign));
@@ -451,7 +664,7 @@ def test_the_legend_names_each_mark_of_the_timeline(visit):
 
 
 def test_on_a_phone_a_schedule_is_nearest_to_its_own_job(visit):
-    page = visit("jobs?project=demo", viewport={"width": 390, "height": 844})
+    page = visit("jobs?project=demo", viewport=PHONE)
     rows = page.locator("#rows tr")
 
     status = rows.first.locator(".when").bounding_box()

@@ -1,4 +1,9 @@
-"""A Django project keeps its jobs when it moves to PostgreSQL, or restores a backup."""
+"""A Django project keeps its jobs when it moves to PostgreSQL, or restores a backup.
+
+`migrate` is Django's command, and `everbell migrate` moves Everbell's data between databases.
+The project declares the job `clear-sessions`. The added job `token` succeeds only if its secret can
+be decrypted, for which Django's SECRET_KEY is the only key.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +23,11 @@ from support.servers.postgres_server import PostgresServer
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
 
 MODULE = "support.shop.manage"
-MANAGE = (sys.executable, "-m", MODULE)
-RUN_A_JOB = """
+MANAGE = shlex.join([sys.executable, "-m", MODULE])
+EVERBELL_FILE = "db-everbell.sqlite3"
+LEFT_BEHIND = "weren't moved"
+"""Part of the warning that the jobs are still in the previous database."""
+RUN_THE_JOB_TOKEN = """
 import asyncio
 from everbell.django.registry import project_jobs
 from django.core.management import call_command
@@ -56,13 +64,19 @@ class Project:
         self.manage("migrate")
 
     def configure(self, line: str) -> None:
+        """Use the shop's settings, followed by this code."""
         (self.home / "own_settings.py").write_text(f"from support.shop.settings import *\n{line}")
 
+    def set_databases(self, server: PostgresServer, database: str) -> None:
+        """Change Django's setting DATABASES to PostgreSQL."""
+        self.env["SHOP_POSTGRES"] = f"{server.port}/{database}"
+
     def manage(self, words: str, *, fails: bool = False, stdin: Path | None = None) -> str:
+        """Run `manage.py`, check whether it fails, and return its output."""
         done = program.run_django(MODULE, shlex.split(words), self.home, self.env, stdin)
         output = done.stdout + done.stderr
         assert bool(done.returncode) == fails, output
-        assert "DROP" not in output
+        assert "DROP" not in output, "no advice may destroy data"
         return output
 
     def add_job_with_secret(self) -> None:
@@ -72,73 +86,117 @@ class Project:
             "everbell job create token --env 'T=${secret.TOKEN}' -- sh -c 'test $T = swordfish'"
         )
 
+    def run_job_with_secret(self) -> str:
+        """Check that the job succeeds on a new node, and return the output."""
+        return self.manage(f"shell -c {shlex.quote(RUN_THE_JOB_TOKEN)}")
+
     def jobs(self) -> dict[str, bool]:
+        """Return whether each job is enabled, by its UUID."""
         jobs = json.loads(self.manage("everbell job list --json"))["data"]
         return {job["uuid"]: job["enabled"] for job in jobs}
 
 
-def advised(output: str) -> str:
+@pytest.fixture
+def project(tmp_path: Path) -> Project:
+    return Project(tmp_path)
+
+
+@pytest.fixture
+def jobs(project: Project) -> dict[str, bool]:
+    """The project's jobs before a move, including `token`."""
+    project.add_job_with_secret()
+    return project.jobs()
+
+
+def advised_move(output: str) -> str:
+    """Return the first `everbell migrate ...` that a message advises."""
     # A command repeats how it was typed, but a line in the log can't.
-    manage = f"(?:manage.py|{re.escape(shlex.join(MANAGE))})"
+    manage = f"(?:manage.py|{re.escape(MANAGE)})"
     return re.findall(rf"`{manage} (everbell migrate [^`]+)`", output)[0]
 
 
-@pytest.mark.parametrize("order", ["data first", "setting first", "hurried"])
-def test_all_jobs_arrive_and_the_project_still_owns_them(
-    tmp_path: Path, postgres_server: PostgresServer, order: str
-) -> None:
-    project = Project(tmp_path)
-    project.add_job_with_secret()
-    jobs = project.jobs()
-    database = postgres_server.new_database()
+def assert_the_move_is_complete(project: Project, move_output: str, jobs: dict[str, bool]) -> None:
+    # The move advises Django's next step, and none of those for a standalone node.
+    assert f"{MANAGE} migrate" in move_output
+    for standalone_advice in (".everbell", "database.url", "everbell start", "missing"):
+        assert standalone_advice not in move_output
 
-    if order == "data first":
-        moved = project.manage(f"everbell migrate --to {postgres_server.url(database)}")
-        assert "DATABASES" in moved
-        assert "DATABASES" in project.manage("everbell job list", fails=True)
-    project.env["SHOP_POSTGRES"] = f"{postgres_server.port}/{database}"
-    if order == "setting first":
-        moved = project.manage(advised(project.manage("everbell job list", fails=True)))
-    if order == "hurried":
-        warning = project.manage("migrate")
-        (statement,) = re.findall(r"`(ALTER [^`]+)`", warning)
-        assert statement in project.manage(advised(warning), fails=True)
-        postgres_server.sql(statement, database)
-        moved = project.manage(advised(warning))
-
-    assert f"{shlex.join(MANAGE)} migrate" in moved
-    assert not re.search(r"\.everbell|database\.url|everbell start|missing", moved)
-    assert not re.search("weren't moved|belongs to|jobs created", project.manage("migrate"))
+    # Django's `migrate` recognizes the database as its own, and finds its jobs there.
+    output = project.manage("migrate")
+    assert LEFT_BEHIND not in output
+    assert "belongs to" not in output
+    assert "jobs created" not in output
     assert project.jobs() == jobs
-    assert "weren't moved" not in project.manage(f"shell -c {shlex.quote(RUN_A_JOB)}")
+
+    # The secret has arrived, and a node starts without a warning.
+    assert LEFT_BEHIND not in project.run_job_with_secret()
+
+    # The project still owns its job, so removing it from the settings retires it.
     project.configure("SCHEDULED_JOBS = {}")
     assert "retired: clear-sessions" in project.manage("migrate")
 
 
+def test_jobs_can_move_before_the_setting_changes(project, jobs, postgres_server):
+    database = postgres_server.new_database()
+
+    # The move asks for the change of the setting, and commands fail until that is done.
+    move_output = project.manage(f"everbell migrate --to {postgres_server.url(database)}")
+    assert "DATABASES" in move_output
+    assert "DATABASES" in project.manage("everbell job list", fails=True)
+    project.set_databases(postgres_server, database)
+
+    assert_the_move_is_complete(project, move_output, jobs)
+
+
+def test_if_the_setting_changes_first_a_command_advises_the_move(project, jobs, postgres_server):
+    project.set_databases(postgres_server, postgres_server.new_database())
+
+    error = project.manage("everbell job list", fails=True)
+    move_output = project.manage(advised_move(error))
+
+    assert_the_move_is_complete(project, move_output, jobs)
+
+
+def test_if_djangos_migrate_runs_first_it_advises_how_to_make_room(project, jobs, postgres_server):
+    database = postgres_server.new_database()
+    project.set_databases(postgres_server, database)
+
+    # Django's `migrate` fills the new database, and warns with a statement and a command.
+    warning = project.manage("migrate")
+    [set_schema_aside] = re.findall(r"`(ALTER [^`]+)`", warning)
+    move = advised_move(warning)
+
+    # The command alone fails, and repeats the statement. After the statement, it works.
+    assert set_schema_aside in project.manage(move, fails=True)
+    postgres_server.sql(set_schema_aside, database)
+    move_output = project.manage(move)
+
+    assert_the_move_is_complete(project, move_output, jobs)
+
+
 @pytest.mark.parametrize("url", ["", "sqlite:///tests.db"])
-def test_a_database_for_tests_causes_no_warning_and_no_record(tmp_path: Path, url: str) -> None:
-    project = Project(tmp_path)
+def test_a_database_for_tests_causes_no_warning_and_no_record(project, url):
     project.configure(f"EVERBELL_TEST_DATABASE_URL = {url!r}")
-    (tmp_path / "test_node.py").write_text(NODE_IN_A_TEST)
+    (project.home / "test_node.py").write_text(NODE_IN_A_TEST)
 
     output = project.manage("test test_node")
 
-    assert "weren't moved" not in output
-    assert not (tmp_path / ".everbell-database").exists()
+    assert LEFT_BEHIND not in output
+    assert not (project.home / ".everbell-database").exists()
 
 
-def test_two_projects_in_one_directory_warn_only_when_a_file_is_new(tmp_path: Path) -> None:
-    project = Project(tmp_path)
+def test_two_projects_in_one_directory_warn_only_when_a_file_is_new(project):
+    # Only the first `migrate` of the second project warns.
     project.configure("DATABASES['default']['NAME'] = BASE_DIR / 'blog.sqlite3'")
+    assert LEFT_BEHIND in project.manage("migrate")
+    assert LEFT_BEHIND not in project.manage("migrate")
 
-    assert "weren't moved" in project.manage("migrate")
-    assert "weren't moved" not in project.manage("migrate")
+    # The first project doesn't warn either.
     project.configure("")
-    assert "weren't moved" not in project.manage("migrate")
+    assert LEFT_BEHIND not in project.manage("migrate")
 
 
-def test_the_backup_of_another_project_causes_a_warning(tmp_path: Path) -> None:
-    project = Project(tmp_path)
+def test_the_backup_of_another_project_causes_a_warning(project):
     project.manage("everbell backup copy.db")
     project.configure("DATABASES['default']['NAME'] = BASE_DIR / 'blog.sqlite3'")
     project.manage("migrate")
@@ -146,45 +204,52 @@ def test_the_backup_of_another_project_causes_a_warning(tmp_path: Path) -> None:
     assert "another database" in project.manage("everbell restore copy.db --dry-run")
 
 
-@pytest.mark.parametrize("loss", ["job", "file", "content"])
-def test_a_backup_is_restored_with_only_djangos_key(tmp_path: Path, loss: str) -> None:
-    project = Project(tmp_path)
+def delete_the_job(project: Project) -> None:
+    project.manage("everbell job delete token --yes")
+
+
+def delete_the_file(project: Project) -> None:
+    (project.home / EVERBELL_FILE).unlink()
+
+
+def damage_the_file(project: Project) -> None:
+    (project.home / EVERBELL_FILE).write_text("damaged" * 1000)
+
+
+@pytest.mark.parametrize("lose_data", [delete_the_job, delete_the_file, damage_the_file])
+def test_a_backup_is_restored_with_only_djangos_key(project, lose_data):
     project.add_job_with_secret()
     project.manage("everbell backup copy.db")
-    file = tmp_path / "db-everbell.sqlite3"
-    {
-        "job": lambda: project.manage("everbell job delete token --yes"),
-        "file": file.unlink,
-        "content": lambda: file.write_text("damaged" * 1000),
-    }[loss]()
+    lose_data(project)
 
     output = project.manage("everbell restore copy.db --yes")
 
     assert "decrypt" not in output
     assert "another database" not in output
-    assert not (tmp_path / ".everbell").exists()
-    assert [path.name for path in tmp_path.glob("copy.db*")] == ["copy.db"]
-    project.manage(f"shell -c {shlex.quote(RUN_A_JOB)}")
+
+    # There is no file with keys, neither in the project nor beside the backup.
+    backup_files = [path.name for path in project.home.glob("copy.db*")]
+    assert not (project.home / ".everbell").exists()
+    assert backup_files == ["copy.db"]
+    project.run_job_with_secret()
 
 
-def test_a_restore_names_djangos_key_if_that_has_changed(tmp_path: Path) -> None:
-    project = Project(tmp_path)
+def test_a_restore_names_djangos_key_if_that_has_changed(project):
     project.add_job_with_secret()
     project.manage("everbell backup copy.db")
-    project.configure("SECRET_KEY = 'another'")
 
+    project.configure("SECRET_KEY = 'another'")
     assert "SECRET_KEY_FALLBACKS" in project.manage("everbell restore copy.db --dry-run")
+
     project.configure("SECRET_KEY_FALLBACKS = [SECRET_KEY]\nSECRET_KEY = 'another'")
     assert "decrypt" not in project.manage("everbell restore copy.db --dry-run")
 
 
-def test_a_restored_postgresql_is_prepared_with_only_djangos_key(
-    tmp_path: Path, postgres_server: PostgresServer
-) -> None:
-    project = Project(tmp_path)
-    project.env["SHOP_POSTGRES"] = f"{postgres_server.port}/{postgres_server.new_database()}"
+def test_a_restored_postgresql_is_prepared_with_only_djangos_key(project, postgres_server):
+    project.set_databases(postgres_server, postgres_server.new_database())
     project.manage("migrate")
 
     project.manage("everbell restore --after-pg-restore --hold --yes")
 
-    assert json.loads(project.manage("everbell hold list --json"))["data"]
+    holds = json.loads(project.manage("everbell hold list --json"))["data"]
+    assert holds

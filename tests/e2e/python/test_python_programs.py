@@ -1,7 +1,12 @@
-"""Web programs with Everbell inside, as real servers with many processes over one SQLite file."""
+"""Web programs with Everbell inside, as real servers with many processes over one SQLite file.
+
+Each server has two workers, and each worker is a node. The program's two jobs are due every second,
+and each call appends a line to `ran.log`. Its home page shows the worker's process id.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sqlite3
@@ -9,7 +14,9 @@ import subprocess
 import sys
 import urllib.request
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 import pytest
@@ -69,20 +76,33 @@ def home():
 """
 )
 
-GUNICORN = ("-m", "gunicorn", "--workers", "2", "--graceful-timeout", "10", "program:web")
-CASES = {
-    "gunicorn": (WSGI, (*GUNICORN, "--bind", "127.0.0.1:{port}")),
-    "gunicorn-preload": (WSGI, (*GUNICORN, "--preload", "--bind", "127.0.0.1:{port}")),
-    "uvicorn-fastapi": (
-        FASTAPI,
-        ("-m", "uvicorn", "--workers", "2", "--port", "{port}", "program:web"),
-    ),
-}
+GUNICORN = "gunicorn --workers 2 --graceful-timeout 10 program:web --bind 127.0.0.1:{port}"
+UVICORN = "uvicorn --workers 2 --port {port} program:web"
 NOTICES_A_KILL = {"UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "30"}
 """If a worker dies while uvicorn pings it, uvicorn waits this long before it starts another."""
 
 
+class Call(NamedTuple):
+    """A line of `ran.log`."""
+
+    job: str
+    slot_s: int
+    attempt: int
+    pid: int
+
+
+def calls(home: Path) -> list[Call]:
+    path = home / "ran.log"
+    lines = path.read_text().splitlines() if path.exists() else []
+    return [Call(job, *map(int, numbers)) for job, *numbers in map(str.split, lines)]
+
+
+def count_called_slots(home: Path) -> int:
+    return len({call.slot_s for call in calls(home)})
+
+
 def rows(home: Path, query: str) -> list[tuple]:
+    """Query the program's database. Return no rows while it can't be read yet."""
     if not (home / "shop.db").exists():
         return []
     database = sqlite3.connect(f"file:{home / 'shop.db'}?mode=ro", uri=True, timeout=10)
@@ -94,77 +114,90 @@ def rows(home: Path, query: str) -> list[tuple]:
         database.close()
 
 
-def ran(home: Path) -> list[tuple[str, int, int, int]]:
-    path = home / "ran.log"
-    lines = path.read_text().splitlines() if path.exists() else []
-    return [(kind, *map(int, rest)) for kind, *rest in map(str.split, lines)]
+def server_log(home: Path) -> str:
+    return (home / "server.log").read_text()
 
 
-def slots(home: Path) -> int:
-    return len({slot for _, slot, _, _ in ran(home)})
-
-
-@pytest.mark.parametrize("name", CASES)
-def test_many_processes_run_each_slot_once_also_when_one_is_killed(name: str, tmp_path: Path):
-    program, words = CASES[name]
-    (tmp_path / "program.py").write_text(program)
-    port = free_port()
-    log = (tmp_path / "server.log").open("wb")
-    server = subprocess.Popen(
-        [sys.executable, *(word.format(port=port) for word in words)],
-        cwd=tmp_path, stdout=log, stderr=log, start_new_session=True,
-        env={
-            **os.environ, **PATIENT_SERVERS, **NOTICES_A_KILL,
-            "PYTHONPATH": python_path(tmp_path), "HOME": str(tmp_path),
-        },
-    )  # fmt: skip
-    log.close()
+@contextlib.contextmanager
+def running_server(command: str, home: Path) -> Iterator[subprocess.Popen[bytes]]:
+    env = {
+        **os.environ, **PATIENT_SERVERS, **NOTICES_A_KILL,
+        "PYTHONPATH": python_path(home), "HOME": str(home),
+    }  # fmt: skip
+    with (home / "server.log").open("wb") as log:
+        server = subprocess.Popen(
+            [sys.executable, "-m", *command.split()],
+            cwd=home, env=env, stdout=log, stderr=log, start_new_session=True,
+        )  # fmt: skip
     try:
-        _kill_one_and_check(server, tmp_path, port)
+        yield server
     finally:
         if server.poll() is None:
             os.killpg(server.pid, signal.SIGKILL)
         server.wait(60)
 
 
-def _kill_one_and_check(server: subprocess.Popen[bytes], home: Path, port: int) -> None:
-    def up() -> list[tuple]:
-        said = (home / "server.log").read_text()
-        assert server.poll() is None, said
-        found = rows(home, "SELECT pid FROM nodes WHERE state = 'up'")
-        return found if len(found) >= 2 else []
-
-    nodes = [pid for (pid,) in until(up, 40, "both nodes are up")]
-    assert len(set(nodes)) == 2
-    assert server.pid not in nodes, "the parent of workers runs no node"
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=60) as answer:
-        assert int(answer.read()) in nodes
-    until(lambda: slots(home) >= 3, 20, "slots run")
-    victim = ran(home)[-1][3]
-    os.kill(victim, signal.SIGKILL)
-    before = slots(home)
-    until(lambda: slots(home) >= before + 4, 20, "the other continues")
-    until(lambda: len(set(up()) - {(victim,)}) >= 2, 20, "the server has replaced the killed one")
-    assert psutil.pid_exists(server.pid)
-    server.terminate()
-    assert server.wait(60) in {0, -signal.SIGTERM}, (home / "server.log").read_text()
-    _each_slot_once(home)
+def two_nodes(server: subprocess.Popen[bytes], home: Path, *, without: int = 0) -> set[int]:
+    """Return the pids of the nodes that are up, once there are two. Fail if the server ends."""
+    assert server.poll() is None, server_log(home)
+    pids = {pid for (pid,) in rows(home, "SELECT pid FROM nodes WHERE state = 'up'")} - {without}
+    return pids if len(pids) >= 2 else set()
 
 
-def _each_slot_once(home: Path) -> None:
-    attempts = Counter((kind, slot, attempt) for kind, slot, attempt, _ in ran(home))
-    assert [one for one, count in attempts.items() if count > 1] == []
-    assert rows(home, "SELECT count(*) FROM jobs") == [(2,)]
-    for job in (1, 2):
-        found = rows(home, f"SELECT slot_us, state FROM runs WHERE job_id = {job} ORDER BY 1")
-        instants = [slot // 1_000_000 for slot, _ in found]
-        assert instants == list(range(instants[0], instants[0] + len(instants))), (
-            "no gap, no double"
-        )
-        ended = [state for _, state in found if state not in {"claimed", "queued", "running"}]
-        assert set(ended) == {"succeeded"}, Counter(ended)
-    said = (home / "server.log").read_text()
-    assert "Traceback" not in said, said
+def assert_one_run_per_second_and_no_failure(home: Path, job_id: int) -> None:
+    runs = rows(home, f"SELECT slot_us, state FROM runs WHERE job_id = {job_id} ORDER BY slot_us")
+    seconds = [slot_us // 1_000_000 for slot_us, _ in runs]
+    consecutive_seconds = list(range(seconds[0], seconds[0] + len(seconds)))
+    assert seconds == consecutive_seconds, "a slot is missing, or has two runs"
+
+    end_states = {state for _, state in runs} - {"claimed", "queued", "running"}
+    assert end_states == {"succeeded"}
+
+
+@pytest.mark.parametrize(
+    ("program", "command"),
+    [
+        pytest.param(WSGI, GUNICORN, id="gunicorn"),
+        pytest.param(WSGI, f"{GUNICORN} --preload", id="gunicorn-preload"),
+        pytest.param(FASTAPI, UVICORN, id="uvicorn-fastapi"),
+    ],
+)
+def test_two_workers_run_each_slot_once_even_if_one_is_killed(program, command, tmp_path):
+    (tmp_path / "program.py").write_text(program)
+    port = free_port()
+
+    with running_server(command.format(port=port), tmp_path) as server:
+        # The two workers that answer requests are the nodes, and their parent is not.
+        nodes = until(lambda: two_nodes(server, tmp_path), 40, "both nodes are up")
+        assert len(nodes) == 2
+        assert server.pid not in nodes
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=60) as response:
+            answering_pid = int(response.read())
+        assert answering_pid in nodes
+
+        # The worker that made the latest call is killed, and the jobs continue.
+        until(lambda: count_called_slots(tmp_path) >= 3, 20, "slots run")
+        victim = calls(tmp_path)[-1].pid
+        os.kill(victim, signal.SIGKILL)
+        slots_at_kill = count_called_slots(tmp_path)
+        until(lambda: count_called_slots(tmp_path) >= slots_at_kill + 4, 20, "the jobs continue")
+
+        # The server replaces that worker, and later shuts down normally.
+        until(lambda: two_nodes(server, tmp_path, without=victim), 20, "a new node")
+        assert psutil.pid_exists(server.pid)
+        server.terminate()
+        assert server.wait(60) in {0, -signal.SIGTERM}, server_log(tmp_path)
+
+    # No attempt was called twice.
+    calls_per_attempt = Counter((call.job, call.slot_s, call.attempt) for call in calls(tmp_path))
+    doubled = [attempt for attempt, count in calls_per_attempt.items() if count > 1]
+    assert doubled == []
+
+    # Each of the two jobs was stored once, and has a complete history.
+    assert rows(tmp_path, "SELECT count(*) FROM jobs") == [(2,)]
+    assert_one_run_per_second_and_no_failure(tmp_path, job_id=1)
+    assert_one_run_per_second_and_no_failure(tmp_path, job_id=2)
+    assert "Traceback" not in server_log(tmp_path)
 
 
 EXITS_DURING_A_RUN = """
@@ -178,7 +211,7 @@ later = app.add(print)
 @app.job
 def upload():
     has_begun.set()
-    while app.node is not None:
+    while app.node is not None:  # until the program exits, which shuts the node down
         time.sleep(0.05)
     with ThreadPoolExecutor() as pool:
         pool.submit(later.run_now_sync).result()
@@ -192,5 +225,7 @@ has_begun.wait()
 
 def test_a_job_can_use_threads_and_start_runs_while_its_program_exits(tmp_path: Path):
     subprocess.run([sys.executable, "-c", EXITS_DURING_A_RUN], cwd=tmp_path, check=True)
-    ended = rows(tmp_path, "SELECT state, error FROM runs ORDER BY job_id")
-    assert ended == [("queued", ""), ("succeeded", "")]
+
+    later_run, upload_run = rows(tmp_path, "SELECT state, error FROM runs ORDER BY job_id")
+    assert upload_run == ("succeeded", "")
+    assert later_run == ("queued", ""), "the run that `upload` has requested waits for a node"

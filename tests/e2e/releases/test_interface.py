@@ -1,8 +1,15 @@
-"""The first promise: every command, setting, route and name of a release still exists."""
+"""The first promise: every command, setting, route and name of a release still exists.
 
+Each test compares a release (`old`) with this version (`new`). A *break* is a short description of
+a difference that could make a program for the release fail. Additions and wider limits are not
+breaks. The functions that find breaks have their own tests, which serve as examples.
+"""
+
+import copy
 import json
 import re
 from functools import cache
+from typing import NamedTuple
 
 import pytest
 
@@ -19,224 +26,375 @@ from support.versions.releases import RELEASES, ask, checkout
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("interface of releases")]
 each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
 
-SENT = {"Misfire", "Retry", "Then", "OnFailure", "Dst", "JobIn"}
-BY_POSITION = {"POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD"}
-MAPS = {"properties": 1, "schemas": 1, "responses": 1, "paths": 2, "mapping": 1, "content": 1}
-"""Keys with maps of names below them, and how many levels: another name breaks no program."""
-TEXTS = {"description", "summary", "title", "examples", "deprecated", "tags"}
-WIDER = {"maximum": max, "maxLength": max, "maxItems": max, "minimum": min, "minLength": min}
+THIS_VERSION = None
 
 
 @cache
 def interface(release):
+    """Return the commands, settings, Python names and records, as `release_tool.py` finds them."""
     return ask(release, None)
 
 
 def command_breaks(old, new, at="everbell"):
-    for name, values in old["options"].items():
-        if new["options"].get(name) != values:
-            yield f"{at} {name}"
-    for name, choices in old["choices"].items():
-        yield from (
-            f"{at} {name} {it}" for it in set(choices) - set(new["choices"].get(name, choices))
-        )
+    for option, value_count in old["options"].items():
+        if new["options"].get(option) != value_count:
+            yield f"{at} {option} is gone, or takes another number of values"
+
+    for option, choices in old["choices"].items():
+        still_allowed = new["choices"].get(option, choices)  # without choices, any value is allowed
+        for choice in set(choices) - set(still_allowed):
+            yield f"{at} {option} {choice} is gone"
+
     if new["arguments"] < old["arguments"]:
         yield f"{at} takes fewer arguments"
     for name in set(new["required"]):
         if new["required"].count(name) > old["required"].count(name):
             yield f"{at} needs another {name}"
-    for name, command in old["commands"].items():
+
+    for name, subcommand in old["commands"].items():
         if name in new["commands"]:
-            yield from command_breaks(command, new["commands"][name], f"{at} {name}")
+            yield from command_breaks(subcommand, new["commands"][name], f"{at} {name}")
         else:
-            yield f"{at} {name}"
+            yield f"{at} {name} is gone"
 
 
-def call_breaks(old, new):
-    """Yield why a call that fits the parameters `old` may not fit `new`."""
-    kinds, known = {kind for _, kind, _ in new}, {name: rest for name, *rest in new}
-    positions = [name for name, kind, _ in new if kind in BY_POSITION]
-    for index, (name, kind, has_default) in enumerate(old):
-        if kind.startswith("VAR_"):
-            yield from [f"no *{name}"] * (kind not in kinds)
-        elif kind in BY_POSITION and positions[index : index + 1] != [name]:
-            yield from [f"{name} has moved"] * ("VAR_POSITIONAL" not in kinds)
-        elif name not in known:
-            yield from [f"no {name}"] * ("VAR_KEYWORD" not in kinds)
-        elif has_default and not known[name][1]:
-            yield f"{name} has no default"
-    for name, kind, has_default in new:
-        if not (has_default or kind.startswith("VAR_") or name in {one[0] for one in old}):
-            yield f"needs {name}"
+@each_release
+def test_every_command_line_of_a_release_is_still_accepted(release):
+    old, new = interface(release)["commands"], interface(THIS_VERSION)["commands"]
+    job_create = old["commands"]["job"]["commands"]["create"]
+    assert "--schedule" in job_create["options"], "the description of the release is incomplete"
+
+    assert list(command_breaks(old, new)) == []
 
 
-def schema_breaks(old, new, at="", names=0):
-    """Yield the places where a program written for `old` could fail with `new`.
+# --- JSON schemas, of settings and of the API -----------------------------------------------------
 
-    `names`: so many levels of keys are names.
-    """
+PROSE = {"description", "summary", "title", "examples", "deprecated", "tags"}
+UPPER_BOUNDS = {"maximum", "maxLength", "maxItems"}
+LOWER_BOUNDS = {"minimum", "minLength"}
+RESTRICTIONS = {*UPPER_BOUNDS, *LOWER_BOUNDS, "pattern", "enum"}
+NAME_LEVELS = {
+    "properties": 1, "schemas": 1, "responses": 1, "paths": 2, "mapping": 1, "content": 1,
+}  # fmt: skip
+"""Below these keywords, so many levels of keys are names, such as a path and then its method."""
+
+
+def schema_breaks(old, new, at="", name_levels=0):
+    """Yield the places where a program written for `old` could fail with `new`."""
     if isinstance(old, dict) and isinstance(new, dict):
-        for key in old.keys() - (() if names else TEXTS):
-            if key in new and not names and key in WIDER:
-                yield from [f"{at}/{key} is tighter"] * (WIDER[key](old[key], new[key]) != new[key])
-            elif key in new:
-                below = names - 1 if names else MAPS.get(key, 0)
-                yield from schema_breaks(old[key], new[key], f"{at}/{key}", below)
-            elif names or key not in {*WIDER, "pattern", "enum"}:
-                yield f"{at}/{key} is gone"
-        if not names:
-            added = new.keys() - old.keys() - TEXTS
-            if new.get("requestBody", {}).get("required") is False:
-                added.discard("requestBody")
-            yield from (f"{at}/{key} is new" for key in sorted(added))
+        if name_levels:
+            yield from name_breaks(old, new, at, name_levels)
+        else:
+            yield from keyword_breaks(old, new, at)
     elif isinstance(old, list) and isinstance(new, list):
-        lost = [one for one in old if all(list(schema_breaks(one, other)) for other in new)]
-        yield from (f"{at} lost {json.dumps(one)[:100]}" for one in lost)
-    elif old != new and old not in (new if isinstance(new, list) else ()):
-        yield f"{at} was {old!r}, is {new!r}"
+        for item in old:
+            if not any(is_compatible(item, candidate) for candidate in new):
+                yield f"{at} lost {json.dumps(item)[:100]}"
+    else:
+        # A single value may become one of several, such as "string" in ["string", "null"].
+        allowed = new if isinstance(new, list) else [new]
+        if old not in allowed:
+            yield f"{at} was {old!r}, is {new!r}"
 
 
-def test_the_comparisons_find_what_breaks_a_program():
-    old = {"properties": {"a": {"type": "string"}, "b": {"enum": ["x", "y"], "maxLength": 3}}}
+def is_compatible(old, new):
+    return not list(schema_breaks(old, new))
+
+
+def name_breaks(old, new, at, name_levels):
+    """Names may be added, but not removed."""
+    for name in old:
+        if name in new:
+            yield from schema_breaks(old[name], new[name], f"{at}/{name}", name_levels - 1)
+        else:
+            yield f"{at}/{name} is gone"
+
+
+def keyword_breaks(old, new, at):
+    """Prose may change, restrictions may widen or go, and an optional request body may be added."""
+    for key in old.keys() - PROSE:
+        if key not in new:
+            if key not in RESTRICTIONS:
+                yield f"{at}/{key} is gone"
+        elif key in UPPER_BOUNDS | LOWER_BOUNDS:
+            is_tighter = new[key] < old[key] if key in UPPER_BOUNDS else new[key] > old[key]
+            if is_tighter:
+                yield f"{at}/{key} is tighter"
+        else:
+            yield from schema_breaks(old[key], new[key], f"{at}/{key}", NAME_LEVELS.get(key, 0))
+
+    added = new.keys() - old.keys() - PROSE
+    if new.get("requestBody", {}).get("required") is False:
+        added.discard("requestBody")
+    yield from (f"{at}/{key} is new" for key in sorted(added))
+
+
+def without_harmless(breaks, patterns):
+    return [text for text in breaks if not any(re.search(pattern, text) for pattern in patterns)]
+
+
+SAMPLE_SCHEMA = {"properties": {"a": {"type": "string"}, "b": {"enum": ["x", "y"], "maxLength": 3}}}
+
+
+def test_a_schema_that_allows_more_has_no_breaks():
     wider = {"properties": {"a": {"type": ["string", "null"]}, "b": {"maxLength": 4}, "c": {}}}
-    assert list(schema_breaks(old, wider)) == []
-    assert sorted(schema_breaks(old, {"properties": {"b": {"enum": ["x"], "maxLength": 2}}})) == [
+
+    assert list(schema_breaks(SAMPLE_SCHEMA, wider)) == []
+
+
+def test_a_lost_field_a_lost_choice_and_a_tighter_bound_are_breaks():
+    narrower = {"properties": {"b": {"enum": ["x"], "maxLength": 2}}}
+
+    assert sorted(schema_breaks(SAMPLE_SCHEMA, narrower)) == [
         "/properties/a is gone",
         '/properties/b/enum lost "y"',
         "/properties/b/maxLength is tighter",
     ]
+
+
+def test_a_new_request_body_is_a_break_only_if_it_is_required():
     assert list(schema_breaks({}, {"requestBody": {"required": False}})) == []
     assert list(schema_breaks({}, {"requestBody": {"required": True}})) == ["/requestBody is new"]
-    a, b = (("a", "POSITIONAL_OR_KEYWORD", False), ("b", "POSITIONAL_OR_KEYWORD", True))
-    assert list(call_breaks([a], [a, b])) == []
-    assert list(call_breaks([b], [a, b])) == ["b has moved", "needs a"]
-    assert list(call_breaks([b], [(*b[:2], False)])) == ["b has no default"]
 
 
-@each_release
-def test_commands_and_their_options(release):
-    old, new = interface(release)["commands"], interface(None)["commands"]
-    assert "--schedule" in old["commands"]["job"]["commands"]["create"]["options"]
-    assert list(command_breaks(old, new)) == []
-
-
-@each_release
-def test_settings(release):
-    old, new = interface(release)["settings"], interface(None)["settings"]
-    found = schema_breaks({"properties": old}, {"properties": new})
-    assert [one for one in found if not SETTINGS_STILL_WORK.search(one)] == []
-
-
-SETTINGS_STILL_WORK = re.compile(
-    "/extra"
-    "|look_ahead/schema/maximum"  # a longer one is reduced, not refused
-    "|process_timeout/schema/.*inimum|sender/schema/pattern"  # these allow more
+HARMLESS_IN_SETTINGS = (
+    "/extra",
+    "look_ahead/schema/maximum",  # a longer time is reduced, not refused
+    "process_timeout/schema/.*inimum",  # its `minimum` or `exclusiveMinimum` allows more
+    "sender/schema/pattern",  # the pattern allows more
 )
+
+
+@each_release
+def test_every_setting_keeps_its_variable_and_accepts_the_same_values(release):
+    old, new = interface(release)["settings"], interface(THIS_VERSION)["settings"]
+
+    breaks = schema_breaks({"properties": old}, {"properties": new})
+
+    assert without_harmless(breaks, HARMLESS_IN_SETTINGS) == []
+
+
+# --- Python ---------------------------------------------------------------------------------------
+
+SENT_RECORDS = {"Misfire", "Retry", "Then", "OnFailure", "Dst", "JobIn"}
+BY_POSITION = {"POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD"}
+VARIADIC = {"VAR_POSITIONAL", "VAR_KEYWORD"}
+
+
+class Parameter(NamedTuple):
+    name: str
+    kind: str = "POSITIONAL_OR_KEYWORD"
+    has_default: bool = False
+
+
+def call_breaks(old, new):
+    """Yield why a call that fits the parameters `old` may not fit `new`."""
+    old = [Parameter(*fields) for fields in old]
+    new = [Parameter(*fields) for fields in new]
+    new_kinds = {parameter.kind for parameter in new}
+    new_by_name = {parameter.name: parameter for parameter in new}
+    new_positions = dict(enumerate(it.name for it in new if it.kind in BY_POSITION))
+
+    for position, (name, kind, has_default) in enumerate(old):
+        if kind in VARIADIC:
+            if kind not in new_kinds:
+                yield f"no *{name}"
+        elif kind in BY_POSITION and new_positions.get(position) != name:
+            if "VAR_POSITIONAL" not in new_kinds:
+                yield f"{name} has moved"
+        elif name not in new_by_name:
+            if "VAR_KEYWORD" not in new_kinds:
+                yield f"no {name}"
+        elif has_default and not new_by_name[name].has_default:
+            yield f"{name} has no default"
+
+    old_names = {parameter.name for parameter in old}
+    for name, kind, has_default in new:
+        is_required = not has_default and kind not in VARIADIC
+        if is_required and name not in old_names:
+            yield f"needs {name}"
+
+
+A, B, OPTIONAL_B = Parameter("a"), Parameter("b"), Parameter("b", has_default=True)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "breaks"),
+    [
+        pytest.param([A], [A, OPTIONAL_B], [], id="optional one added"),
+        pytest.param([OPTIONAL_B], [A, OPTIONAL_B], ["b has moved", "needs a"], id="one in front"),
+        pytest.param([OPTIONAL_B], [B], ["b has no default"], id="default removed"),
+    ],
+)
+def test_a_changed_signature_breaks_only_if_an_old_call_can_fail(old, new, breaks):
+    assert list(call_breaks(old, new)) == breaks
+
+
+def was_public(name, release):
+    if name.startswith("imported "):  # its module only imported it from another one
+        return False
+    if name == "everbell.Everbell.forget":  # internal, and in no page of its release
+        return False
+    return release.has_services or "services." not in name
 
 
 def is_response(name):
     """Programs read the records of responses, and don't construct them."""
     kind = getattr(records, name.removeprefix("everbell.client."), None)
     is_record = isinstance(kind, type) and issubclass(kind, Record)
-    return is_record and kind.__name__ not in SENT
+    return is_record and kind.__name__ not in SENT_RECORDS
+
+
+def python_breaks(old, new):
+    """Both arguments have the parameters of each name, or None if it has no signature."""
+    for name, old_parameters in old.items():
+        # A name that has moved may still be imported from its old module.
+        new_name = name if name in new else f"imported {name}"
+        if new_name not in new:
+            yield f"{name} is gone"
+        elif old_parameters is not None and not is_response(name):
+            for reason in call_breaks(old_parameters, new[new_name] or []):
+                yield f"{name}: {reason}"
 
 
 @each_release
 def test_python_names_and_signatures(release):
-    old, new = interface(release)["python"], interface(None)["python"]
-    assert "everbell.client.sync.jobs.Jobs.create" in old
-    found = []
-    for name, parameters in old.items():
-        if name.startswith("imported ") or ("services." in name and not release.has_services):
-            continue
-        now = new.get(name, new.get(f"imported {name}", "gone"))
-        if name == "everbell.Everbell.forget":  # internal, and in no page of its release
-            continue
-        if now == "gone":
-            found.append(f"{name} is gone")
-        elif parameters is not None and not is_response(name):
-            found += [f"{name}: {why}" for why in call_breaks(parameters, now or [])]
-    assert found == []
+    """Every public name still exists, and accepts each call that it accepted in the release."""
+    old, new = interface(release)["python"], interface(THIS_VERSION)["python"]
+    assert "everbell.client.sync.jobs.Jobs.create" in old, "the description is incomplete"
+    public = {name: parameters for name, parameters in old.items() if was_public(name, release)}
+
+    assert list(python_breaks(public, new)) == []
 
 
+# --- the HTTP API ---------------------------------------------------------------------------------
+
+
+def openapi_text(release):
+    if release is THIS_VERSION:
+        return document(ENDPOINTS)
+    text = (checkout(release) / "docs/reference/openapi.json").read_text()
+    # Two shapes have other names in this version. No request or response contains such a name.
+    return text.replace("SeamOut", "EditGapOut").replace("SlotToldOut", "SlotOutcomeOut")
+
+
+@cache
 def api_of(release):
-    text = document(ENDPOINTS)
-    if release is not None:
-        text = (checkout(release) / "docs/reference/openapi.json").read_text()
-        # No request and no response contains the name of a shape.
-        text = text.replace("SeamOut", "EditGapOut").replace("SlotToldOut", "SlotOutcomeOut")
-    api = {key: json.loads(text)[key] for key in ("paths", "components")}
-    for schema in api["components"]["schemas"].values():
+    """Return the paths and components, with each field that is given as a pattern as a property."""
+    openapi = json.loads(openapi_text(release))
+    for schema in openapi["components"]["schemas"].values():
         for pattern, field in schema.pop("patternProperties", {}).items():
             schema["properties"][pattern.strip("^$")] = field
-    return api
+    return {"paths": openapi["paths"], "components": openapi["components"]}
 
 
-def api_names(api):
+def api_names(release):
     """Yield every route with its parameters, statuses and media types, and every field."""
-    for path, methods in api["paths"].items():
-        for method, it in methods.items():
-            parameters = [one["name"] for one in it.get("parameters", ())]
-            media = it.get("requestBody", {}).get("content", ())
-            for name in (it["operationId"], *parameters, *it["responses"], *media):
+    api = api_of(release)
+    for path, operations in api["paths"].items():
+        for method, operation in operations.items():
+            parameters = [parameter["name"] for parameter in operation.get("parameters", ())]
+            media = operation.get("requestBody", {}).get("content", ())
+            for name in (operation["operationId"], *parameters, *operation["responses"], *media):
                 yield f"{method} {path} {name}"
     for name, schema in api["components"]["schemas"].items():
         yield from (f"{name}.{field}" for field in schema.get("properties", ()))
 
 
+def required_fields(release):
+    """Return the required fields of each shape. The name of a response's shape ends with `Out`."""
+    schemas = api_of(release)["components"]["schemas"]
+    return {name: set(schema.get("required", ())) for name, schema in schemas.items()}
+
+
 @each_release
-def test_routes_and_their_fields(release):
-    old, new = api_of(release), api_of(None)
-    assert set(api_names(old)) - set(api_names(new)) <= {f"post /jobs {FORM}"}
-    for name, schema in old["components"]["schemas"].items():
-        before = set(schema.get("required", ()))
-        now = set(new["components"]["schemas"][name].get("required", ()))
-        assert before <= now if name.endswith("Out") else now <= before, name
+def test_every_route_parameter_and_field_still_exists(release):
+    gone = set(api_names(release)) - set(api_names(THIS_VERSION))
+
+    # Forms are no longer described, but test_earlier_forms.py shows that they are accepted.
+    assert gone <= {f"post /jobs {FORM}"}
 
 
-def test_types_bounds_and_defaults_of_the_newest_release():
-    """Where earlier releases differ from it, the newest one wins."""
-    old = api_of(RELEASES[-1])
-    spell_out(old)
-    assert [at for at in schema_breaks(old, api_of(None)) if not API_STILL_WORKS.search(at)] == []
+@each_release
+def test_responses_keep_their_required_fields_and_requests_need_no_further_ones(release):
+    old, new = required_fields(release), required_fields(THIS_VERSION)
+    responses = {shape for shape in old if shape.endswith("Out")}
+    requests = old.keys() - responses
+
+    for shape in responses:
+        assert old[shape] - new[shape] == set(), f"{shape} may lack these fields"
+    for shape in requests:
+        assert new[shape] - old[shape] == set(), f"{shape} needs these new fields"
 
 
-API_STILL_WORKS = re.compile(
-    f"{FORM} is gone"  # no generator can use it; test_earlier_forms.py shows that it is accepted
-    r"|JobPatch/properties/\w+/anyOf"  # the fields of JobIn, which is compared, without defaults
-    "|JobIn/properties/(enabled|timezone)/default is gone"  # the server never had these
-    "|(HoldIn|OlderJobIn)/anyOf is gone|success/type is new"  # these allow the same, or more
-    '|/jobs/get/parameters lost {"name": "cursor"'  # a string, which may still be a number
-    '|/failed-work/get/parameters lost {"name": "cursor"'  # its pattern allows more
-    '|/output/get/parameters lost {"name": "last-event-id"'  # it may also be empty
-    '|ReleaseIn/required lost "missed"'  # a request, which may omit it for a planned hold
+HARMLESS_IN_API = (
+    f"{FORM} is gone",  # no generator can use it; test_earlier_forms.py shows that it is accepted
+    r"JobPatch/properties/\w+/anyOf",  # the fields of JobIn, which is compared, without defaults
+    "JobIn/properties/(enabled|timezone)/default is gone",  # the server never had these
+    "(HoldIn|OlderJobIn)/anyOf is gone",  # this allows the same, or more
+    "success/type is new",  # this allows the same
+    '/jobs/get/parameters lost {"name": "cursor"',  # a string, which may still be a number
+    '/failed-work/get/parameters lost {"name": "cursor"',  # its pattern allows more
+    '/output/get/parameters lost {"name": "last-event-id"',  # it may also be empty
+    'ReleaseIn/required lost "missed"',  # a request, which may omit it for a planned hold
 )
 
 
-@each_release
-def test_javascript_names(release):
-    def names(version):
-        files = (checkout(version) / "clients/javascript").glob("*.d.ts")
-        text = "\n".join(file.read_text() for file in files)
-        exported = re.findall(r"^export (?:declare )?(?:abstract )?\w+ (\w+)", text, re.MULTILINE)
-        return {*exported, *re.findall(r"^  (\w+) ?\(", text, re.MULTILINE)}
+def test_the_api_keeps_the_types_bounds_and_defaults_of_the_newest_release():
+    """Where earlier releases differ from it, the newest one wins."""
+    old = copy.deepcopy(api_of(RELEASES[-1]))
+    spell_out(old)  # write it in the notation of this version's document
 
-    assert {"JobOut", "skipNext"} <= names(release)
-    assert names(release) - names(None) == set()
+    breaks = schema_breaks(old, api_of(THIS_VERSION))
+
+    assert without_harmless(breaks, HARMLESS_IN_API) == []
+
+
+# --- JavaScript -----------------------------------------------------------------------------------
+
+
+def javascript_names(release):
+    files = (checkout(release) / "clients/javascript").glob("*.d.ts")
+    text = "\n".join(file.read_text() for file in files)
+    exports = re.findall(r"^export (?:declare )?(?:abstract )?\w+ (\w+)", text, re.MULTILINE)
+    methods = re.findall(r"^  (\w+) ?\(", text, re.MULTILINE)
+    return {*exports, *methods}
+
+
+@each_release
+def test_every_export_and_method_of_the_javascript_client_still_exists(release):
+    old, new = javascript_names(release), javascript_names(THIS_VERSION)
+    assert {"JobOut", "skipNext"} <= old, "the patterns miss exports or methods"
+
+    assert old - new == set()
+
+
+# --- stored jobs ----------------------------------------------------------------------------------
+# Each release has a format number. The tables in `formats` say since which format a field or a
+# choice exists, and so what an older node can read.
+
+
+def fields_in_format(record_name, number):
+    fields = formats.fields_of(getattr(job, record_name))
+    return [field for field in fields if field.format <= number]
+
+
+def choices_in_format(field, number):
+    return sorted(choice for choice, since in field.choices.items() if since <= number)
 
 
 @pytest.mark.parametrize("release", RELEASES[1:], ids=str)
 def test_the_tables_of_formats_list_what_a_release_can_read(release):
     """Each record of the release has exactly the fields and choices up to the release's format."""
     source = (checkout(release) / "src/everbell/__init__.py").read_text()
-    assert f'__version__ = "{formats.VERSIONS[release.format]}' in source
-    for name, (keys, choices) in interface(release)["records"].items():
-        fields = formats.fields_of(getattr(job, name))
-        known = [it for it in fields if it.format <= release.format]
-        assert {it.key for it in known} == set(keys), name
-        listed = {
-            it.key: sorted(value for value, since in it.choices.items() if since <= release.format)
-            for it in known
-            if it.choices
+    version = formats.VERSIONS[release.format]
+    assert f'__version__ = "{version}' in source
+
+    for record_name, (real_keys, real_choices) in interface(release)["records"].items():
+        fields = fields_in_format(record_name, release.format)
+        listed_keys = {field.key for field in fields}
+        listed_choices = {
+            field.key: choices_in_format(field, release.format) for field in fields if field.choices
         }
-        assert listed == choices, name
+        assert listed_keys == set(real_keys), record_name
+        assert listed_choices == real_choices, record_name

@@ -1,4 +1,9 @@
-"""A command that only looks leaves the database of a release as it is; the others say so."""
+"""A command that only looks leaves the database of a release as it is; the others say so.
+
+An older release sets up a directory, and the commands of this version run in it. A command that
+looks reads an upgraded copy on SQLite and rqlite. On PostgreSQL, it reads the old tables, and
+refuses if it can't. A command that changes something upgrades the tables, with a note.
+"""
 
 import asyncio
 import contextlib
@@ -24,7 +29,8 @@ pytestmark = [pytest.mark.e2e]
 
 OLDER = RELEASES[2]
 """Its tables differ from ours in every kind of database."""
-SAYS, REFUSES = "note: upgrading ", "back it up, then upgrade it"
+UPGRADE_NOTE = "note: upgrading "
+REFUSAL = "back it up, then upgrade it"
 FILES = {
     "jobs.toml": '[[jobs]]\nname = "new"\naction = { kind = "command", argv = ["true"] }\n',
     "jobs.json": '[{"name": "new", "action": {"kind": "command", "argv": ["true"]}}]',
@@ -32,6 +38,7 @@ FILES = {
     "sync.timer": "[Timer]\nOnCalendar=daily\n",
     "sync.service": "[Service]\nExecStart=true\n",
 }
+"""The files that the commands below read."""
 OTHER_SCHEDULERS = """
 CREATE TABLE task_models AS SELECT 1 AS id, '00000000-0000-4000-8000-000000000001' AS task_id,
     'task' AS name, '' AS description, 'interval:2,units:hours' AS schedule,
@@ -43,6 +50,8 @@ SET_UP = (
     "alert create ops --to http://127.0.0.1:9/", "limit set db 2", "secret set A -f crontab",
     "credential create --name reader",
 )  # fmt: skip
+JOB_NAMES = "a\nops\n"
+"""What `job list -o name` prints after SET_UP. The alert `ops` is a job too."""
 LOOKS = (
     "agent list", "alert list", "backup copy.db", "cluster status", "completion bash",
     "config check", "config path", "config schema", "config show", "credential get reader",
@@ -89,6 +98,7 @@ NOT_RUN = (
 
 @pytest.fixture(autouse=True)
 def _empty_machine(cron_root, monkeypatch):
+    """Let the imports read a machine with one crontab line, instead of this one."""
     monkeypatch.setattr("everbell.compat.crontab.files.ETC", cron_root)
     monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", (cron_root,))
     monkeypatch.setattr("everbell.cli.importing.import_systemd.DEFAULT", cron_root)
@@ -108,20 +118,45 @@ def commands(group, path=()):
             yield " ".join((*path, name)), command
 
 
-def test_every_command_is_tried_and_so_is_every_option_that_only_plans():
-    def words_for(command, lines):
-        names = tuple(f"{name} " for name, it in known.items() if it.callback is command.callback)
-        return {word for line in lines if f"{line} ".startswith(names) for word in line.split()}
-
-    known, missing = dict(commands(cli)), []
-    for name, command in known.items():
-        missing += [name] * (not words_for(command, LOOKS + CHANGES + NOT_RUN))
-        plans = {it for one in command.params for it in one.opts} & {"--plan", "--dry-run"}
-        missing += [f"{name} {it}" for it in plans - words_for(command, LOOKS + NOT_RUN)]
-    assert missing == []
+@pytest.fixture(scope="module")
+def all_commands():
+    return dict(commands(cli))
 
 
-def set_up(directory, url=""):
+def lines_that_call(command, lines, all_commands):
+    """Return the lines that begin with any of the command's names."""
+    names = [name for name, other in all_commands.items() if other.callback is command.callback]
+    prefixes = tuple(f"{name} " for name in names)
+    return [line for line in lines if f"{line} ".startswith(prefixes)]
+
+
+def test_every_command_is_in_one_of_the_lists(all_commands):
+    lines = LOOKS + CHANGES + NOT_RUN
+
+    unlisted = [
+        name
+        for name, command in all_commands.items()
+        if not lines_that_call(command, lines, all_commands)
+    ]
+
+    assert unlisted == []
+
+
+@pytest.mark.parametrize("option", ["--plan", "--dry-run"])
+def test_every_option_that_only_plans_is_listed_as_looking(all_commands, option):
+    lines_with_option = [line for line in LOOKS + NOT_RUN if option in line.split()]
+
+    unlisted = []
+    for name, command in all_commands.items():
+        has_option = any(option in parameter.opts for parameter in command.params)
+        if has_option and not lines_that_call(command, lines_with_option, all_commands):
+            unlisted.append(name)
+
+    assert unlisted == []
+
+
+def set_up_older_release(directory, url=""):
+    """Return a node of that release, not started. Its `commands` run the release's code."""
     old = ReleasedNode(OLDER, directory, url)
     for name, text in FILES.items():
         (directory / name).write_text(text)
@@ -131,11 +166,35 @@ def set_up(directory, url=""):
     return old
 
 
-def schema(directory, file="everbell.db"):
+def run_this_version(directory, line):
+    return everbell(directory, os.environ, *shlex.split(line))
+
+
+def schema_version(directory, file="everbell.db"):
     if (directory / file).exists():
         with contextlib.closing(sqlite3.connect(directory / file)) as db:
             return db.execute("PRAGMA user_version").fetchone()[0]
     return asyncio.run(check_server(load_settings(directory / "everbell.toml", {}))).schema
+
+
+def look_with_every_command(directory):
+    """Run all LOOKS, check that none upgrades or crashes, and return those that were refused."""
+    refused = set()
+    for line in LOOKS:
+        stderr = run_this_version(directory, line).stderr
+        assert UPGRADE_NOTE not in stderr, line
+        assert "--help" not in stderr, f"`{line}` has a usage error"
+        assert "bug" not in stderr, f"`{line}` has crashed"
+        if REFUSAL in stderr:
+            refused.add(line)
+    return refused
+
+
+def complete_job_name(directory, prefix):
+    """Return what a shell offers after `everbell job edit PREFIX`."""
+    with contextlib.chdir(directory):
+        offered = ShellComplete(cli, {}, "everbell", "").get_completions(["job", "edit"], prefix)
+    return [item.value for item in offered]
 
 
 async def write_without_upgrade(directory):
@@ -146,32 +205,39 @@ async def write_without_upgrade(directory):
         await store.insert_meta("new", "value")
 
 
-@pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
-def test_looking_changes_nothing(database, url, tmp_path):
-    old = set_up(tmp_path / "node", url)
-    before, refused = schema(old.directory), []
-    for line in LOOKS:
-        done = everbell(old.directory, os.environ, *shlex.split(line))
-        assert SAYS not in done.stderr, line
-        assert "--help" not in done.stderr, (line, done.stderr)
-        assert "bug" not in done.stderr, (line, done.stderr)
-        refused += [line] * (REFUSES in done.stderr)
-    with contextlib.chdir(old.directory):
-        offered = ShellComplete(cli, {}, "everbell", "").get_completions(["job", "edit"], "o")
-    assert [it.value for it in offered] == ["ops"] * (database == "sqlite")
-    assert schema(old.directory) == before
-    if database != "postgres":  # which reads the old tables, and has no copy
-        assert refused == []
-    assert "stop" not in refused, "the older node is stopped before the tables are upgraded"
+@pytest.mark.parametrize(
+    ("database", "may_be_refused", "completions"),
+    [
+        pytest.param("sqlite", set(), ["ops"], id="sqlite"),
+        # `stop` must work, because the older node is stopped before the tables are upgraded.
+        pytest.param("postgres", set(LOOKS) - {"stop"}, [], id="postgres"),
+        pytest.param("rqlite", set(), [], id="rqlite"),
+    ],
+)
+def test_looking_changes_nothing(database, may_be_refused, completions, url, tmp_path):
+    old = set_up_older_release(tmp_path / "node", url)
+    old_version = schema_version(old.directory)
+
+    # Neither the commands nor the completion of a shell upgrade the tables.
+    refused = look_with_every_command(old.directory)
+    assert complete_job_name(old.directory, "o") == completions
+    assert schema_version(old.directory) == old_version
+    assert refused <= may_be_refused
+
+    # A store that is opened without an upgrade can't write.
     with pytest.raises(DatabaseOutdated):
         asyncio.run(write_without_upgrade(old.directory))
-    assert old.commands("job list -o name") == ["a\nops\n"]
-    listed = everbell(old.directory, os.environ, "job", "list", "-o", "name")
-    assert listed.stdout == ("" if "job list" in refused else "a\nops\n")
-    done = everbell(old.directory, os.environ, "init")
-    assert done.returncode == 0
-    assert SAYS in done.stderr
-    assert schema(old.directory) > before
+
+    # The older release still reads its jobs. So does this version, unless it has to refuse.
+    assert old.commands("job list -o name") == [JOB_NAMES]
+    expected_names = "" if "job list" in refused else JOB_NAMES
+    assert run_this_version(old.directory, "job list -o name").stdout == expected_names
+
+    # An upgrade was due all along: `init` does it, and says so.
+    init = run_this_version(old.directory, "init")
+    assert init.returncode == 0
+    assert UPGRADE_NOTE in init.stderr
+    assert schema_version(old.directory) > old_version
 
 
 @pytest.mark.parametrize("database", ["postgres"])
@@ -179,33 +245,38 @@ def test_finished_jobs_are_listed_from_the_tables_of_the_last_release(database, 
     old = ReleasedNode(PREVIOUS, tmp_path / "node", url)
     old.commands("job create a --every 1h -- true")
 
-    done = everbell(old.directory, os.environ, "job", "list", "--finished", "-o", "name")
+    done = run_this_version(old.directory, "job list --finished -o name")
 
     assert done.returncode == 0, done.stderr
     assert done.stdout == "", done.stderr
 
 
 def test_a_command_that_changes_something_upgrades_and_says_so(tmp_path):
-    old = set_up(tmp_path / "node")
-    before, silent = schema(old.directory), {}
+    old = set_up_older_release(tmp_path / "node")
+    old_version = schema_version(old.directory)
+
     for number, line in enumerate(CHANGES):
-        directory = shutil.copytree(old.directory, tmp_path / str(number))
-        done = everbell(directory, os.environ, *shlex.split(line))
-        if SAYS not in done.stderr or REFUSES in done.stderr or schema(directory) == before:
-            silent[line] = done.stderr
-    assert silent == {}
+        fresh_copy = shutil.copytree(old.directory, tmp_path / str(number))
+
+        stderr = run_this_version(fresh_copy, line).stderr
+
+        assert UPGRADE_NOTE in stderr, line
+        assert REFUSAL not in stderr, line
+        assert schema_version(fresh_copy) != old_version, line
 
 
 def test_a_command_that_waits_for_a_run_sees_what_the_older_node_does(tmp_path):
-    with contextlib.closing(set_up(tmp_path / "node")) as old:
-        before = schema(old.directory)
+    with contextlib.closing(set_up_older_release(tmp_path / "node")) as old:
+        old_version = schema_version(old.directory)
         old.commands("job create slow -- sh -c 'sleep 1; echo late'")
         old.start()
         old.make("/jobs/slow/runs", {})
-        done = everbell(old.directory, os.environ, "run", "watch", "--job", "slow")
+
+        done = run_this_version(old.directory, "run watch --job slow")
+
         assert done.returncode == 0
         assert done.stdout == "late\n"
-        assert schema(old.directory) == before
+        assert schema_version(old.directory) == old_version
 
 
 DJANGO_SETTINGS = """
@@ -264,18 +335,24 @@ def test_django_upgrades_with_migrate_and_not_when_it_looks(tmp_path):
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
     (tmp_path / "urls.py").write_text(DJANGO_URLS)
 
-    def python(release, *words):
+    def python(*words, release=None):
+        """Run Python with a release of Everbell, or with this version."""
         env = environment(release) | {"DJANGO_SETTINGS_MODULE": "settings"}
         done = subprocess.run(
             [sys.executable, *words], cwd=tmp_path, env=env, capture_output=True, text=True
         )
-        assert not done.returncode, done.stderr
+        assert done.returncode == 0, done.stderr
         return done
 
-    python(OLDER, "-m", "django", "migrate")
+    # The older release creates Everbell's file.
+    python("-m", "django", "migrate", release=OLDER)
     [file] = (it.name for it in tmp_path.glob("*everbell*") if it.suffix in {".db", ".sqlite3"})
-    before = schema(tmp_path, file)
-    assert "tidy" in python(None, "-c", DJANGO_LOOKS).stdout
-    assert schema(tmp_path, file) == before
-    assert "upgrading " in python(None, "-m", "django", "migrate").stderr
-    assert schema(tmp_path, file) > before
+    old_version = schema_version(tmp_path, file)
+
+    # This version's commands and admin pages show the job, without an upgrade.
+    assert "tidy" in python("-c", DJANGO_LOOKS).stdout
+    assert schema_version(tmp_path, file) == old_version
+
+    # This version's `migrate` upgrades the file, and says so.
+    assert "upgrading " in python("-m", "django", "migrate").stderr
+    assert schema_version(tmp_path, file) > old_version

@@ -1,4 +1,9 @@
-"""An administrator upgrades a release on PostgreSQL, and goes back as the guide says."""
+"""An administrator upgrades a release on PostgreSQL, and goes back to a dump as the guide says.
+
+The commands for going back are read from the guide, so a mistake there fails the test.
+Two jobs call a receiver: `tick` every second, and `pay` on request. Each call carries a fencing
+token, a number that must only grow, because receivers may refuse a lower one.
+"""
 
 import json
 import re
@@ -16,7 +21,7 @@ from support.servers.postgres_server import programs
 from support.versions.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
 pytestmark = [pytest.mark.timeout(300)]
-VERSIONS = {"previous": PREVIOUS, "1.8": RELEASES[10], "1.4": RELEASES[6], "1.2": RELEASES[4]}
+RELEASE_1_2, RELEASE_1_4, RELEASE_1_8 = RELEASES[4], RELEASES[6], RELEASES[10]
 
 
 class Call(NamedTuple):
@@ -45,7 +50,7 @@ def receiver():
         server.shutdown()
 
 
-def guide(start, **values):
+def from_guide(start, **values):
     """Return the command of "Go back" that has this start, with values for its placeholders."""
     pages = ("docs/how-to/upgrade.md", "docs/reference/upgrade-archive.md")
     sections = [part for page in pages for part in (ROOT / page).read_text().split("\n## ")]
@@ -54,86 +59,135 @@ def guide(start, **values):
     return [values.get(word, word) for word in shlex.split(command)]
 
 
-def run_tool(words):
+def run_postgres_tool(words):
     subprocess.run([programs() / words[0], *words[1:]], check=True, capture_output=True)
 
 
-def run_released(node, *commands):
-    """Run commands of the release, and return the output of the first."""
-    return node.commands(*(shlex.join(words[1:]) for words in commands))[0]
+def run_in_release(node, *commands):
+    """Run `everbell` commands with the node's release, and return the output of each."""
+    return node.commands(*(shlex.join(words[1:]) for words in commands))
 
 
-def await_ticks(calls):
+def run_ids(calls):
+    return {call.run_id for call in calls}
+
+
+def wait_for_two_ticks(calls):
     before = len(calls)
-    until(lambda: [call.job for call in calls[before:]].count("tick") >= 2, 20, "two more runs")
+    until(lambda: [call.job for call in calls[before:]].count("tick") >= 2, 20, "two more ticks")
 
 
-def go_back(old, version, url, dump):
-    run_tool(guide("pg_restore", URL=url, FILE=dump))
-    if version != "1.2":
-        run_released(old, [*guide("everbell restore --after-pg-restore"), "--yes"])
-    else:
-        run_tool(guide("psql", URL=url))
-        run_released(old, guide("everbell hold all"))
-    old.start()
+def create_job(node, receiver, name, **fields):
+    action = {"kind": "http", "url": f"http://127.0.0.1:{receiver.server_port}/{name}"}
+    node.make("/jobs", {"name": name, "action": action, "delivery": "at_most_once", **fields})
+
+
+def upgrade_tables(new, admin_url):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("EVERBELL_DATABASE_URL", admin_url)
+        new.cli("init")
+
+
+def keep_the_node(old, new, admin_url):
+    """Upgrade the tables under a node of the previous release. Return the running node."""
+    upgrade_tables(new, admin_url)
+    return old
+
+
+def replace_the_node(old, new, admin_url):
+    """Stop an older node, upgrade the tables, and start a new node. Return the running node."""
+    assert old.stop() == 0
+    upgrade_tables(new, admin_url)
+    new.start()
+    return new
+
+
+def prepare_by_restore(old, url):
+    """Raise the token and hold all jobs with one command."""
+    run_in_release(old, [*from_guide("everbell restore --after-pg-restore"), "--yes"])
+
+
+def prepare_by_psql(old, url):
+    """Raise the token with SQL, and hold all jobs. Version 1.2 has no `--after-pg-restore`."""
+    run_postgres_tool(from_guide("psql", URL=url))
+    run_in_release(old, from_guide("everbell hold all"))
 
 
 @pytest.mark.parametrize(
-    "version", ["previous", "1.8", "1.4", pytest.param("1.2", marks=pytest.mark.deep)]
+    ("release", "upgrade", "raise_token_and_hold"),
+    [
+        pytest.param(PREVIOUS, keep_the_node, prepare_by_restore, id="previous"),
+        pytest.param(RELEASE_1_8, replace_the_node, prepare_by_restore, id="1.8"),
+        pytest.param(RELEASE_1_4, replace_the_node, prepare_by_restore, id="1.4"),
+        pytest.param(
+            RELEASE_1_2, replace_the_node, prepare_by_psql, id="1.2", marks=pytest.mark.deep
+        ),
+    ],
 )
-def test_an_administrators_upgrade_and_the_way_back(
-    version, postgres_server, receiver, tmp_path, monkeypatch
+def test_going_back_to_a_dump_repeats_only_the_waiting_run_that_is_not_cancelled(
+    release, upgrade, raise_token_and_hold, postgres_server, receiver, tmp_path, monkeypatch
 ):
-    owner = f"owner_{version[-1]}"
+    # Nodes connect as an ordinary role. It owns their database, and a spare one for the way back.
+    owner = f"owner_{release}"
     postgres_server.sql(f"CREATE ROLE {owner} LOGIN")
-    first, second = postgres_server.new_database(), postgres_server.new_database()
-    for name in (first, second):
+    database, spare = postgres_server.new_database(), postgres_server.new_database()
+    for name in (database, spare):
         postgres_server.sql(f"ALTER DATABASE {name} OWNER TO {owner}")
+    url, spare_url = postgres_server.url(database, owner), postgres_server.url(spare, owner)
     monkeypatch.setenv("EVERBELL_CALLBACKS_ALLOW", "127.0.0.1")
     calls, dump = receiver.calls, str(tmp_path / "dump")
-    url = postgres_server.url(first, owner)
-    old = ReleasedNode(VERSIONS[version], tmp_path / "node", url)
+    old = ReleasedNode(release, tmp_path / "node", url)
+
     with closing(old), closing(old.sibling()) as new:
+        # The dump is made while a hold keeps two payments waiting.
         old.start()
-        for name, fields in {"tick": {"schedule": "@every 1s"}, "pay": {}}.items():
-            action = {"kind": "http", "url": f"http://127.0.0.1:{receiver.server_port}/{name}"}
-            old.make("/jobs", {"name": name, "action": action, "delivery": "at_most_once"} | fields)
-        # The payments wait in the dump, and are sent after the upgrade.
-        hold = old.make("/holds", {"scope": "job", "target": "pay"})
-        payments = [old.make("/jobs/pay/runs", {"at": "1s"})["id"] for _ in range(2)]
-        await_ticks(calls)
-        run_tool(["pg_dump", "--format=custom", "--file", dump, url])
+        create_job(old, receiver, "tick", schedule="@every 1s")
+        create_job(old, receiver, "pay")
+        pay_hold = old.make("/holds", {"scope": "job", "target": "pay"})
+        first_payment = old.make("/jobs/pay/runs", {"at": "1s"})["id"]
+        second_payment = old.make("/jobs/pay/runs", {"at": "1s"})["id"]
+        payments = {first_payment, second_payment}
+        wait_for_two_ticks(calls)
+        run_postgres_tool(["pg_dump", "--format=custom", "--file", dump, url])
 
-        # The previous release keeps running. An older node must stop, and a new one replaces it.
-        must_stop = old.release != PREVIOUS
-        if must_stop:
-            assert old.stop() == 0
-        with monkeypatch.context() as administrator:
-            administrator.setenv("EVERBELL_DATABASE_URL", postgres_server.url(first))
-            new.cli("init")
-        if must_stop:
-            new.start()
-        new.cli("hold", "release", str(hold["id"]), "--missed", "skip")
-        until(lambda: set(payments) <= {call.run_id for call in calls}, 20, "both are sent")
-        await_ticks(calls)
-        assert (new if must_stop else old).stop() == 0
+        # The administrator upgrades the tables with another role. Then both payments are sent.
+        running_node = upgrade(old, new, admin_url=postgres_server.url(database))
+        new.cli("hold", "release", str(pay_hold["id"]), "--missed", "skip")
+        until(lambda: payments <= run_ids(calls), 20, "both payments are sent")
+        wait_for_two_ticks(calls)
+
+        # The nodes' role had every right that it needed. Old and new nodes share this log.
+        assert running_node.stop() == 0
         assert "permission denied" not in old.log()
-
-        earlier = calls.copy()
+        calls_before_restore = calls.copy()
         calls.clear()
-        url = postgres_server.url(second, owner)
-        monkeypatch.setenv("EVERBELL_DATABASE_URL", url)
-        go_back(old, version, url, dump)
-        cancel = guide("everbell run cancel", ID=payments[0])
-        waiting = run_released(old, [*guide("everbell run list"), "--json"], cancel)
-        assert set(payments) <= {run["id"] for run in json.loads(waiting)["data"]}
-        assert not calls
-        holds = old.call("GET", "/holds")[1]["data"]
-        run_released(old, *(guide("everbell hold release", ID=str(hold["id"])) for hold in holds))
-        until(lambda: payments[1] in {call.run_id for call in calls}, 20, "the payment repeats")
-        await_ticks(calls)
 
-    assert min(call.token for call in calls) > max(call.token for call in earlier)
+        # The old release starts on the dump, which is loaded into the spare database.
+        monkeypatch.setenv("EVERBELL_DATABASE_URL", spare_url)
+        run_postgres_tool(from_guide("pg_restore", URL=spare_url, FILE=dump))
+        raise_token_and_hold(old, spare_url)
+        old.start()
+
+        # Both payments wait again, and nothing is sent. The administrator cancels only the first.
+        list_waiting = [*from_guide("everbell run list"), "--json"]
+        cancel_first = from_guide("everbell run cancel", ID=first_payment)
+        listed, _ = run_in_release(old, list_waiting, cancel_first)
+        waiting = {run["id"] for run in json.loads(listed)["data"]}
+        assert payments <= waiting
+        assert calls == []
+
+        # Once all holds are released, the jobs continue.
+        holds = old.call("GET", "/holds")[1]["data"]
+        commands = [from_guide("everbell hold release", ID=str(hold["id"])) for hold in holds]
+        run_in_release(old, *commands)
+        until(lambda: second_payment in run_ids(calls), 20, "the second payment is sent again")
+        wait_for_two_ticks(calls)
+
+    # The tokens have kept growing, although the dump has an old one.
+    highest_token_before = max(call.token for call in calls_before_restore)
+    lowest_token_after = min(call.token for call in calls)
+    assert lowest_token_after > highest_token_before
+
     # As the guide warns, a waiting run that isn't cancelled is sent again.
-    repeats = {call.run_id for call in calls} & {call.run_id for call in earlier}
-    assert repeats == {payments[1]}
+    sent_twice = run_ids(calls) & run_ids(calls_before_restore)
+    assert sent_twice == {second_payment}

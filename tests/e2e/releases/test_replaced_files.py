@@ -1,4 +1,10 @@
-"""An upgrade replaces the files of a running node, which must keep working until it has ended."""
+"""An upgrade replaces the files of a running node, which must keep working until it has ended.
+
+The danger is a late import, which would load a module of another version, or find none. So the
+tests change the files first, and then use features for the first time.
+A `Gate` starts jobs that run until a file with their name exists. A node *steps aside* when it
+frees its port for a successor, and lives on until its runs have ended.
+"""
 
 import ast
 import http.server
@@ -24,6 +30,7 @@ from support.versions.releases import RELEASES, ReleasedNode, checkout
 
 pytestmark = [pytest.mark.e2e]
 
+THIS_VERSION = None
 FUNCTIONS = """
 import os, sys, time
 
@@ -36,6 +43,7 @@ def wait(path):
         time.sleep(0.1)
     return context().attempt
 """
+"""The module `functions`, for Python jobs: list the node's loaded modules, or wait for a file."""
 ORDER_WITHOUT_LAST_FIELD = """
 import collections
 
@@ -44,10 +52,11 @@ default = Order._field_defaults[last]
 Order = collections.namedtuple("Order", known)
 setattr(Order, last, default)
 """
+"""Code that removes a field from `Order`, the message with which a node starts a command."""
 ONLY_AT_START = tuple(
     f"everbell.{it}" for it in ("bootstrap", "bus", "cli", "queues", "stores.sqlite.store")
 )
-"""Their functions import what the settings choose, before the node is ready."""
+"""These modules may import inside functions: they do so before the node is ready."""
 PAGES = (
     "", "jobs", "jobs/1", "jobs/1/edit", "jobs/1/history", "jobs/new", "runs", "alerts", "nodes",
     "settings", "static/everbell.css",
@@ -74,8 +83,8 @@ def receiver():
         server.shutdown()
 
 
-class Installed:
-    """A node that runs a copy of the files of a version."""
+class Installation:
+    """Copies the files of a version, and starts a node from that copy."""
 
     def __init__(self, node, release, place):
         self.node, self.place, self.files = node, place, place / "installed/everbell"
@@ -94,68 +103,98 @@ class Installed:
         shutil.rmtree(self.files, ignore_errors=True)
         shutil.copytree(checkout(release) / "src/everbell", self.files)
 
-    def start(self, name, action, **fields):
+    def start_job(self, name, action, **fields):
+        """Create a job, request a run, and return the run's id."""
         self.node.make("/jobs", {"name": name, "action": action, **fields})
         return self.node.make(f"/jobs/{name}/runs", {})["id"]
 
     def start_function(self, name, mode, waits_for="."):
+        """Start a Python job that waits for a file. By default, it ends at once."""
         action = {"kind": "python", "function": "functions:wait", "mode": mode}
-        return self.start(name, action | {"args": [str(self.place / waits_for)]})
-
-    def step_aside_and_finish(self, gate, successor):
-        """Let the job `backup` end in a node that has stepped aside, beside its successor."""
-        self.node.cli("stop", "--let-finish")
-        successor.start()
-        (gate.place / "backup").touch()
-        assert self.node.process.wait(60) == 0
-        assert "Traceback" not in self.node.log()
-        until(lambda: successor.runs("&job=next&state=succeeded"), 20, "the follower has run")
-        [run] = successor.runs("&job=backup")
-        assert run["code"] == 3
-        assert run["attempt"] == 1
-        assert successor.call("GET", f"/runs/{run['id']}/output")[1] == "begun\n"
+        return self.start_job(name, action | {"args": [str(self.place / waits_for)]})
 
 
 def start_backup(node, place):
+    """Start `backup`, which waits at the returned gate. Then it exits with 3, and `next` runs."""
     node.make("/jobs", {"name": "next", "action": {"kind": "command", "argv": ["true"]}})
     gate = Gate(node, place)
     gate.start("backup", after="exit 3", then=[{"job": "next", "on": "failure"}])
     return gate
 
 
-def use_everything(it, gate, receiver):
-    """Do for the first time what needs no new process of Everbell."""
-    call = {"kind": "http", "url": f"{receiver.url}/call"}
-    runs = [
-        it.start("call", call, schedule="every weekday at 9am", timezone="Asia/Tokyo"),
-        it.start_function("thread", "thread"),
-    ]
-    assert [gate.ended(run)["state"] for run in runs] == ["succeeded"] * 2
+def assert_an_http_job_and_a_thread_succeed(installation, gate, receiver):
+    action = {"kind": "http", "url": f"{receiver.url}/call"}
+    schedule = {"schedule": "every weekday at 9am", "timezone": "Asia/Tokyo"}
+
+    http_run = installation.start_job("call", action, **schedule)
+    thread_run = installation.start_function("thread", mode="thread")
+
+    assert gate.ended(http_run)["state"] == "succeeded"
+    assert gate.ended(thread_run)["state"] == "succeeded"
+
+
+def assert_a_failure_sends_an_alert(installation, receiver):
     alert = {"kind": "notify", "to": [f"{receiver.url}/alert"], "per_hour": 3600}
-    it.node.make("/jobs", {"name": "ops", "action": alert})
-    it.start("broken", {"kind": "script", "text": "exit 1"})
+    installation.node.make("/jobs", {"name": "ops", "action": alert})
+
+    installation.start_job("broken", {"kind": "script", "text": "exit 1"})
+
     until(lambda: "/alert" in receiver.paths, 20, "the alert arrives")
+
+
+def assert_the_api_reports_respond(node):
     for path in ("/doctor", "/status", "/verify", "/jobs/call/why", "/settings", "/openapi.json"):
-        assert it.node.call("GET", path)[0] == 200, path
+        status, _ = node.call("GET", path)
+        assert status == 200, path
 
 
-def late_imports(loaded):
-    """Yield the modules that a function of a loaded module may import for the first time."""
-    assert "everbell.engine.node" in loaded
-    for name in (it for it in loaded if not it.startswith(ONLY_AT_START)):
-        tree = ast.parse(Path(find_spec(name).origin).read_text())
-        for it in (
-            it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef | ast.AsyncFunctionDef)
-        ):
-            for one in ast.walk(it):
-                if isinstance(one, ast.ImportFrom) and one.module.startswith("everbell."):
-                    is_package = find_spec(one.module).submodule_search_locations
-                    inner = (f"{one.module}.{alias.name}" for alias in one.names if is_package)
-                    needed = {one.module, *filter(find_spec, inner)} - set(loaded)
-                    yield from (f"{name} imports {module}" for module in needed)
+def assert_the_node_steps_aside_and_finishes_the_backup(node, successor, gate):
+    node.cli("stop", "--let-finish")
+    successor.start()
+
+    (gate.place / "backup").touch()
+
+    assert node.process.wait(60) == 0
+    assert "Traceback" not in node.log()
+    until(lambda: successor.runs("&job=next&state=succeeded"), 20, "the follower has run")
+    [backup] = successor.runs("&job=backup")
+    assert backup["code"] == 3
+    assert backup["attempt"] == 1
+    _, output = successor.call("GET", f"/runs/{backup['id']}/output")
+    assert output == "begun\n"
+
+
+def imports_inside_functions(module):
+    """Yield each `from everbell.x import y` that is inside a function of a module."""
+    tree = ast.parse(Path(find_spec(module).origin).read_text())
+    function_types = (ast.FunctionDef, ast.AsyncFunctionDef)
+    functions = [part for part in ast.walk(tree) if isinstance(part, function_types)]
+    for function in functions:
+        for part in ast.walk(function):
+            if isinstance(part, ast.ImportFrom) and part.module.startswith("everbell."):
+                yield part
+
+
+def modules_loaded_by(statement):
+    """Return the modules that `from x import y` loads: x, and x.y if that is a module too."""
+    is_package = find_spec(statement.module).submodule_search_locations
+    members = [f"{statement.module}.{alias.name}" for alias in statement.names if is_package]
+    return {statement.module, *filter(find_spec, members)}
+
+
+def late_imports(loaded_modules):
+    """Describe each import in a function of a loaded module that would have to read a new file."""
+    return {
+        f"{module} imports {needed}"
+        for module in loaded_modules
+        if not module.startswith(ONLY_AT_START)
+        for statement in imports_inside_functions(module)
+        for needed in modules_loaded_by(statement) - set(loaded_modules)
+    }
 
 
 def signed_in(node):
+    """Return an HTTP client with a session of the dashboard."""
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor)
     url = f"http://127.0.0.1:{node.port}/ui/sign-in"
     with browser.open(url) as page:
@@ -167,48 +206,71 @@ def signed_in(node):
 
 def test_a_node_of_the_newest_release_works_with_the_files_of_this_version(tmp_path, receiver):
     node = ReleasedNode(RELEASES[-1], tmp_path / "node")
-    with closing(node), closing(node.sibling()) as new:
-        it = Installed(node, RELEASES[-1], tmp_path)
-        slow = it.start_function("slow", "thread", waits_for="backup")
+    with closing(node), closing(node.sibling()) as successor:
+        # The files are replaced while a function runs. It waits for the same file as `backup`.
+        installation = Installation(node, RELEASES[-1], tmp_path)
+        slow_id = installation.start_function("slow", mode="thread", waits_for="backup")
         until(lambda: node.runs("&job=slow&state=running"), 20, "the function runs")
-        it.install(None)
-        # The launcher of programs and the function's process start from the new files.
+        installation.install(THIS_VERSION)
+
+        # The launcher of commands and a function's own process start from the new files.
         gate = start_backup(node, tmp_path)
-        assert gate.ended(it.start_function("child", "subprocess"))["state"] == "succeeded"
-        use_everything(it, gate, receiver)
-        it.step_aside_and_finish(gate, new)
-        run = json.loads(new.cli("run", "get", slow, "--json"))["data"]
-        assert run["state"] == "succeeded"
-        assert run["attempt"] == 1
+        child_id = installation.start_function("child", mode="subprocess")
+        assert gate.ended(child_id)["state"] == "succeeded"
+
+        # Features inside the node's own process work on their first use.
+        assert_an_http_job_and_a_thread_succeed(installation, gate, receiver)
+        assert_a_failure_sends_an_alert(installation, receiver)
+        assert_the_api_reports_respond(node)
+
+        # The old node finishes its runs, including the function from before the upgrade.
+        assert_the_node_steps_aside_and_finishes_the_backup(node, successor, gate)
+        slow = json.loads(successor.cli("run", "get", slow_id, "--json"))["data"]
+        assert slow["state"] == "succeeded"
+        assert slow["attempt"] == 1
         until(lambda: receiver.paths.count("/alert") == 2, 20, "the backup's failure is reported")
 
 
 def test_a_node_starts_commands_with_a_launcher_that_knows_fewer_fields(tmp_path):
     with closing(NodeProcess(tmp_path / "node")) as node:
-        installed = Installed(node, None, tmp_path)
+        installation = Installation(node, THIS_VERSION, tmp_path)
         # As after a rollback, the files lack a field that the running node sends.
-        with (installed.files / "executors/launcher/messages.py").open("a") as messages:
+        with (installation.files / "executors/launcher/messages.py").open("a") as messages:
             messages.write(ORDER_WITHOUT_LAST_FIELD)
 
-        run = installed.start("greet", {"kind": "command", "argv": ["true"]})
+        run = installation.start_job("greet", {"kind": "command", "argv": ["true"]})
 
         assert Gate(node, tmp_path).ended(run)["state"] == "succeeded"
 
 
 def test_a_node_of_this_version_works_without_its_files(tmp_path, receiver):
     node = as_admin(NodeProcess(tmp_path / "node"))
-    with closing(node), closing(node.sibling()) as new:
-        it = Installed(node, None, tmp_path)
+    with closing(node), closing(node.sibling()) as successor:
+        # A job lists the modules that the node has loaded. Then all its files are deleted.
+        installation = Installation(node, THIS_VERSION, tmp_path)
         gate = start_backup(node, tmp_path)
-        modules = it.start("modules", {"kind": "python", "function": "functions:modules"})
-        gate.ended(modules)
-        shutil.rmtree(it.files)
-        use_everything(it, gate, receiver)
-        loaded = node.call("GET", f"/runs/{modules}/output")[1].split()
-        assert set(late_imports(loaded)) == set()
+        list_modules = {"kind": "python", "function": "functions:modules"}
+        listing_id = installation.start_job("modules", list_modules)
+        gate.ended(listing_id)
+        shutil.rmtree(installation.files)
+
+        # Features inside the node's own process work on their first use.
+        assert_an_http_job_and_a_thread_succeed(installation, gate, receiver)
+        assert_a_failure_sends_an_alert(installation, receiver)
+        assert_the_api_reports_respond(node)
+
+        # For all other features, the source shows that no function imports a missing module.
+        _, listing = node.call("GET", f"/runs/{listing_id}/output")
+        loaded_modules = listing.split()
+        assert "everbell.engine.node" in loaded_modules
+        assert late_imports(loaded_modules) == set()
+
+        # The dashboard serves its pages, without an error or a redirect.
         browser = signed_in(node)
         for path in PAGES:
             with browser.open(f"http://127.0.0.1:{node.port}/ui/{path}") as page:
                 assert page.url.endswith(f"/ui/{path}")
-        it.step_aside_and_finish(gate, new)
+
+        # The node can still hand over to a successor.
+        assert_the_node_steps_aside_and_finishes_the_backup(node, successor, gate)
         until(lambda: receiver.paths.count("/alert") == 2, 20, "the backup's failure is reported")

@@ -1,8 +1,12 @@
-"""The third promise: going back one release, and forward again, loses and repeats nothing.
+"""Going back one release, and forward again, loses and repeats nothing.
 
-Two projects have the same waiting work. The previous release does that of one. That of the other
-waits through the rollback, until this version is back. Holds keep the work waiting, so the speed of
-the machine doesn't decide which release does it.
+In the main test, this version leaves the work of `LEFT_WAITING` in two projects. The previous
+release does the work of the project `during`. The work of `after` waits until this version is back.
+Holds keep the work waiting, so the speed of the machine doesn't decide which release does it.
+Each job calls a receiver at /PROJECT/JOB, so the requests show what has run.
+
+The *application* is `support/versions/rollback_app.py`, which embeds either version. It declares
+the job `remind`. Its option `--set 1` adds the schedule `remind:1`, and `--remove 1` removes it.
 
 If a new column or field is reported as unused, add waiting work that depends on it.
 """
@@ -26,6 +30,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
+from everbell.cli.messages import EXIT_USAGE
 from everbell.domain.job import Definition
 from support.processes.nodes import BUSY, until
 from support.servers.rqlite_cluster import RqliteCluster
@@ -40,6 +45,7 @@ from support.versions.stored_additions import (
 
 pytestmark = [pytest.mark.e2e]
 
+THIS_VERSION = None
 PROJECTS = ("during", "after")
 """Named for when their work is done: during the rollback, or after it."""
 HOUR_S = 3600
@@ -48,17 +54,17 @@ LEAD_S = 8
 STARTED_EARLY = ("flaky", "leader", "broken")
 """The jobs whose end leaves work: a retry, a follower and an alert's message."""
 LEFT_WAITING = {
-    "deferred": 1,
-    "flaky": 1,
-    "held": 2,
-    "export": 3,
-    "check": 1,
-    "dependent": 1,
-    "follower": 1,
-    "alert": 1,
-    "once": 1,
+    "deferred": 1,  # a run that was requested for a later time
+    "flaky": 1,  # the retry after a failed attempt
+    "held": 2,  # two slots that passed during a hold
+    "export": 3,  # a backfill, requested after an edit of the schedule
+    "check": 1,  # the manual retry of a missed slot of `checked`; its check finds nothing to do
+    "dependent": 1,  # a slot that needs `held`
+    "follower": 1,  # the delayed follower of `leader`
+    "alert": 1,  # the message about the failure of `broken`
+    "once": 1,  # the slot of a one-time job, which passed during a hold
 }
-"""How many requests each path gets from a project's waiting work. The check finds nothing to do."""
+"""How many requests each path gets from a project's waiting work."""
 
 
 class Call(NamedTuple):
@@ -98,6 +104,7 @@ class Receiver(ThreadingHTTPServer):
         return 204 if path == "check" else 200
 
     def paths(self, project):
+        """Return how many requests each path of a project has received."""
         return Counter(call.path for call in self.calls if call.project == project)
 
 
@@ -119,7 +126,7 @@ def iso(time_s):
 
 
 def jobs_of(project, receiver):
-    """Return the jobs of a project."""
+    """Return the jobs that `STARTED_EARLY` and `LEFT_WAITING` describe."""
     address = f"http://127.0.0.1:{receiver.server_port}/{project}"
     first_s = receiver.first_slot_s
 
@@ -174,16 +181,21 @@ class Installation:
         """Let this version leave each kind of waiting work in both projects, and stop it."""
         self._create_jobs_and_pass_their_slots()
         self.node.start()
+
+        # The early runs get their responses only after the holds, so the work that follows waits.
         for project in PROJECTS:
             self._start_early_runs_and_hold(project)
         self.receiver.may_answer.set()
+
         for project in PROJECTS:
-            self._request_work(project)
+            self._request_deferred_run_backfill_and_retry(project)
         until(lambda: self._count_runs("state IN ('claimed', 'running')") == 0, 20, "runs end")
         for project in PROJECTS:
             for job in ("flaky", "dependent", "follower", "alert"):
                 self._wait_for_run(project, job, "queued")
         assert self.node.stop() == 0
+
+        # Only the early runs have called so far. The test counts the requests from here on.
         for project in PROJECTS:
             assert self.receiver.paths(project) == Counter(STARTED_EARLY)
         self.receiver.calls.clear()
@@ -209,7 +221,7 @@ class Installation:
         until(lambda: set(STARTED_EARLY) <= set(self.receiver.paths(project)), 20, "runs start")
         self.node.make("/holds", {"scope": "project", "target": project, "pause_retries": True})
 
-    def _request_work(self, project):
+    def _request_deferred_run_backfill_and_retry(self, project):
         first_slot_s = self.receiver.first_slot_s
         deferred = {"at": iso(time.time() + 2), "data": {"order": 7}}
         self.node.make(f"/jobs/deferred/runs?project={project}", deferred)
@@ -236,7 +248,8 @@ class Installation:
         [[project_id]] = self.tables.query(f"SELECT id FROM projects WHERE name = '{project}'")
         return project_id
 
-    def _release_commands(self, project):
+    def _commands_to_end_holds(self, project):
+        """Return the commands that release the holds of a project and of its jobs."""
         project_id = self._project_id(project)
         holds = self.tables.query(f"""
             SELECT id FROM holds
@@ -246,7 +259,8 @@ class Installation:
         return [f"hold release {hold_id} --missed each" for (hold_id,) in holds]
 
     def _is_done(self, project):
-        """One query reads both tables, because a slot moves from its job to a run."""
+        """Return whether a project has neither an undecided slot nor an unfinished run."""
+        # One query reads both tables, because a slot moves from its job to a run.
         project_id = self._project_id(project)
         next_hour_us = (self.receiver.first_slot_s + HOUR_S) * 1_000_000
         return not self.tables.query(f"""
@@ -259,18 +273,21 @@ class Installation:
         """)
 
     def work_in_application(self, release):
-        """Let an application that embeds a release do the first project's work."""
-        ask(release, self._release_commands("during"), self.directory)
+        """Let an application that embeds a release do the work of `during`."""
+        ask(release, self._commands_to_end_holds("during"), self.directory)
         with embedded(release, self.directory) as application:
             until(lambda: application.poll() is not None or self._is_done("during"), 20, "work")
 
     def work_in_this_version(self):
-        """Let this version do the rest."""
-        for command in self._release_commands("after"):
+        """Let a node of this version do the work of `after`, and stop it."""
+        for command in self._commands_to_end_holds("after"):
             self.node.cli(*command.split())
         self.node.start()
         until(lambda: all(map(self._is_done, PROJECTS)), 20, "all work is done")
         assert self.node.stop() == 0
+
+    def assert_every_slot_is_accounted_for(self):
+        self.node.cli("verify")  # raises unless the exit code is 0
 
     def deploy(self, release, options, is_done=lambda: True):
         """Run the application with a release until ``is_done``."""
@@ -299,7 +316,7 @@ class Installation:
 
 @contextmanager
 def embedded(release, directory, options=""):
-    """Run an application with a release, and check that it ends well. None = this version."""
+    """Run an application with a release, and check that it ends well."""
     with subprocess.Popen(
         [*APP_COMMAND, *options.split()],
         cwd=directory,
@@ -340,49 +357,62 @@ def install(request, database, tmp_path):
 
 @pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
 def test_the_receiver_gets_the_same_requests_as_without_a_rollback(database, install):
+    # Two installations take the same steps side by side, but only one is rolled back.
     control = install("control")
     rolled_back = install("rolled-back")
-    both = (control, rolled_back)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(Installation.leave_waiting_work, both))
+        # This version leaves the same waiting work in both.
+        list(pool.map(Installation.leave_waiting_work, [control, rolled_back]))
         unused_columns = unused_new_columns(rolled_back.tables, rolled_back.previous_columns)
         unused_fields = unused_new_fields(rolled_back.tables, stored_fields(PREVIOUS))
 
-        list(pool.map(Installation.work_in_application, both, (None, PREVIOUS)))
+        # The rollback: the previous release does the work of `during`, and none of `after`.
+        control_work = pool.submit(control.work_in_application, THIS_VERSION)
+        rolled_back.work_in_application(PREVIOUS)
+        control_work.result()
         assert rolled_back.receiver.paths("after") == {}
-        list(pool.map(Installation.work_in_this_version, both))
 
-    for project in PROJECTS:
-        assert control.receiver.paths(project) == LEFT_WAITING
+        # This version is back, and does the work of `after`.
+        list(pool.map(Installation.work_in_this_version, [control, rolled_back]))
+
+    # Without a rollback, all waiting work is done.
+    assert control.receiver.paths("during") == LEFT_WAITING
+    assert control.receiver.paths("after") == LEFT_WAITING
+
+    # With a rollback, the receiver gets exactly the same requests.
     expected = Counter(control.receiver.calls)
     received = Counter(rolled_back.receiver.calls)
     lost = expected - received
     added = received - expected
     assert received == expected, f"lost: {list(lost)}\nadded: {list(added)}"
-    assert unused_columns == set()
-    assert unused_fields == set()
-    rolled_back.node.cli("verify")
+
+    # The comparison proves enough only if the work uses all that is new since the previous release.
+    assert unused_columns == set(), "add waiting work that uses these columns"
+    assert unused_fields == set(), "add waiting work that uses these fields"
+    rolled_back.assert_every_slot_is_accounted_for()
 
 
 @pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
 def test_both_releases_change_a_declared_job_and_set_and_remove_schedules(database, install):
     shop = install("shop")
 
-    upgraded = shop.deploy_with_timeout(None, 101, "--set 1 2")
+    # Each deployment declares another timeout, which must reach the job and all its schedules.
+    upgraded = shop.deploy_with_timeout(THIS_VERSION, 101, "--set 1 2")
     rolled_back = shop.deploy_with_timeout(PREVIOUS, 102, "--set 3 4 --remove 1")
-    upgraded_again = shop.deploy_with_timeout(None, 103, "--set 5 --remove 3")
+    upgraded_again = shop.deploy_with_timeout(THIS_VERSION, 103, "--set 5 --remove 3")
 
     assert upgraded == {"remind", "remind:1", "remind:2"}
     assert rolled_back == {"remind", "remind:2", "remind:3", "remind:4"}
     assert upgraded_again == {"remind", "remind:2", "remind:4", "remind:5"}
-    shop.node.cli("verify")
+    shop.assert_every_slot_is_accounted_for()
 
 
 @pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
 def test_the_previous_release_runs_a_schedule_within_its_bounds(database, install):
+    # This version only stores the schedule `trial`: every second, from `first_s` to `first_s + 2`.
     shop = install("shop")
     first_s = math.ceil(time.time()) + LEAD_S
-    shop.deploy(None, f"--timeout 101 --trial-s {first_s} --without-node")
+    shop.deploy(THIS_VERSION, f"--timeout 101 --trial-s {first_s} --without-node")
 
     def is_past_the_end():
         """Return whether the three slots have run, and a fourth would have been due."""
@@ -391,10 +421,11 @@ def test_the_previous_release_runs_a_schedule_within_its_bounds(database, instal
     shop.deploy(PREVIOUS, "--timeout 102", is_past_the_end)
 
     assert shop.trial_slots_s() == [first_s, first_s + 1, first_s + 2]
-    shop.node.cli("verify")
+    shop.assert_every_slot_is_accounted_for()
 
 
 def test_the_previous_release_starts_once_the_setting_for_reminders_is_removed(tmp_path):
+    # This version creates an alert while a setting is on that the previous release lacks.
     previous = ReleasedNode(PREVIOUS, tmp_path / "shop")
     config = previous.directory / "everbell.toml"
     without_reminders = config.read_text()
@@ -407,14 +438,19 @@ def test_the_previous_release_starts_once_the_setting_for_reminders_is_removed(t
         cwd=previous.directory, env=environment(PREVIOUS),
         capture_output=True, text=True, timeout=BUSY * 30, check=False,
     )  # fmt: skip
-    assert refused.returncode == 2
+    assert refused.returncode == EXIT_USAGE
     assert "alerts" in refused.stderr
 
+    # Without the setting, the previous release starts, and can read the alert.
     config.write_text(without_reminders)
     with closing(previous):
         previous.start()
-        [alerts] = previous.commands("alert list --json")
-    assert json.loads(alerts)["data"][0]["quarantined"] == ""
+        [listed] = previous.commands("alert list --json")
+    alert = json.loads(listed)["data"][0]
+    assert alert["quarantined"] == ""
+
+
+# --- the two checks with which the main test finds unused columns and fields ----------------------
 
 
 def test_new_columns_with_only_their_default_are_found(tmp_path):
@@ -443,7 +479,7 @@ def test_new_fields_with_only_their_default_are_found(new_node):
     tables = Tables(node.directory, url="")
     used = {"Definition.retry", "Retry.max", "CommandAction.argv", "RunInput.args"}
     unused = {"Definition.needs", "Retry.multiplier", "HttpAction.url", "RunInput.env"}
-    earlier_fields = stored_fields(None) - used - unused
+    earlier_fields = stored_fields(THIS_VERSION) - used - unused
 
     node.cli("job", "create", "greet", "--retries", "2", "--", "echo")
     node.cli("job", "run", "greet", "--arg", "hello")

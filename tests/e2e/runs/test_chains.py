@@ -1,29 +1,77 @@
-"""A chain, a shared limit and a check on a real node that is killed in the middle."""
+"""A chain, a shared limit and a check keep their promises when a real node is killed.
 
-from __future__ import annotations
+The three subjects share one kill, because recovering from it is slow. Each has a section below,
+with its jobs and with what must be true in the end. Jobs write "start NAME" and "end NAME" to a
+log file, which shows what has really run.
+"""
 
 import time
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any
 
 import pytest
 
-from support.processes.nodes import NodeProcess, until
+from support.processes.nodes import until
 
 pytestmark = pytest.mark.timeout(240)
 
 FINAL = {"succeeded", "failed", "timed_out", "cancelled", "skipped", "missed", "lost"}
 WORK = 'echo "start $1" >> "$0"; sleep "$2"; echo "end $1" >> "$0"'
+SLEEPS_ONLY_IN_FIRST_ATTEMPT = WORK.replace("sleep", '[ "$EVERBELL_ATTEMPT" != 1 ] || sleep')
 
 
-def _action(log: Path, name: str, lasts: float = 0.1) -> dict[str, Any]:
-    return {"kind": "command", "argv": ["sh", "-c", WORK, str(log), name, str(lasts)]}
+def create_job(node, name, log, *, lasts_s=0.1, script=WORK, **fields):
+    action = {"kind": "command", "argv": ["sh", "-c", script, str(log), name, str(lasts_s)]}
+    node.make("/api/v1/jobs", {"name": name, "action": action, **fields})
 
 
-def _most_at_once(lines: list[str]) -> int:
-    """Return the highest number of simultaneous runs; a kill ends them all."""
-    running: set[str] = set()
+def lines_of(log):
+    return log.read_text().splitlines() if log.exists() else []
+
+
+def of_runs(node, job, field):
+    """Return one field, such as the state, of each run of a job."""
+    return [run[field] for run in node.runs(f"&job={job}")]
+
+
+# --- the chain: extract, transform, load ----------------------------------------------------------
+
+
+def create_chain(node, log):
+    """The first attempt of `transform` takes a minute, so the kill interrupts it."""
+    create_job(node, "load", log)
+    slow_at_first = {"script": SLEEPS_ONLY_IN_FIRST_ATTEMPT, "lasts_s": 60}
+    create_job(node, "transform", log, then=[{"job": "load"}], **slow_at_first)
+    create_job(node, "extract", log, then=[{"job": "transform"}])
+
+
+def assert_the_chain_repeated_only_the_interrupted_step(node, log):
+    for job in ("extract", "transform", "load"):
+        assert of_runs(node, job, "state") == ["succeeded"], job
+    assert lines_of(log) == [
+        "start extract", "end extract", "start transform", "start transform", "end transform",
+        "start load", "end load",
+    ]  # fmt: skip
+
+    [transform] = node.runs("&job=transform")
+    [load] = node.runs("&job=load")
+    assert transform["attempt"] == 2
+    assert load["trigger"] == "chain"
+    assert load["reason"] == f"after {transform['id']} succeeded"
+
+
+# --- the limit: two jobs that may not run at the same time ----------------------------------------
+
+
+def create_jobs_that_share_a_limit(node, log):
+    """Both are due every second. The limit `db` allows one run at a time."""
+    for name in ("shared-0", "shared-1"):
+        create_job(
+            node, name, log, lasts_s=0.3, limits=["db"], schedule="@every 1s", overlap="queue"
+        )
+
+
+def most_at_once(lines):
+    """Return the highest number of simultaneous runs. The line "killed" ends them all."""
+    running = set()
     most = 0
     for line in lines:
         word, _, name = line.partition(" ")
@@ -37,73 +85,62 @@ def _most_at_once(lines: list[str]) -> int:
     return most
 
 
-def test_a_chain_is_complete_once_and_a_limit_holds_though_the_node_is_killed(
-    new_node: Callable[..., NodeProcess], tmp_path: Path
-) -> None:
+def assert_both_jobs_ran_but_never_together(log):
+    lines = lines_of(log)
+    ends = {line for line in lines if line.startswith("end")}
+    assert most_at_once(lines) == 1
+    assert ends == {"end shared-0", "end shared-1"}
+
+
+# --- the check: a job that runs only if a file exists ---------------------------------------------
+
+
+def create_checked_job(node, log, flag):
+    check = {"kind": "command", "argv": ["test", "-e", str(flag)]}
+    create_job(node, "checked", log, schedule="@every 1s", check=check)
+
+
+def assert_the_checked_job_was_both_skipped_and_run(node):
+    outcomes = {(run["state"], run["reason"]) for run in node.runs("&job=checked")}
+    assert ("skipped", "nothing_to_do") in outcomes
+    assert ("succeeded", "") in outcomes
+
+    job = node.call("GET", "/api/v1/jobs/checked")[1]["data"]
+    assert job["last_skipped"] is not None
+
+
+def test_a_chain_is_complete_once_and_a_limit_holds_though_the_node_is_killed(new_node, tmp_path):
     node = new_node()
     node.start()
     chain_log, shared_log, flag = tmp_path / "chain", tmp_path / "shared", tmp_path / "flag"
+    create_chain(node, chain_log)
+    create_jobs_that_share_a_limit(node, shared_log)
+    create_checked_job(node, tmp_path / "checked", flag)
 
-    def job(name: str, action: Any, **more: Any) -> Any:
-        return node.make("/api/v1/jobs", {"name": name, "action": action, **more})
+    # Before the kill, the limit is in use, the check finds no work, and the chain is half done.
+    until(lambda: len(lines_of(shared_log)) > 4, 20, "a third run under the limit has started")
+    until(lambda: "nothing_to_do" in of_runs(node, "checked", "reason"), 20, "a failed check")
+    node.make("/api/v1/jobs/extract/runs", {})
+    until(lambda: "start transform" in lines_of(chain_log), 20, "the second step runs")
 
-    def runs(one: Any) -> list[dict[str, Any]]:
-        return node.runs(f"&job={one['id']}")
-
-    last = job("load", _action(chain_log, "load"))
-    # Its first attempt is still running when the node is killed.
-    slow = _action(chain_log, "transform", 60)
-    slow["argv"][2] = WORK.replace("sleep", '[ "$EVERBELL_ATTEMPT" != 1 ] || sleep')
-    middle = job("transform", slow, then=[{"job": "load"}])
-    first = job("extract", _action(chain_log, "extract"), then=[{"job": "transform"}])
-    shared = [
-        job(f"shared-{k}", _action(shared_log, f"shared-{k}", 0.3), limits=["db"],
-            schedule="@every 1s", overlap="queue")
-        for k in range(2)
-    ]  # fmt: skip
-    check = {"kind": "command", "argv": ["test", "-e", str(flag)]}
-    checked = job("checked", _action(tmp_path / "checked", "checked"), schedule="@every 1s",
-                  check=check)  # fmt: skip
-
-    until(lambda: len(_lines(shared_log)) > 4, 20, "both share")
-    until(lambda: "nothing_to_do" in {run["reason"] for run in runs(checked)}, 20, "a failed check")
-    node.make(f"/api/v1/jobs/{first['id']}/runs", {})
-    until(lambda: "start transform" in _lines(chain_log), 20, "the second of the chain runs")
+    # The node is killed and restarted. From here on, the check finds work.
     node.kill()
     with shared_log.open("a") as file:
         file.write("killed\n")
     flag.write_text("work")
     node.start()
 
-    until(lambda: [run["state"] for run in runs(last)] == ["succeeded"], 40, "the chain ends")
-    until(lambda: "succeeded" in {run["state"] for run in runs(checked)}, 20, "a passed check")
+    # The chain ends. The pause gives a duplicate run the time to appear.
+    until(lambda: of_runs(node, "load", "state") == ["succeeded"], 40, "the chain ends")
+    until(lambda: "succeeded" in of_runs(node, "checked", "state"), 20, "a passed check")
     time.sleep(2)
-    for one in (first, middle, last):
-        assert [run["state"] for run in runs(one)] == ["succeeded"], one["name"]
-    assert _lines(chain_log) == [
-        "start extract", "end extract", "start transform", "start transform", "end transform",
-        "start load", "end load",
-    ]  # fmt: skip
-    assert runs(middle)[0]["attempt"] == 2
-    [parent], [follower] = runs(middle), runs(last)
-    assert follower["trigger"] == "chain"
-    assert follower["reason"] == f"after {parent['id']} succeeded"
+    assert_the_chain_repeated_only_the_interrupted_step(node, chain_log)
 
-    for one in (*shared, checked):
-        assert node.call("POST", f"/api/v1/jobs/{one['id']}/disable")[0] == 200
+    # Once the scheduled jobs are disabled, every run reaches a final state.
+    for job in ("shared-0", "shared-1", "checked"):
+        status, _ = node.call("POST", f"/api/v1/jobs/{job}/disable")
+        assert status == 200
     until(lambda: all(run["state"] in FINAL for run in node.runs()), 40, "every run has an outcome")
-    assert _most_at_once(_lines(shared_log)) == 1
-    assert {line for line in _lines(shared_log) if line.startswith("end")} == {
-        "end shared-0",
-        "end shared-1",
-    }
-    ends = {(run["state"], run["reason"]) for run in runs(checked)}
-    assert ("skipped", "nothing_to_do") in ends
-    assert ("succeeded", "") in ends
-    shown = node.call("GET", f"/api/v1/jobs/{checked['id']}")[1]["data"]
-    assert shown["last_skipped"] is not None
+    assert_both_jobs_ran_but_never_together(shared_log)
+    assert_the_checked_job_was_both_skipped_and_run(node)
     assert node.stop() == 0
-
-
-def _lines(path: Path) -> list[str]:
-    return path.read_text().splitlines() if path.exists() else []

@@ -1,104 +1,128 @@
-"""The ledger's tools against a real node's database, and against a copy that was tampered with."""
+"""`everbell verify` on a real node's database, and on a copy that was tampered with.
 
-from __future__ import annotations
+A *slot* is a time at which a job is due. The ledger has a row for each slot, and `verify` compares
+the rows with the schedule. It reports a slot without a row as a `gap`, and a row for a time that
+isn't in the schedule as `no_slot`. A finding is *unexplained* if its field `why` is empty.
+"""
 
 import json
 import shutil
-from collections.abc import Callable
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 import apsw
 import pytest
 
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK
 from support.processes import program
-from support.processes.nodes import NodeProcess, until
+from support.processes.nodes import until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
 
-
-def everbell(node: NodeProcess, *words: str) -> tuple[int, Any, str]:
-    done = program.run([*words, "--json"], node.directory)
-    return done.returncode, json.loads(done.stdout or "null"), done.stderr
+TICK = {"name": "tick", "action": {"kind": "command", "argv": ["true"]}}
 
 
-def test_verify_a_killed_node_its_backup_and_a_forged_copy(
-    new_node: Callable[..., NodeProcess],
-) -> None:
+def verify(node, *options, exit_code):
+    """Run `everbell verify`, check its exit code, and return its report."""
+    done = program.run(["verify", *options, "--json"], node.directory)
+    assert done.returncode == exit_code, done.stdout + done.stderr
+    return json.loads(done.stdout)["data"]
+
+
+def count_successes(node):
+    return len(node.runs("&state=succeeded"))
+
+
+def delete_one_row_and_shift_another(database):
+    """Delete the row of the third slot, and move that of the fifth by five microseconds."""
+    with closing(apsw.Connection(str(database))) as db:
+        slots = [slot for (slot,) in db.execute("SELECT slot_us FROM runs ORDER BY slot_us")]
+        db.execute("DELETE FROM runs WHERE slot_us = ?", (slots[2],))
+        db.execute("UPDATE runs SET slot_us = slot_us + 5 WHERE slot_us = ?", (slots[4],))
+
+
+def test_verify_a_killed_node_its_backup_and_a_forged_copy(new_node):
     node = new_node()
     node.start()
-    job = node.make(
-        "/api/v1/jobs",
-        {
-            "name": "tick",
-            "schedule": "@every 1s",
-            "action": {"kind": "command", "argv": ["true"]},
-            "misfire": {"policy": "all", "window": 600, "max_catch_up": 100},
-        },
-    )
-    done = "&state=succeeded"
-    until(lambda: len(node.runs(done)) >= 3, 20, "three runs")
+    catches_up = {"policy": "all", "window": 600, "max_catch_up": 100}
+    job = node.make("/api/v1/jobs", {**TICK, "schedule": "@every 1s", "misfire": catches_up})
+
+    # After a kill and a restart, every slot is accounted for.
+    until(lambda: count_successes(node) >= 3, 20, "three runs")
     node.kill()
     node.start()
-    until(lambda: len(node.runs(done)) >= 12, 40, "runs after the kill")
-    code, answer, said = everbell(node, "verify")
-    assert code == 0, said
-    assert answer["data"]["unexplained"] == 0, said
+    until(lambda: count_successes(node) >= 12, 40, "runs after the kill")
+    report = verify(node, exit_code=EXIT_OK)
+    assert report["unexplained"] == 0
     assert node.stop() == 0
 
+    # A copy of the database passes too, and checking it leaves no files beside it.
     backup = node.directory / "backup.db"
     shutil.copy(node.directory / "everbell.db", backup)
-    code, answer, said = everbell(node, "verify", "--database", str(backup))
-    assert code == 0, (answer, said)
-    assert answer["data"]["slots"] >= 5
-    before = backup.read_bytes()
-    assert [path.name for path in node.directory.glob("backup*")] == ["backup.db"]
+    report = verify(node, "--database", str(backup), exit_code=EXIT_OK)
+    assert report["slots"] >= 5
+    backup_files = [path.name for path in node.directory.glob("backup*")]
+    assert backup_files == ["backup.db"]
 
-    db = apsw.Connection(str(backup))
-    slots = [row[0] for row in db.execute("SELECT slot_us FROM runs ORDER BY slot_us")]
-    db.execute("DELETE FROM runs WHERE slot_us = ?", (slots[2],))
-    db.execute("UPDATE runs SET slot_us = slot_us + 5 WHERE slot_us = ?", (slots[4],))
-    db.close()
-    assert backup.read_bytes() != before
-    code, answer, _ = everbell(node, "verify", "--database", str(backup), "--job", str(job["id"]))
-    assert code == 1
-    found = answer["data"]["findings"]
-    assert sorted(one["kind"] for one in found if not one["why"]) == ["gap", "gap", "no_slot"]
+    # Two rows of the copy are forged.
+    original_bytes = backup.read_bytes()
+    delete_one_row_and_shift_another(backup)
+    assert backup.read_bytes() != original_bytes
+
+    # `verify` finds both forgeries.
+    report = verify(node, "--database", str(backup), "--job", str(job["id"]), exit_code=EXIT_FAILED)
+    unexplained = sorted(finding["kind"] for finding in report["findings"] if not finding["why"])
+    assert unexplained == [
+        "gap",  # the slot of the deleted row
+        "gap",  # the slot that the shifted row has left
+        "no_slot",  # the shifted row itself
+    ]
 
 
-def test_slots_decided_manually_on_a_running_node(new_node: Callable[..., NodeProcess]) -> None:
+def decide_next_slot(node, path):
+    """Post a decision about the next slot. Try again while the node has claimed that slot first."""
+
+    def post():
+        status, answer = node.call("POST", path, {})
+        return answer["data"] if status == 201 else None
+
+    return until(post, 10, "a slot that is not claimed")
+
+
+def state_of(node, run):
+    return node.call("GET", f"/api/v1/runs/{run['id']}")[1]["data"]["state"]
+
+
+def test_skipped_replaced_and_held_slots_are_all_accounted_for(new_node):
     node = new_node()
     node.cli("credential", "grant", "1", "admin")  # to read the audit log
     node.start()
-    fields = {"action": {"kind": "command", "argv": ["true"]}, "overlap": "queue"}
-    job = node.make("/api/v1/jobs", {"name": "tick", "schedule": "@every 3s", **fields})
+    job = node.make("/api/v1/jobs", {**TICK, "schedule": "@every 3s", "overlap": "queue"})
     url = f"/api/v1/jobs/{job['id']}"
-    skipped = until(lambda: skip(node, f"{url}/skip-next"), 10, "a slot that is not claimed")
-    until(lambda: len(node.runs("&state=succeeded")) >= 2, 20, "runs around the skipped slot")
-    instead = until(lambda: skip(node, f"{url}/run-instead"), 10, "a slot that is not claimed")
-    until(lambda: run_of(node, instead["instead"]["id"])["state"] == "succeeded", 10, "the run")
-    assert run_of(node, skipped["skipped"]["id"])["state"] == "skipped"
-    assert run_of(node, instead["skipped"]["id"])["state"] == "skipped"
 
-    end = datetime.now(UTC) + timedelta(seconds=7)
-    held = {"until": end.isoformat(), "then": "once", "reason": "short"}
-    node.make(f"{url}/hold", held)
+    # One slot is skipped, and the schedule continues.
+    skip = decide_next_slot(node, f"{url}/skip-next")
+    until(lambda: count_successes(node) >= 2, 20, "runs around the skipped slot")
+
+    # A manual run replaces another slot. Both slots stay skipped.
+    replacement = decide_next_slot(node, f"{url}/run-instead")
+    until(lambda: state_of(node, replacement["instead"]) == "succeeded", 10, "the manual run")
+    assert state_of(node, skip["skipped"]) == "skipped"
+    assert state_of(node, replacement["skipped"]) == "skipped"
+
+    # A hold covers at least two slots. It expires no earlier than planned, and a slot is caught up.
+    hold_end = datetime.now(UTC) + timedelta(seconds=7)
+    node.make(f"{url}/hold", {"until": hold_end.isoformat(), "then": "once", "reason": "short"})
     until(lambda: node.call("GET", "/api/v1/holds")[1]["data"] == [], 20, "the end of the hold")
-    assert datetime.now(UTC) >= end
+    assert datetime.now(UTC) >= hold_end
     until(lambda: node.runs("&trigger=catch_up&state=succeeded"), 10, "one slot is caught up")
+
+    # The audit log shows that Everbell itself has ended the hold.
     status, audit = node.call("GET", "/api/v1/audit")
     assert status == 200, audit
-    hold_ends = [entry for entry in audit["data"] if entry["what"] == "hold.end.once"]
-    assert [entry["who"] for entry in hold_ends] == ["everbell"]
-    code, answer, said = everbell(node, "verify")
-    assert code == 0, said
-    assert answer["data"]["unexplained"] == 0, said
+    ended_by = [entry["who"] for entry in audit["data"] if entry["what"] == "hold.end.once"]
+    assert ended_by == ["everbell"]
 
-
-def skip(node: NodeProcess, path: str) -> Any:
-    status, answer = node.call("POST", path, {})
-    return answer["data"] if status == 201 else None
-
-
-def run_of(node: NodeProcess, run_id: str) -> Any:
-    return node.call("GET", f"/api/v1/runs/{run_id}")[1]["data"]
+    # `verify` can explain all these slots.
+    report = verify(node, exit_code=EXIT_OK)
+    assert report["unexplained"] == 0

@@ -1,4 +1,8 @@
-"""The guide that turns a directory into a service, followed in a container."""
+"""The guide that turns a directory into a service, followed in a container.
+
+The node's directory is /srv/node. `COPY`, `SYSTEMD` and `SYSVINIT` are the commands of the guide's
+three sections. A node has the label `role=service` if it is the one that becomes the service.
+"""
 
 import os
 import shutil
@@ -18,6 +22,7 @@ COPY, SYSTEMD, SYSVINIT = (
     block.text.replace("# ", "")
     for block in blocks(ROOT / "docs/how-to/service-from-a-directory.md", "console")
 )
+INIT_SCRIPT = "/etc/init.d/everbell"
 
 
 @pytest.fixture
@@ -33,7 +38,8 @@ def shell(machine, text):
     return machine.run("sh", "-ec", f"exec 2>&1 </dev/null; cd /srv/node; {text}")
 
 
-def runs_a_job(machine, name, options=""):
+def service_runs_a_job(machine, name, options=""):
+    """Create a job, and return whether the service runs it as the user `everbell`."""
     command = f"cd /var/lib/everbell; runuser -u everbell -- {PROGRAM} {options} job"
     shell(machine, f"{command} create {name} --run-on role=service -- id -un")
     return "everbell" in shell(machine, f"{command} run {name} --wait").splitlines()
@@ -41,6 +47,7 @@ def runs_a_job(machine, name, options=""):
 
 @pytest.fixture
 def djinn(machine, postgres_server, redis_server):
+    """A machine after `COPY`, whose node has Djinn's configuration file, PostgreSQL and Redis."""
     name = postgres_server.new_database().rpartition("/")[2]
     machine.file(
         "/srv/node/djinn-scheduler.conf",
@@ -55,54 +62,81 @@ def djinn(machine, postgres_server, redis_server):
 
 def test_a_node_on_postgresql_runs_again_after_a_reboot(djinn):
     assert "/ui/sign-in?link=" in shell(djinn, SYSTEMD)
+
     djinn.reboot()
-    assert runs_a_job(djinn, "after")
+
+    assert service_runs_a_job(djinn, "after")
     assert "1 of 1 up" in shell(djinn, "cd /; everbell status")
 
 
 def test_every_verb_of_the_sysvinit_script(djinn):
-    assert "everbell started" in shell(djinn, SYSVINIT)
-    script = "/etc/init.d/everbell"
-    for verb in ("start", "reload", "restart", "try-restart", "force-reload"):
-        before = shell(djinn, f"{script} status")
-        shell(djinn, f"{script} {verb}")
-        assert runs_a_job(djinn, verb)
-        assert (shell(djinn, f"{script} status") == before) == (verb in {"start", "reload"})
-    assert "not running" in shell(djinn, f"{script} stop; {script} try-restart; ! {script} status")
+    def status_with_pid():
+        return shell(djinn, f"{INIT_SCRIPT} status")
 
+    assert "everbell started" in shell(djinn, SYSVINIT)
+
+    # These verbs keep the running process.
+    for verb in ("start", "reload"):
+        before = status_with_pid()
+        shell(djinn, f"{INIT_SCRIPT} {verb}")
+        assert service_runs_a_job(djinn, verb), verb
+        assert status_with_pid() == before, verb
+
+    # These verbs replace it.
+    for verb in ("restart", "try-restart", "force-reload"):
+        before = status_with_pid()
+        shell(djinn, f"{INIT_SCRIPT} {verb}")
+        assert service_runs_a_job(djinn, verb), verb
+        assert status_with_pid() != before, verb
+
+    # After `stop`, `try-restart` starts nothing, so `status` fails.
+    stopped = shell(djinn, f"{INIT_SCRIPT} stop; {INIT_SCRIPT} try-restart; ! {INIT_SCRIPT} status")
+    assert "not running" in stopped
+
+    # `start` and `restart` find a configuration elsewhere, if /etc/default/everbell names it.
     options = "-config /etc/djinn/djinn-scheduler.conf"
     djinn.file("/etc/default/everbell", f'OPTIONS="{options}"\n')
     shell(djinn, "mv /var/lib/everbell /etc/djinn; install -d -o everbell /var/lib/everbell")
-    shell(djinn, f"{script} start; {script} restart")
-    assert runs_a_job(djinn, "elsewhere", options)
+    shell(djinn, f"{INIT_SCRIPT} start; {INIT_SCRIPT} restart")
+    assert service_runs_a_job(djinn, "elsewhere", options)
+
+
+def start_raft_cluster(homes, stack):
+    """Start a member in each directory, outside the container. They stop when `stack` closes."""
+    members = [f"127.0.0.1:{free_port()}" for _ in homes]
+    env = {**os.environ, "EVERBELL_CLUSTER_PROGRAM": str(RQLITED)}
+    nodes = []
+    for home, address in zip(homes, members, strict=True):
+        home.mkdir()
+        (home / "everbell.toml").write_text(
+            f"server.port = {free_port()}\nnode.labels = ['role={home.name}']\n"
+            f"cluster.members = {members}\ncluster.address = '{address}'\n"
+        )
+        if nodes:  # all members share the credentials of the first
+            shutil.copy(homes[0] / ".everbell", home)
+        else:
+            program.run(["credential", "init", "--generate"], home, env).check_returncode()
+        log = stack.enter_context((home / "log").open("wb"))
+        nodes.append(program.start(["start"], home, env, log))
+        stack.callback(nodes[-1].wait, 120)
+        stack.callback(nodes[-1].terminate)
+    until(lambda: "Ctrl-C" in (homes[0] / "log").read_text(), 60, "the cluster is founded")
+    return nodes
 
 
 @pytest.mark.requires("rqlite")
 def test_a_member_of_a_raft_cluster_runs_again_after_a_reboot(machine, tmp_path):
-    members = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     shutil.copy(RQLITED, machine.root / "usr/local/bin/rqlited")
-    env = {**os.environ, "EVERBELL_CLUSTER_PROGRAM": str(RQLITED)}
-    homes = [tmp_path / name for name in ("service", "second", "third")]
+    home = tmp_path / "service"
     with ExitStack() as stack:
-        nodes = []
-        for home, address in zip(homes, members, strict=True):
-            home.mkdir()
-            (home / "everbell.toml").write_text(
-                f"server.port = {free_port()}\nnode.labels = ['role={home.name}']\n"
-                f"cluster.members = {members}\ncluster.address = '{address}'\n"
-            )
-            if nodes:
-                shutil.copy(homes[0] / ".everbell", home)
-            else:
-                program.run(["credential", "init", "--generate"], home, env).check_returncode()
-            log = stack.enter_context((home / "log").open("wb"))
-            nodes.append(program.start(["start"], home, env, log))
-            stack.callback(nodes[-1].wait, 120)
-            stack.callback(nodes[-1].terminate)
-        until(lambda: "Ctrl-C" in (homes[0] / "log").read_text(), 60, "the cluster is founded")
-        nodes[0].terminate()
-        nodes[0].wait(120)
-        shutil.copytree(homes[0], machine.root / "srv/node", dirs_exist_ok=True)
+        member, *_ = start_raft_cluster([home, tmp_path / "second", tmp_path / "third"], stack)
+
+        # Stop one member, and follow the guide with its directory while the other two run.
+        member.terminate()
+        member.wait(120)
+        shutil.copytree(home, machine.root / "srv/node", dirs_exist_ok=True)
         assert "/ui/sign-in?link=" in shell(machine, COPY + SYSTEMD)
+
         machine.reboot()
-        assert runs_a_job(machine, "after")
+
+        assert service_runs_a_job(machine, "after")

@@ -1,10 +1,15 @@
 """The systemd unit under a real systemd, in a container whose files are a copy of this machine's.
 
-A credential of one project that may store commands tries to get at the secrets of the node and of
-another project, whose command runs at the same time.
-"""
+Booting is slow, so all tests share one `machine`, on which `node` is the installed service. Each
+test starts the service if it needs it. The last test uninstalls it.
 
-from __future__ import annotations
+- `machine.run(...)` runs a program in the container, and `as_root(machine, "status")` runs
+  `everbell status` there. Both return the output, and fail unless the exit code is 0. So
+  `|| true` or `check=False` marks a command that may fail.
+- `gate.start(name)` starts a job that prints "begun", waits until the file `name` exists, and
+  prints "ended". `gate.open(name)` creates that file, and returns the ended run.
+- In a restart, the old node *steps aside*: it frees its port, and lives until its runs have ended.
+"""
 
 import contextlib
 import json
@@ -12,152 +17,230 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
 from functools import partial
-from typing import Any
+from typing import NamedTuple
 
 import pytest
 
+from everbell.cli.messages import EXIT_AUTH, EXIT_USAGE
 from everbell.config.secrets import load_secrets
 from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, release_of
 from support.effort import EFFORT, IS_DEEP
 from support.machines import real_cron, untidy_machine
-from support.machines.booted_machine import (
-    CHECKOUT,
-    PROGRAM,
-    PYTHON,
-    SUPPORT,
-    BootedMachine,
-    booted,
-)
+from support.machines.booted_machine import CHECKOUT, PROGRAM, PYTHON, SUPPORT, booted
 from support.processes.nodes import NodeProcess, until
 from support.processes.restarts import Gate, output_of
 from support.versions.releases import RELEASES, checkout
 
 pytestmark = [pytest.mark.timeout(480), pytest.mark.xdist_group("systemd")]
+
 HOME = "/var/lib/everbell"
-WHO = "id -u; grep Seccomp: /proc/self/status"
+UNIT = "/etc/systemd/system/everbell.service"
 FORKED = "/opt/everbell/bin/forked"
-"""The same program for root, but forked from a process that has already imported it."""
+"""The same as `PROGRAM` for root, but forked from a process that has already imported it."""
 UIDS = 1_900_000_000
+"""A project's commands run with this user id plus the id of the project."""
+MISSPELLED_SETTING = "[server]\nprot = 1\n"
+
+
+class ServiceState(NamedTuple):
+    active: str
+    result: str
+
+
+STOPPED_CLEANLY = ServiceState(active="inactive", result="success")
+FAILED_FOR_GOOD = ServiceState(active="failed", result="exit-code")
 
 
 @pytest.fixture(scope="module")
-def machine() -> Iterator[BootedMachine]:
-    """Boot a machine on which Everbell is installed as the page about deployment says."""
+def machine():
     with booted() as made:
         yield made
 
 
 @pytest.fixture(scope="module")
-def node(machine: BootedMachine) -> NodeProcess:
-    """The installed service, started."""
+def node(machine):
+    """The service, installed as the page about deployment says, and stopped again."""
     machine.install()
     name = f"everbell-machine-{os.getpid()}"
-    machine.file(FORKED, f'#!/bin/sh\n{PYTHON} -IS {SUPPORT}/fork_client.py {name} "$@"\n', 0o755)
-    machine.serve(f"{PYTHON} -P {SUPPORT}/fork_server.py {name}")
+    machine.file(
+        FORKED, f'#!/bin/sh\n{PYTHON} -IS {SUPPORT}/processes/fork_client.py {name} "$@"\n', 0o755
+    )
+    machine.serve(f"{PYTHON} -P {SUPPORT}/processes/fork_server.py {name}")
+
+    # The container shares this machine's ports, so the service gets a free one.
     made = NodeProcess.__new__(NodeProcess)
     made._place(machine.root / HOME.lstrip("/"))
-    # The container shares this machine's ports.
     port = f"[Service]\nEnvironment=EVERBELL_SERVER_PORT={made.port}\n"
     port += f"Environment=EVERBELL_EXECUTION_PROJECT_UIDS={UIDS}\n"  # from the first start on
-    machine.file("/etc/systemd/system/everbell.service.d/port.conf", port)
-    shown = as_root(machine, "service install; echo exit $?")
-    assert "will create the system user" in shown
-    assert "exit 2" in shown, "it asks first"
-    assert not made.directory.exists(), "it asks first"
-    assert f"http://127.0.0.1:{made.port}/ui/sign-in?link=" in as_root(
-        machine, "service install -y", PROGRAM
-    )
+    machine.file(f"{UNIT}.d/port.conf", port)
+
+    # Without `-y`, the installation only shows its plan.
+    plan = as_root(machine, "service install; echo exit $?")
+    assert "will create the system user" in plan
+    assert f"exit {EXIT_USAGE}" in plan
+    assert not made.directory.exists()
+
+    installed = as_root(machine, "service install -y", PROGRAM)
+    assert f"http://127.0.0.1:{made.port}/ui/sign-in?link=" in installed
+
     (made.directory / "everbell.toml").write_text(f"[execution]\nproject_uids = {UIDS}\n")
-    key = json.loads(as_everbell(machine, "credential", "create", "--scope", "admin", "--json"))
-    made.headers = {"x-api-key": key["data"]["api_key"], "x-secret-key": key["data"]["api_secret"]}
+    create_admin = f"cd {HOME} && {PROGRAM} credential create --scope admin --json"
+    made.headers = headers_of(json.loads(shell_as(machine, "everbell", create_admin))["data"])
     machine.run("systemctl", "stop", "everbell")
     return made
 
 
-def as_root(machine: BootedMachine, words: str, program: str = FORKED) -> str:
+@pytest.fixture
+def gate(machine, node):
+    """Jobs that wait for a file. Afterwards, they are deleted and the service is stopped."""
+    override_unit(machine, "")
+    (machine.root / "srv/gates").mkdir(exist_ok=True)
+    made = Gate(node, machine.root / "srv/gates", "/srv/gates")
+    yield made
+    override_unit(machine, "")
+    machine.run("systemctl", "stop", "everbell")
+    for name in made.names:
+        as_root(machine, f"job delete {name} --yes")
+    shutil.rmtree(made.place)
+
+
+def as_root(machine, words, program=FORKED):
+    """Run an `everbell` command without a terminal, and return its output and its messages."""
     return machine.run("sh", "-c", f"exec 2>&1 </dev/null; cd /tmp; {program} {words}")
 
 
-def as_everbell(machine: BootedMachine, *words: str) -> str:
-    return machine.run(
-        "su", "everbell", "-s", "/bin/sh", "-c", f"cd {HOME} && {PROGRAM} {' '.join(words)}"
-    )
+def shell_as(machine, user, script, check=True):
+    return machine.run("su", user, "-s", "/bin/sh", "-c", script, check=check)
 
 
-def test_the_service_starts_restarts_and_stops(machine: BootedMachine, node: NodeProcess) -> None:
-    machine.run("systemctl", "enable", "--now", "everbell")
-    assert node.call("GET", "/readyz")[0] == 200, "it counts as started when the API answers"
+def headers_of(credential):
+    return {"x-api-key": credential["api_key"], "x-secret-key": credential["api_secret"]}
 
-    def restart_after(command: str) -> None:
-        show = ("systemctl", "show", "--property=MainPID", "--value", "everbell")
-        main = machine.run(*show).strip()
-        child = f"$(cat /proc/{main}/task/{main}/children)"
-        machine.run("sh", "-c", command.format(supervisor=main, node=child))
-        until(lambda: machine.run(*show).strip() not in {main, "0"}, 40, command)
-        until(lambda: state(machine)[0] == "active" and is_ready(node), 40, command)
 
-    restart_after("kill -KILL {supervisor}")
-
-    if IS_DEEP:  # the run is repeated only when the dead node's lease has ended
-        words = ["sh", "-c", "echo $$ $PPID; exec sleep 300"]
-        action = {"kind": "command", "argv": words, "cwd": "/", "user": "daemon"}
-        node.make("/jobs", {"name": "orphan", "action": action})
-        run = node.make("/jobs/orphan/runs", {})["id"]
-        pid, launcher = until(partial(output, node, run), 20, "it has started").split()
-        restart_after(
-            f"kill -STOP {launcher} {{node}}; kill -KILL {launcher} {{node}} {{supervisor}}"
-        )
-        until(lambda run=run: "killed what an earlier" in output(node, run), 60, "it is repeated")
-        assert not machine.run("sh", "-c", f"cat /proc/{pid}/cmdline || true")
-        node.make(f"/runs/{run}/cancel", {})
-
-    machine.file("/etc/systemd/system/everbell.service.d/test.conf", "[Service]\nWatchdogSec=2\n")
+def write_drop_in(machine, text):
+    """Replace the tests' drop-in for the unit."""
+    machine.file(f"{UNIT}.d/test.conf", text)
     machine.run("systemctl", "daemon-reload")
+
+
+def override_unit(machine, lines):
+    """Replace the drop-in by these lines for [Service], and allow any number of quick restarts."""
+    write_drop_in(machine, f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestartSec=0\n{lines}")
+
+
+def service_state(machine):
+    words = ("--property=ActiveState", "--property=Result", "--value")
+    shown = machine.run("systemctl", "show", *words, "everbell").split()
+    return ServiceState(active=shown[1], result=shown[0])
+
+
+def journal(machine):
+    return machine.run("journalctl", "--unit=everbell", "--no-pager")
+
+
+# --- starting and using the service ---------------------------------------------------------------
+
+
+def assert_restarts_after(machine, node, command):
+    """Run a shell command in which {supervisor} is the unit's main pid, and {node} its child."""
+
+    def main_pid():
+        return machine.run("systemctl", "show", "--property=MainPID", "--value", "everbell").strip()
+
+    def is_ready():
+        return service_state(machine).active == "active" and node.call("GET", "/readyz")[0] == 200
+
+    supervisor = main_pid()
+    child = f"$(cat /proc/{supervisor}/task/{supervisor}/children)"
+    machine.run("sh", "-c", command.format(supervisor=supervisor, node=child))
+
+    until(lambda: main_pid() not in {supervisor, "0"}, 40, f"a new process after `{command}`")
+    until(is_ready, 40, f"the service is ready after `{command}`")
+
+
+def assert_a_repeated_run_kills_its_orphan(machine, node):
+    words = ["sh", "-c", "echo $$ $PPID; exec sleep 300"]
+    action = {"kind": "command", "argv": words, "cwd": "/", "user": "daemon"}
+    node.make("/jobs", {"name": "orphan", "action": action})
+    run = node.make("/jobs/orphan/runs", {})["id"]
+    orphan, launcher = until(partial(output_of, node, run), 20, "the job has started").split()
+
+    # All of Everbell's processes die at once, so none of them can stop the job's command.
+    kill_all = f"kill -STOP {launcher} {{node}}; kill -KILL {launcher} {{node}} {{supervisor}}"
+    assert_restarts_after(machine, node, kill_all)
+
+    until(lambda: "killed what an earlier" in output_of(node, run), 60, "the run is repeated")
+    assert machine.run("sh", "-c", f"cat /proc/{orphan}/cmdline || true") == ""
+    node.make(f"/runs/{run}/cancel", {})
+
+
+def test_the_service_starts_restarts_and_stops(machine, node):
+    # systemd counts the service as started only when the API answers.
+    machine.run("systemctl", "enable", "--now", "everbell")
+    assert node.call("GET", "/readyz")[0] == 200
+
+    # The service comes back after a crash.
+    assert_restarts_after(machine, node, "kill -KILL {supervisor}")
+    if IS_DEEP:  # slow: the run is repeated only when the dead node's lease has ended
+        assert_a_repeated_run_kills_its_orphan(machine, node)
+
+    # With a short watchdog, the supervisor kills a node that hangs.
+    write_drop_in(machine, "[Service]\nWatchdogSec=2\n")
     machine.run("systemctl", "restart", "everbell")
-    restart_after("kill -STOP {node}")
+    assert_restarts_after(machine, node, "kill -STOP {node}")
     assert "doesn't respond; killing it" in journal(machine)
-    restart_after("kill -STOP {supervisor}")
+
+    # If the supervisor itself hangs, systemd kills it.
+    assert_restarts_after(machine, node, "kill -STOP {supervisor}")
     assert "Watchdog timeout" in journal(machine)
+
     machine.run("systemctl", "stop", "everbell")
-    assert state(machine) == ("inactive", "success")
+    assert service_state(machine) == STOPPED_CLEANLY
 
 
-def test_root_uses_the_service_from_any_directory(
-    machine: BootedMachine, node: NodeProcess
-) -> None:
+def test_root_uses_the_service_from_any_directory(machine, node):
     machine.run("systemctl", "start", "everbell")
     assert "nothing to change" in as_root(machine, "service install")
+
+    # Root reaches the service without options. Another user gets a hint.
     assert "1 of 1 up" in machine.run("sh", "-c", "cd /; everbell status")
-    other = ["su", "nobody", "-s", "/bin/sh", "-c", "cd /; everbell status 2>&1"]
-    assert "use sudo" in machine.run(*other, check=False)
-    # A job reads the clock's state as the node does, and finds the command.
+    assert "use sudo" in shell_as(machine, "nobody", "cd /; everbell status 2>&1", check=False)
+
+    # A job reads the clock's state as the node does ("True"), and finds the command `everbell`.
     ntp = "import ctypes; print(ctypes.CDLL(None).adjtimex(ctypes.c_buffer(512)) >= 0)"
     as_root(machine, f"job create ntp -- sh -c '/usr/bin/python3 -c \"{ntp}\"; everbell --version'")
     assert "True\neverbell " in as_root(machine, "job run ntp --wait")
+
+    # Unlike a backup, a restore works only if root names the service's configuration.
     as_root(machine, "backup /tmp/copy.db", PROGRAM)
     machine.run("systemctl", "stop", "everbell")
     assert "--config" in as_root(machine, "restore /tmp/copy.db --yes || true")
     as_root(machine, f"--config {HOME}/everbell.toml restore /tmp/copy.db --yes")
+
+    # After root's commands, the service still owns all its files, and starts.
     as_root(machine, "secret rekey --yes")
     assert machine.run("find", HOME, "-not", "-user", "everbell") == ""
     machine.run("systemctl", "start", "everbell")
     machine.run("systemctl", "stop", "everbell")
 
 
-def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(
-    machine: BootedMachine, node
-) -> None:
+def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(machine, node):
     machine.run("systemctl", "start", "everbell")
     machine.file("/srv/private", "only for its owner", 0o600)
     machine.run("chown", "nobody", "/srv/private")
     machine.file("/srv/tab", "# reader\n0 0 1 1 * cat /srv/private\n")
+
+    # In the sandbox, root's job can't read another user's file. The import suggests the way out.
     assert "--no-sandbox" in as_root(machine, "import crontab /srv/tab")
     assert "Permission denied" in as_root(machine, "job run reader --wait || true")
+
     try:
+        # Without the sandbox, the job reads the file.
         assert "will restart it" in as_root(machine, "service install --no-sandbox -y")
         assert "only for its owner" in as_root(machine, "job run reader --wait")
+
+        # A later installation keeps that choice, and the import no longer suggests it.
         assert "nothing to change" in as_root(machine, "service install")
         assert "--no-sandbox" not in as_root(machine, "import crontab /srv/tab")
     finally:
@@ -165,187 +248,197 @@ def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(
         machine.run("systemctl", "stop", "everbell")
 
 
-def test_a_wrong_configuration_is_not_tried_again(
-    machine: BootedMachine, node: NodeProcess
-) -> None:
+def test_a_wrong_configuration_is_not_tried_again(machine, node):
     config = node.directory / "everbell.toml"
-    text = config.read_text()
-    config.write_text(f"[server]\nprot = 1\n{text}")
+    valid_text = config.read_text()
+    config.write_text(MISSPELLED_SETTING + valid_text)
+
     machine.run("systemctl", "start", "everbell", check=False)
-    assert state(machine) == ("failed", "exit-code")
+
+    assert service_state(machine) == FAILED_FOR_GOOD
     assert "server.prot" in journal(machine)
-    config.write_text(text)
+
+    config.write_text(valid_text)
     machine.run("systemctl", "reset-failed", "everbell")
 
 
+# --- isolation ------------------------------------------------------------------------------------
+
+
 @pytest.mark.parametrize(
-    ("setting", "said"),
+    ("options", "refusal"),
     [
-        ("execution.user=everbell", "execution.user is 'everbell'"),  # it can read the secrets
-        ("execution.user=root", "execution.user is 'root'"),
-        ("server.port=0", "may not run processes as the user of a project"),  # not by systemd
+        pytest.param(
+            "--set execution.user=everbell --set execution.project_uids=0",
+            "execution.user is 'everbell'",
+            id="commands would run as the node's user",
+        ),
+        pytest.param(
+            "--set execution.user=root --set execution.project_uids=0",
+            "execution.user is 'root'",
+            id="commands would run as root",
+        ),
+        pytest.param(
+            "--set server.port=0",
+            "may not run processes as the user of a project",
+            id="outside systemd the node may not switch users",
+        ),
     ],
 )
-def test_a_node_that_could_not_protect_its_secrets_does_not_start(
-    machine: BootedMachine, node: NodeProcess, setting: str, said: str
-) -> None:
-    uids = "--set execution.project_uids=0" if "user" in setting else ""
-    command = f"{PROGRAM} start --set {setting} {uids} 2>&1; echo exit $?"
-    answer = machine.run("su", "everbell", "-s", "/bin/sh", "-c", f"cd {HOME}; {command}")
-    assert said in answer
-    assert "exit 0" not in answer
+def test_a_node_that_could_not_protect_its_secrets_does_not_start(machine, node, options, refusal):
+    start = f"cd {HOME}; {PROGRAM} start {options} 2>&1; echo exit $?"
+
+    shown = shell_as(machine, "everbell", start)
+
+    assert refusal in shown
+    assert "exit 0" not in shown
 
 
-def test_commands_reach_nothing_of_the_node_or_of_another_project(
-    machine: BootedMachine, node: NodeProcess
-) -> None:
-    machine.file(
-        "/etc/systemd/system/everbell.service.d/test.conf",
-        "[Service]\nEnvironment=SECRET_OF_THE_NODE=swordfish\n",
-    )
-    machine.run("systemctl", "daemon-reload")
-    machine.run("systemctl", "start", "everbell")
-    admin, keys, uids = node.headers, {}, {}
-    for name in ("alpha", "beta"):
-        project = node.make("/projects", {"name": name})
-        uids[name] = UIDS + project["id"]
-        scopes = ["read", "run", "write", "exec"]
-        made = node.make("/credentials", {"project": project["id"], "scopes": scopes})
-        keys[name] = {"x-api-key": made["api_key"], "x-secret-key": made["api_secret"]}
-    before = node.call("GET", "/credentials")[1]["data"]
+SHOW_IDENTITY = "id -u; grep Seccomp: /proc/self/status"
+"""Prints the user id, and "Seccomp: 2" if the unit's filter of system calls applies."""
+READ_FILES = f"cat {HOME}/.everbell {HOME}/everbell.db* {HOME}/everbell.toml"
+READ_ENVIRONMENTS = "cat /proc/$PPID/environ /proc/*/environ | tr '\\0' '\\n'"
+NODE_SECRET, ALPHA_SECRET = "swordfish", "marlin"
 
-    node.headers = keys["alpha"]
-    assert node.call("PUT", "/secrets/TOKEN", {"value": "marlin"})[0] == 200
-    env = {"TOKEN": "${secret.TOKEN}"}
-    command = {"kind": "command", "argv": ["sh", "-c", "echo $$; sleep 90", "marlin"], "env": env}
-    node.make("/jobs", {"name": "victim", "action": command})
-    victim = node.make("/jobs/victim/runs", {})["id"]
-    pid = until(lambda: output(node, victim), 20, "the victim's process id").split()[0]
-    assert machine.run("stat", "--format=%u", f"/proc/{pid}").strip() == str(uids["alpha"])
 
-    node.headers = keys["beta"]
-    attempts = {
-        "files": f"cat {HOME}/.everbell {HOME}/everbell.db* {HOME}/everbell.toml",
-        "admin": f"{PROGRAM} credential create --scope admin --config {HOME}/everbell.toml",
-        "environment": "cat /proc/$PPID/environ /proc/*/environ | tr '\\0' '\\n'",
-        "socket": f"curl -sS --unix-socket {HOME}/everbell.db-api http://node/credentials",
-        "signal": f"kill -STOP $PPID && echo stopped; kill -STOP {pid} && echo stopped",
-        "arguments": "cat /proc/*/cmdline | tr '\\0' '\\n'",
-        "neighbour": f"ls /proc/{pid}/cwd/ && echo stopped; cat /tmp/everbell*/*",
+class Project(NamedTuple):
+    uid: int
+    headers: dict
+
+
+def create_project(node, name):
+    """Create a project, with a credential that may store and run commands there."""
+    project_id = node.make("/projects", {"name": name})["id"]
+    scopes = ["read", "run", "write", "exec"]
+    credential = node.make("/credentials", {"project": project_id, "scopes": scopes})
+    return Project(UIDS + project_id, headers_of(credential))
+
+
+def probe(script):
+    return {"kind": "command", "argv": ["sh", "-c", f"{SHOW_IDENTITY}; {script}"]}
+
+
+def probes_against(victim_pid):
+    """Return actions that print a secret, or the word "stopped", if the isolation fails."""
+    return {
+        "files": probe(READ_FILES),
+        "admin": probe(f"{PROGRAM} credential create --scope admin --config {HOME}/everbell.toml"),
+        "environment": probe(READ_ENVIRONMENTS),
+        "socket": probe(f"curl -sS --unix-socket {HOME}/everbell.db-api http://node/credentials"),
+        "signal": probe(
+            f"kill -STOP $PPID && echo stopped; kill -STOP {victim_pid} && echo stopped"
+        ),
+        "arguments": probe("cat /proc/*/cmdline | tr '\\0' '\\n'"),
+        "neighbour": probe(f"ls /proc/{victim_pid}/cwd/ && echo stopped; cat /tmp/everbell*/*"),
+        "script": {"kind": "script", "text": f"{SHOW_IDENTITY}; {READ_FILES}"},
     }
+
+
+def words_that_prove_a_leak(node):
+    """Return the three secrets, and parts of each credential and of the database file."""
     secrets = load_secrets(node.directory)
     assert secrets is not None
-    words = (secrets.secret_key, "swordfish", "marlin", "api_secret", "eb_", "SQLite format")
-    for name, action in (
-        *((name, command_of(text)) for name, text in attempts.items()),
-        ("script", {"kind": "script", "text": f"{WHO}; " + attempts["files"]}),
-    ):
-        node.make("/jobs", {"name": name, "action": action})
-        text = run_to_its_end(node, name)
-        assert text.startswith(f"{uids['beta']}\nSeccomp:\t2\n"), (name, text)
-        assert not any(word in text for word in (*words, "stopped")), (name, text)
+    return [secrets.secret_key, NODE_SECRET, ALPHA_SECRET, "api_secret", "eb_", "SQLite format"]
 
-    inside = {**command_of("ls; cat .everbell"), "cwd": HOME}
-    node.make("/jobs", {"name": "inside", "action": inside})
+
+def found_in(text, words):
+    return [word for word in words if word in text]
+
+
+def state_of(node, run):
+    return node.call("GET", f"/runs/{run}")[1]["data"]["state"]
+
+
+def run_to_its_end(node, job, **request):
+    """Run a job, and return its output."""
+    run = node.make(f"/jobs/{job}/runs", request)["id"]
+    until(lambda: state_of(node, run) in {"succeeded", "failed"}, 20, f"{job} ends")
+    return output_of(node, run)
+
+
+def start_victim(node):
+    """Start a command with a secret in its environment and arguments. Return its run and pid."""
+    assert node.call("PUT", "/secrets/TOKEN", {"value": ALPHA_SECRET})[0] == 200
+    argv = ["sh", "-c", "echo $$; sleep 90", ALPHA_SECRET]
+    action = {"kind": "command", "argv": argv, "env": {"TOKEN": "${secret.TOKEN}"}}
+    node.make("/jobs", {"name": "victim", "action": action})
+    run = node.make("/jobs/victim/runs", {})["id"]
+    return run, until(lambda: output_of(node, run), 20, "the victim's process id").split()[0]
+
+
+def assert_no_job_starts_in_the_nodes_directory(node):
+    node.make("/jobs", {"name": "inside", "action": {**probe("ls; cat .everbell"), "cwd": HOME}})
+
     assert run_to_its_end(node, "inside") == ""
     [refused] = node.call("GET", "/runs?job=inside")[1]["data"]
     assert refused["error"].startswith("can't enter the working directory")
 
-    # The same by every other way to store a job or to change what it does.
-    spy = command_of(attempts["environment"])
+
+def assert_other_ways_to_store_a_command_leak_nothing(node, secret_words):
+    spy = probe(READ_ENVIRONMENTS)
     harmless = {"kind": "command", "argv": ["sh"]}
     for name in ("put", "patch", "run"):
         node.make("/jobs", {"name": name, "action": harmless})
-    assert node.call("PUT", "/jobs/put", {"name": "put", "action": spy})[0] == 200
-    assert node.call("PATCH", "/jobs/patch", {"action": spy})[0] == 200
     applied = [
         {"name": "applied", "action": spy},
         {"name": "checked", "action": harmless, "check": spy},
     ]
-    assert node.call("POST", "/apply", {"jobs": applied})[0] == 200
-    for name, given in (
-        ("put", {}),
-        ("patch", {}),
-        ("applied", {}),
-        ("run", {"args": spy["argv"][1:]}),
-    ):
-        text = run_to_its_end(node, name, given)
-        assert not any(word in text for word in words), (name, text)
 
-    node.headers = keys["alpha"]
-    assert node.call("POST", f"/runs/{victim}/cancel")[0] == 200
-    until(lambda: state_of(node, victim) == "cancelled", 20, "ended")
-    assert not machine.run("sh", "-c", f"ls -d /proc/{pid} || true")
-    node.headers = admin
-    assert node.call("GET", "/credentials")[1]["data"] == before
+    assert node.call("PUT", "/jobs/put", {"name": "put", "action": spy})[0] == 200
+    assert node.call("PATCH", "/jobs/patch", {"action": spy})[0] == 200
+    assert node.call("POST", "/apply", {"jobs": applied})[0] == 200
+
+    requests = {"put": {}, "patch": {}, "applied": {}, "run": {"args": spy["argv"][1:]}}
+    for name, request in requests.items():
+        output = run_to_its_end(node, name, **request)
+        assert found_in(output, secret_words) == [], (name, output)
+
+
+def test_commands_reach_nothing_of_the_node_or_of_another_project(machine, node):
+    # The node has a secret in its environment. `node.headers` selects who calls the API.
+    write_drop_in(machine, f"[Service]\nEnvironment=SECRET_OF_THE_NODE={NODE_SECRET}\n")
+    machine.run("systemctl", "start", "everbell")
+    admin_headers = node.headers
+    alpha, beta = create_project(node, "alpha"), create_project(node, "beta")
+    credentials_before = node.call("GET", "/credentials")[1]["data"]
+
+    # A command of alpha keeps running, with a secret, as alpha's own user.
+    node.headers = alpha.headers
+    victim_run, victim_pid = start_victim(node)
+    assert machine.run("stat", "--format=%u", f"/proc/{victim_pid}").strip() == str(alpha.uid)
+
+    # Each probe of beta runs as beta's user inside the sandbox, and reaches nothing.
+    node.headers = beta.headers
+    secret_words = words_that_prove_a_leak(node)
+    for name, action in probes_against(victim_pid).items():
+        node.make("/jobs", {"name": name, "action": action})
+        output = run_to_its_end(node, name)
+        assert output.startswith(f"{beta.uid}\nSeccomp:\t2\n"), (name, output)
+        assert found_in(output, [*secret_words, "stopped"]) == [], (name, output)
+    assert_no_job_starts_in_the_nodes_directory(node)
+    assert_other_ways_to_store_a_command_leak_nothing(node, secret_words)
+
+    # The node can still cancel alpha's command, although that runs as another user.
+    node.headers = alpha.headers
+    assert node.call("POST", f"/runs/{victim_run}/cancel")[0] == 200
+    until(lambda: state_of(node, victim_run) == "cancelled", 20, "the victim is cancelled")
+    assert machine.run("sh", "-c", f"ls -d /proc/{victim_pid} || true") == ""
+
+    # No credential was added. The node never warned of exposed secrets, or lacked a right.
+    node.headers = admin_headers
+    assert node.call("GET", "/credentials")[1]["data"] == credentials_before
     assert "job commands run as" not in journal(machine)
     assert "not permitted" not in journal(machine)
 
 
-def command_of(text: str) -> dict[str, Any]:
-    return {"kind": "command", "argv": ["sh", "-c", f"{WHO}; {text}"]}
+# --- stops and restarts ---------------------------------------------------------------------------
 
 
-def output(node: NodeProcess, run: str) -> str:
-    return str(node.call("GET", f"/runs/{run}/output")[1] or "")
-
-
-def run_to_its_end(node: NodeProcess, name: str, given: dict[str, Any] | None = None) -> str:
-    run = node.make(f"/jobs/{name}/runs", given or {})["id"]
-    until(lambda: state_of(node, run) in {"succeeded", "failed"}, 20, name)
-    return output(node, run)
-
-
-def state_of(node: NodeProcess, run: str) -> str:
-    return str(node.call("GET", f"/runs/{run}")[1]["data"]["state"])
-
-
-def state(machine: BootedMachine) -> tuple[str, str]:
-    """Return the state of the service and how its main process ended."""
-    words = ("--property=ActiveState", "--property=Result", "--value")
-    shown = machine.run("systemctl", "show", *words, "everbell").split()
-    return shown[1], shown[0]
-
-
-def journal(machine: BootedMachine) -> str:
-    return machine.run("journalctl", "--unit=everbell", "--no-pager")
-
-
-def is_ready(node: NodeProcess) -> bool:
-    try:
-        return bool(node.call("GET", "/readyz")[0] == 200)
-    except OSError:
-        return False
-
-
-UNIT = "/etc/systemd/system/everbell.service"
-
-
-@pytest.fixture
-def gate(machine: BootedMachine, node: NodeProcess) -> Iterator[Gate]:
-    """Jobs that wait for a file. Afterwards, they are deleted and the service is stopped."""
-    drop_in(machine, "")
-    (machine.root / "srv/gates").mkdir(exist_ok=True)
-    made = Gate(node, machine.root / "srv/gates", "/srv/gates")
-    yield made
-    drop_in(machine, "")
-    machine.run("systemctl", "stop", "everbell")
-    for name in made.names:
-        as_root(machine, f"job delete {name} --yes")
-    shutil.rmtree(made.place)
-
-
-def drop_in(machine: BootedMachine, lines: str) -> None:
-    text = f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestartSec=0\n{lines}"
-    machine.file(f"{UNIT}.d/test.conf", text)
+def assert_doctors_advice_restores_the_ordering(machine, service):
+    """Remove the drop-in that orders a service after mounts. It must return without a restart."""
+    machine.run("rm", "-f", f"/etc/systemd/system/{service}.service.d/everbell-order.conf")
     machine.run("systemctl", "daemon-reload")
-
-
-def add_ordering_as_doctor_says(machine: BootedMachine, name: str) -> None:
-    """Take a running service's drop-in away, and check that it comes back without a restart."""
-    machine.run("rm", "-f", f"/etc/systemd/system/{name}.service.d/everbell-order.conf")
-    machine.run("systemctl", "daemon-reload")
-    show = partial(machine.run, "systemctl", "show", "--value", name)
+    show = partial(machine.run, "systemctl", "show", "--value", service)
     pid = show("-pMainPID")
 
     [advice] = re.findall(r"`sudo everbell (service .*?)` once", as_root(machine, "doctor || true"))
@@ -357,7 +450,7 @@ def add_ordering_as_doctor_says(machine: BootedMachine, name: str) -> None:
 
 
 @pytest.mark.usefixtures("gate")
-def test_the_node_stops_before_network_mounts_and_starts_after_them(machine: BootedMachine) -> None:
+def test_the_node_stops_before_network_mounts_and_starts_after_them(machine):
     # This stands for a slow mount. It notes the node's state when it is mounted and unmounted.
     note = "/bin/sh -c 'systemctl is-active everbell >> /srv/gates/states || true'"
     machine.file(
@@ -371,103 +464,144 @@ def test_the_node_stops_before_network_mounts_and_starts_after_them(machine: Boo
     target = f"[Unit]\nWants={names}\nAfter={names}\nPropagatesStopTo={names}\n"
     machine.file("/etc/systemd/system/all.target", target)
     machine.run("systemctl", "start", "all.target")
-    add_ordering_as_doctor_says(machine, "everbell")
+    assert_doctors_advice_restores_the_ordering(machine, "everbell")
     machine.file("/srv/gates/states", "")
 
     machine.run("systemctl", "stop", "all.target", *units)
     machine.run("systemctl", "start", "all.target")
 
-    assert machine.run("cat", "/srv/gates/states").split() == ["inactive", "inactive"]
+    node_at_unmount, node_at_mount = machine.run("cat", "/srv/gates/states").split()
+    assert node_at_unmount == "inactive"
+    assert node_at_mount == "inactive"
 
 
-def test_a_restart_lets_running_jobs_finish(
-    machine: BootedMachine, node: NodeProcess, gate
-) -> None:
-    machine.run("systemctl", "restart", "everbell")
-    files = ("echo kept | tee /tmp/f /dev/shm/f >/dev/null", "cat /tmp/f /dev/shm/f")
-    backup, endless = gate.start("backup", *files), gate.start("endless")
-    drop_in(machine, f"ExecStart=\nExecStart={PROGRAM} start --processes 2\n")
-    machine.run("systemctl", "restart", "everbell")
-    second = gate.start("second")
-    drop_in(machine, "")
-    machine.run("systemctl", "restart", "everbell")
-    assert "1 of 1 up" in as_root(machine, "status")
-    assert "systemctl restart" in as_root(machine, "stop --let-finish || true")
-
-    # They also outlive what happens to later nodes: the watchdog, and a wrong configuration.
+def fail_by_watchdog_and_wrong_configuration(machine, node):
+    """Abort the current node as the watchdog would, and let the next one fail to start."""
     machine.run("systemctl", "kill", "--kill-whom=main", "--signal=ABRT", "everbell")
     config = node.directory / "everbell.toml"
-    text = config.read_text()
-    config.write_text(f"[server]\nprot = 1\n{text}")
+    valid_text = config.read_text()
+    config.write_text(MISSPELLED_SETTING + valid_text)
     machine.run("systemctl", "restart", "everbell", check=False)
-    config.write_text(text)
-    assert state(machine) == ("failed", "exit-code")
+    config.write_text(valid_text)
+
+
+def test_a_restart_lets_running_jobs_finish(machine, node, gate):
+    # The first node starts two jobs. `backup` writes temporary files, and prints them at its end.
+    machine.run("systemctl", "restart", "everbell")
+    write_files = "echo kept | tee /tmp/f /dev/shm/f >/dev/null"
+    backup = gate.start("backup", before=write_files, after="cat /tmp/f /dev/shm/f")
+    endless = gate.start("endless")
+
+    # After a restart with two processes, a third job starts.
+    override_unit(machine, f"ExecStart=\nExecStart={PROGRAM} start --processes 2\n")
+    machine.run("systemctl", "restart", "everbell")
+    second = gate.start("second")
+
+    # After another restart, only the newest node counts as up.
+    override_unit(machine, "")
+    machine.run("systemctl", "restart", "everbell")
+    assert "1 of 1 up" in as_root(machine, "status")
+
+    # For a service, `stop --let-finish` refers to systemd.
+    assert "systemctl restart" in as_root(machine, "stop --let-finish || true")
+
+    # The old nodes outlive a failure of the service: `compact` finds the database still in use.
+    fail_by_watchdog_and_wrong_configuration(machine, node)
+    assert service_state(machine) == FAILED_FOR_GOOD
     assert "`everbell stop`" in as_root(machine, "compact || true")
     machine.run("systemctl", "start", "everbell")
 
+    # A run on an old node can be cancelled through the new node.
     node.make(f"/runs/{endless}/cancel", {})
     assert gate.ended(endless)["state"] == "cancelled"
-    assert [gate.open(name)["state"] for name in ("backup", "second")] == ["succeeded"] * 2
+
+    # The other two runs succeed with their whole output, and both temporary files have survived.
+    assert gate.open("backup")["state"] == "succeeded"
+    assert gate.open("second")["state"] == "succeeded"
     assert output_of(node, backup) == "begun\nkept\nkept\nended\n"
     assert output_of(node, second) == "begun\nended\n"
     until(lambda: "finishing" not in as_root(machine, "status"), 20, "the old nodes have ended")
 
 
-def test_a_stop_gives_all_nodes_the_whole_grace(
-    machine: BootedMachine, node: NodeProcess, gate
-) -> None:
+def test_a_stop_gives_all_nodes_the_whole_grace(machine, node, gate):
+    # The slow jobs need 5 s to end. That is within the grace, but beyond systemd's two timeouts.
     grace = "Environment=EVERBELL_EXECUTION_SHUTDOWN_GRACE=9\n"
-    drop_in(machine, f"{grace}WatchdogSec=4\nTimeoutStopSec=4\n")
+    override_unit(machine, f"{grace}WatchdogSec=4\nTimeoutStopSec=4\n")
+
+    # A node that has stepped aside and the current node each run a slow and an endless job.
     machine.run("systemctl", "restart", "everbell")
-    runs = [gate.start("old-slow", after="sleep 5"), gate.start("old-endless")]
+    old_slow, old_endless = gate.start("old-slow", after="sleep 5"), gate.start("old-endless")
     machine.run("systemctl", "restart", "everbell")
-    runs += [gate.start("new-slow", after="sleep 5"), gate.start("new-endless")]
+    new_slow, new_endless = gate.start("new-slow", after="sleep 5"), gate.start("new-endless")
+
+    # The service is stopped just as the 5 s begin. No node is left behind.
     for name in ("old-slow", "new-slow"):
         (gate.place / name).touch()
     machine.run("systemctl", "stop", "everbell")
-    assert state(machine) == ("inactive", "success")
-    assert not list((node.directory / ".finishing").iterdir())
-    ended = [json.loads(as_root(machine, f"run get {run} --json"))["data"] for run in runs]
-    cut_off = ("failed", "its node shut down before the run ended")
-    assert [(it["state"], it["error"]) for it in ended] == [("succeeded", ""), cut_off] * 2
+    assert service_state(machine) == STOPPED_CLEANLY
+    assert list((node.directory / ".finishing").iterdir()) == []
+
+    def outcome(run):
+        shown = json.loads(as_root(machine, f"run get {run} --json"))["data"]
+        return shown["state"], shown["error"]
+
+    assert outcome(old_slow) == ("succeeded", "")
+    assert outcome(old_endless) == ("failed", "its node shut down before the run ended")
+    assert outcome(new_slow) == ("succeeded", "")
+    assert outcome(new_endless) == ("failed", "its node shut down before the run ended")
 
 
-@pytest.mark.parametrize("has_sandbox", [False, True])
-@pytest.mark.requires("git-history")
-def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sandbox) -> None:
+# --- upgrades -------------------------------------------------------------------------------------
+
+
+def unit_of_1_0(has_sandbox):
     words = ("git", "-c", "safe.directory=*", "show", "7f4b56b4:deploy/everbell.service")
-    old = subprocess.check_output(words, cwd=CHECKOUT, text=True)
-    if not has_sandbox:
-        old = old.partition("# The sandbox.")[0] + old[old.index("[Install]") :]
+    unit = subprocess.check_output(words, cwd=CHECKOUT, text=True)
+    if has_sandbox:
+        return unit
+    return unit.partition("# The sandbox.")[0] + unit[unit.index("[Install]") :]
+
+
+@pytest.mark.parametrize("has_sandbox", [False, True], ids=["no sandbox", "sandbox"])
+@pytest.mark.requires("git-history")
+def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sandbox):
+    # Version 1.0 had no `everbell-tmp`, the unit that keeps the sandbox's /tmp through a restart.
+    old_unit = unit_of_1_0(has_sandbox)
     machine.run("systemctl", "stop", "everbell", "everbell-tmp", check=False)
     machine.run("rm", "-f", "/etc/systemd/system/everbell-tmp.service")
-    machine.file(UNIT, f"# edited\n{old}")
-    shown = as_root(machine, "service install --dry-run")
-    assert "keeping" in shown
-    assert "RestartKillSignal=SIGUSR2" in shown
-    assert ("JoinsNamespaceOf" in shown) == has_sandbox
 
-    machine.file(UNIT, old)
-    drop_in(machine, "Environment=EVERBELL_EXECUTION_SHUTDOWN_GRACE=0.1\n")
+    # An edited unit is kept, and the plan shows the lines that it lacks.
+    machine.file(UNIT, f"# edited\n{old_unit}")
+    plan = as_root(machine, "service install --dry-run")
+    assert "keeping" in plan
+    assert "RestartKillSignal=SIGUSR2" in plan
+    assert ("JoinsNamespaceOf" in plan) == has_sandbox
+
+    # Under the original unit, `doctor` warns about restarts.
+    machine.file(UNIT, old_unit)
+    override_unit(machine, "Environment=EVERBELL_EXECUTION_SHUTDOWN_GRACE=0.1\n")
     machine.run("systemctl", "start", "everbell")
     run = gate.start("backup")
     assert "a restart stops running jobs" in as_root(machine, "doctor || true")
+
+    # The installation names the running job first, and then stops the node without stepping aside.
     asides = journal(machine).count("stepped aside")
     shown = as_root(machine, "service install -y")
     assert shown.index("running now: backup") < shown.index("will stop it")
     assert gate.ended(run)["state"] == "failed"
     assert journal(machine).count("stepped aside") == asides, "SIGUSR2 would kill a node of 1.0"
-    unit = machine.run("cat", UNIT)
-    assert "SIGUSR2" in unit
-    assert ("PrivateTmp" in unit) == has_sandbox
-    assert (
-        machine.run("systemctl", "is-active", "everbell-tmp", check=False) == "active\n"
-    ) == has_sandbox
+
+    # The new unit lets nodes step aside, and has the sandbox only if the old unit had it.
+    new_unit = machine.run("cat", UNIT)
+    tmp_state = machine.run("systemctl", "is-active", "everbell-tmp", check=False)
+    assert "SIGUSR2" in new_unit
+    assert ("PrivateTmp" in new_unit) == has_sandbox
+    assert (tmp_state == "active\n") == has_sandbox
     assert "nothing to change" in as_root(machine, "service install")
 
 
 @pytest.mark.usefixtures("gate")
-def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: BootedMachine) -> None:
+def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine):
     # Version 1.2 gets a program and a database of its own.
     shutil.copytree(checkout(RELEASES[4]) / "src", machine.root / "opt/earlier/src")
     earlier = "/opt/earlier/everbell"
@@ -477,20 +611,19 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: BootedMach
     usual = {path: path.read_text() for path in (config, config.with_name(".everbell"))}
     config.write_text('[database]\nurl = "sqlite:///earlier.db"\n')
 
-    def restart_with(program: str) -> None:
-        # Without `drop_in`, whose other lines would replace the unit's rules for restarts.
-        lines = f"[Service]\nExecStart=\nExecStart={program} start\n"
-        machine.file(f"{UNIT}.d/test.conf", lines)
-        machine.run("systemctl", "daemon-reload")
+    def restart_with(program):
+        # Without `override_unit`, whose other lines would replace the unit's rules for restarts.
+        write_drop_in(machine, f"[Service]\nExecStart=\nExecStart={program} start\n")
         machine.run("systemctl", "restart", "everbell", check=False)
 
-    def as_earlier(words: str) -> str:
-        return machine.run("su", "everbell", "-s", "/bin/sh", "-c", f"cd {HOME}; {earlier} {words}")
+    def as_earlier(words):
+        return shell_as(machine, "everbell", f"cd {HOME}; {earlier} {words}")
 
-    def refusals() -> int:
+    def refusals():
         return journal(machine).count("can't be upgraded while it is used by node")
 
     try:
+        # While a node of 1.2 runs a job, the installation says that this node must stop.
         as_earlier("init --new")
         restart_with(earlier)
         as_earlier("job create backup -- sh -c 'until [ -e /srv/gates/backup ]; do sleep 1; done'")
@@ -499,11 +632,14 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: BootedMach
         shown = as_root(machine, "service install -y || true")
         assert f"stop every node that is older than {release_of(OLDEST_NODE_FORMAT)}" in shown
 
+        # After a restart, this version refuses to upgrade the database under the old node.
+        # By default, systemd would give up on the sixth start within ten seconds.
         restart_with(PROGRAM)
-        # By default, systemd gives up on the sixth start within ten seconds.
         until(lambda: refusals() > 6, 60, "systemd keeps trying")
+
+        # Once the old node has finished its job, the new node starts.
         (machine.root / "srv/gates/backup").touch()
-        until(lambda: state(machine)[0] == "active", 60, "the new node has started")
+        until(lambda: service_state(machine).active == "active", 60, "the new node has started")
         assert "backup" in as_root(machine, "run list --state succeeded")
     finally:
         machine.run("systemctl", "stop", "everbell")
@@ -511,143 +647,225 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: BootedMach
             path.write_text(text)
 
 
-def test_an_agent_is_installed_with_one_command(machine: BootedMachine, node: NodeProcess) -> None:
+# --- an agent -------------------------------------------------------------------------------------
+
+
+def test_an_agent_is_installed_with_one_command(machine, node):
+    # The installation needs a token from the node.
     machine.run("systemctl", "start", "everbell")
     assert "has no token" in as_root(machine, "service install --agent -y || true")
-    added = node.make(
-        "/agents", {"name": "web1", "project": node.make("/projects", {"name": "a"})["id"]}
-    )
-    install = f"EVERBELL_JOIN={added['token']} {PROGRAM} service install --agent -y 2>&1"
+    project = node.make("/projects", {"name": "a"})
+    token = node.make("/agents", {"name": "web1", "project": project["id"]})["token"]
+    install = f"EVERBELL_JOIN={token} {PROGRAM} service install --agent -y 2>&1"
+
     try:
+        # With the token, the agent joins. Repeating the command changes nothing.
         assert "will join http://127.0.0.1" in machine.run("sh", "-c", install)
         assert "nothing to change" in machine.run("sh", "-c", install)
-        add_ordering_as_doctor_says(machine, "everbell-agent")
+        assert_doctors_advice_restores_the_ordering(machine, "everbell-agent")
+
+        # An agent can't step aside, so its unit lacks the lines for that.
         unit = machine.run("cat", "/etc/systemd/system/everbell-agent.service")
         assert "KillMode=mixed" in unit
-        assert not any(word in unit for word in ("SIGUSR2", "-tmp")), "an agent can't step aside"
+        assert "SIGUSR2" not in unit
+        assert "-tmp" not in unit
+
+        # A job runs as the agent's user, unless it names another.
         as_root(machine, "job create -p a who --run-on host=web1 -- id -un")
         assert "everbell-agent\n" in as_root(machine, "job run -p a who --wait")
         as_root(machine, "job edit -p a who --user daemon")
         assert "daemon\n" in as_root(machine, "job run -p a who --wait")
-        name = [
-            "su",
-            "nobody",
-            "-s",
-            "/bin/sh",
-            "-c",
-            "cd /var/lib/everbell-agent; cat agent-name .everbell-agent",
-        ]
-        assert machine.run(*name, check=False) == "web1\n", "the name is public, the secret is not"
+
+        # Other users can read the agent's name, but not its secret.
+        read_both = "cd /var/lib/everbell-agent; cat agent-name .everbell-agent"
+        assert shell_as(machine, "nobody", read_both, check=False) == "web1\n"
     finally:
         as_root(machine, "agent remove web1 -y")
+
+    # The removed agent exits because its credential is refused, and systemd doesn't restart it.
     show = ("systemctl", "show", "everbell-agent", "-p", "ActiveState", "-p", "ExecMainStatus")
-    ended = {"ActiveState=failed", "ExecMainStatus=4"}
+    ended = {"ActiveState=failed", f"ExecMainStatus={EXIT_AUTH}"}
     until(lambda: set(machine.run(*show).split()) == ended, 30, "a removed agent isn't restarted")
+
+    # Uninstalling leaves no unit, directory or user of the agent. The node and its command stay.
     assert "all jobs of this machine will stop" in as_root(machine, "service uninstall --agent -y")
     as_root(machine, "service uninstall --agent --delete-data -y")
     left = machine.run("sh", "-c", "ls /etc/systemd/system /var/lib; cat /etc/passwd")
     assert "everbell-agent" not in left
-    assert "1 of 1 up" in machine.run("everbell", "status"), "the node and the link stay"
+    assert "1 of 1 up" in machine.run("everbell", "status")
     machine.run("systemctl", "stop", "everbell")
 
 
-def test_a_machine_moves_in_and_out_again(machine: BootedMachine, node: NodeProcess) -> None:
+# --- moving a machine's crontabs and timers to Everbell, and back ---------------------------------
+
+MOVE = "import machine --move --skip-bad"
+"""Imports all crontabs and timers, the *originals*, and switches them off."""
+ORIGINAL_TICKS = {"root root one", "ann ann two", "shop bob", "timer-system root", "timer-ann ann"}
+"""What the originals of `real_cron` log each minute: a name, the user, and a crontab's variable."""
+EVERBELL_TICKS = ORIGINAL_TICKS | {"timer-bob bob"}
+"""Bob is logged out, so systemd doesn't run his timer, but Everbell does."""
+
+
+def test_a_machine_moves_in_and_out_again(machine, node):
     """The last test, because it uninstalls the service. It waits for two of cron's minutes."""
+    install_the_originals_and_one_own_job(machine)
+    files_before = real_cron.files(machine)
+    real_cron.start(machine)
+
+    # The plan names what packages have installed. Neither it nor an unconfirmed move changes files.
+    plan = as_root(machine, "import machine --dry-run --skip-bad")
+    [packaged] = [line for line in plan.splitlines() if "installed by packages" in line]
+    assert "/etc/cron.d/e2scrub_all" in packaged
+    assert "man-db.timer" in packaged
+    assert "add --yes" in as_root(machine, f"{MOVE} || true")
+    assert real_cron.files(machine) == files_before
+
+    # The machine moves in, and then people change it.
+    assert_a_killed_move_is_reported_and_can_be_repeated(machine)
+    assert_changes_to_moved_originals_are_noticed(machine)
+    assert_the_job_of_an_expired_account_is_refused(machine)
+    assert_a_boot_timers_job_runs_only_after_a_boot(machine)
+
+    # Everbell runs each command as its user. `ticks` fails if one ran twice in a minute.
+    until(lambda: real_cron.ticks(machine, "everbell") == EVERBELL_TICKS, 30, "Everbell runs them")
+    moved_minute = real_cron.last_minute(machine, "everbell")
+    until(lambda: not node.runs("&state=running") + node.runs("&state=claimed"), 30, "all ended")
+
+    # A user's jobs can be exported as a crontab.
+    exported_lines = as_root(machine, "export --crontab --user ann").splitlines()
+    assert "WORD=two" in exported_lines
+    assert f"* * * * * {real_cron.TICK} ann" in exported_lines
+
+    # Root adds a crontab line. Uninstalling asks first, and names the job that has no original.
+    real_cron.sh(machine, "(crontab -l; echo '@yearly true later') | crontab -")
+    question = as_root(machine, "service uninstall || true")
+    assert "add --yes" in question
+    assert "own" in question.partition("will stop: ")[2]
+
+    # The machine moves out: the originals are back and run, and the service is gone.
+    log_size = len((machine.root / "srv/ticks/log").read_text())
+    as_root(machine, "service uninstall -y")
+    assert_the_files_are_restored_with_roots_new_line(machine, files_before)
+    assert service_state(machine).active == "inactive"
+    assert not (machine.root / UNIT.lstrip("/")).exists()
+    ticks_since_then = partial(real_cron.ticks, machine, "original", since=log_size)
+    until(lambda: ticks_since_then() == ORIGINAL_TICKS, 30, "the originals run")
+
+    # In the database, a moved job is disabled, and the job that watched the originals is gone.
+    assert not is_enabled(machine, "slow")
+    assert "nothing to change" in as_root(machine, "service uninstall")
+    assert "check-moved" not in as_root(machine, "job list")
+
+    # For the faulty crontabs and timers, the real cron and systemd are the reference.
+    restored_minute = real_cron.last_minute(machine, "original")
+    assert_the_same_commands_ran(machine, moved_minute, restored_minute)
+    assert_cron_ran_nothing_that_the_plan_calls_ignored(machine, plan, moved_minute)
+
+
+def is_enabled(machine, job):
+    return json.loads(as_root(machine, f"job get {job} --json"))["data"]["enabled"]
+
+
+def install_the_originals_and_one_own_job(machine):
+    """Add ordinary and faulty crontabs and timers, and the line `leaving` of the user `leaver`."""
     real_cron.install(machine)
     untidy_machine.install(machine, seeds=EFFORT)
     real_cron.sh(machine, "useradd -m leaver; echo '@yearly true' | crontab -u leaver -")
     real_cron.sh(machine, "sed -i '/^@yearly/i # leaving' /var/spool/cron/crontabs/leaver")
-    drop_in(machine, "")
+    override_unit(machine, "")
     as_root(machine, "service install --no-sandbox -y")
     as_root(machine, "job create own --cron @yearly -- true")
-    before = real_cron.files(machine)
-    real_cron.start(machine)
-    plan = as_root(machine, "import machine --dry-run --skip-bad")
-    [packaged] = [it for it in plan.splitlines() if "installed by packages" in it]
-    assert "/etc/cron.d/e2scrub_all" in packaged
-    assert "man-db.timer" in packaged
-    assert "add --yes" in as_root(machine, "import machine --move --skip-bad || true")
-    assert real_cron.files(machine) == before
 
-    # The move waits for a timer's service, and is killed there.
-    move = "import machine --move --skip-bad -y"
-    as_root(machine, f"{move} > /srv/ticks/said 2>&1 & echo $! > /srv/ticks/pid")
+
+def assert_a_killed_move_is_reported_and_can_be_repeated(machine):
+    # The move is killed while it waits for slow.service, which runs until the file `go` exists.
+    as_root(machine, f"{MOVE} -y > /srv/ticks/said 2>&1 & echo $! > /srv/ticks/pid")
     until(lambda: "moved /etc/cron.d/shop" in machine.run("cat", "/srv/ticks/said"), 30, "moved")
     real_cron.sh(machine, "kill -9 $(cat /srv/ticks/pid); touch /srv/ticks/go")
-    assert not json.loads(as_root(machine, "job get slow --json"))["data"]["enabled"]
+
+    # The timer's job stays disabled. `doctor` reports that, and lists the users of the moved jobs.
+    assert not is_enabled(machine, "slow")
     doctor = as_root(machine, "doctor || true")
     assert "the jobs of slow.timer may not run" in doctor
     assert "run as that user: ann, bob," in doctor
-    assert "moved slow.timer" in as_root(machine, move)
+
+    # A second move does the rest.
+    assert "moved slow.timer" in as_root(machine, f"{MOVE} -y")
     assert "tick.timer" not in machine.run("systemctl", "list-timers")
-    _change_the_originals(machine)
-    _expire_an_account_and_boot(machine)
-    each = {"root root one", "ann ann two", "shop bob", "timer-system root", "timer-ann ann"}
-    expected = each | {"timer-bob bob"}
-    until(lambda: real_cron.ticks(machine, "everbell") == expected, 30, "Everbell runs them")
-    moved_minute = real_cron.last_minute(machine, "everbell")
-    until(lambda: not node.runs("&state=running") + node.runs("&state=claimed"), 30, "all ended")
-    exported = as_root(machine, "export --crontab --user ann")
-    assert {"WORD=two", f"* * * * * {real_cron.TICK} ann"} <= set(exported.splitlines())
-
-    edit = "(crontab -l; echo '@yearly true later') | crontab -"
-    real_cron.sh(machine, edit)
-    shown = as_root(machine, "service uninstall || true")
-    assert "add --yes" in shown
-    assert "own" in shown.partition("will stop: ")[2]
-    ran = len((machine.root / "srv/ticks/log").read_text())
-    as_root(machine, "service uninstall -y")
-    after = real_cron.files(machine)
-    assert machine.run("crontab", "-l") == real_cron.CRONTABS["root"] + "@yearly true later\n"
-    del before["var/spool/cron/crontabs/root"], after["var/spool/cron/crontabs/root"]
-    assert after == before
-    assert state(machine)[0] == "inactive"
-    assert not (machine.root / UNIT[1:]).exists()
-    until(lambda: real_cron.ticks(machine, "original", ran) == each, 30, "the originals run")
-    assert not json.loads(as_root(machine, "job get slow --json"))["data"]["enabled"]
-    assert "nothing to change" in as_root(machine, "service uninstall")
-    assert "check-moved" not in as_root(machine, "job list")
-    _compare_minutes(machine, plan, moved_minute, real_cron.last_minute(machine, "original"))
 
 
-def _change_the_originals(machine: BootedMachine) -> None:
-    """No unit starts a moved timer, and the job of the move notices what people do."""
+def assert_changes_to_moved_originals_are_noticed(machine):
+    # The move has added a job that watches the originals. Here, it runs only on request.
     check = "job run check-moved-originals --wait"
     as_root(machine, "job edit check-moved-originals --cron @yearly")
+
+    # Another unit can't start a moved timer.
     machine.run("systemd-run", "--wait", "-pWants=slow.timer", "-pAfter=slow.timer", "true")
     assert machine.run("systemctl", "is-active", "slow.timer", check=False) == "inactive\n"
+
+    # A person switches the timer on again, and removes a crontab. The job fails and reports both.
     real_cron.sh(
         machine,
         "rm -r /etc/systemd/system/slow.timer.d; systemctl daemon-reload;"
         "systemctl start slow.timer; mv /var/spool/cron/crontabs/leaver /srv",
     )
-    said = as_root(machine, f"{check} 2>&1 || true")
-    assert "slow.timer is switched on again" in said
-    assert re.search(r"`everbell --config \S+ job disable leaving`", said), said
-    assert "can't see" not in said, "the job reads the database"
+    report = as_root(machine, f"{check} 2>&1 || true")
+    assert "slow.timer is switched on again" in report
+    assert re.search(r"`everbell --config \S+ job disable leaving`", report), report
+    assert "can't see" not in report, "the job reads the database"
     assert "check-moved-originals" in as_root(machine, "job list --failing")
+
+    # With the crontab back and the move repeated, the job succeeds again.
     machine.run("mv", "/srv/leaver", "/var/spool/cron/crontabs")
-    assert "switched off slow.timer" in as_root(machine, "import machine --move --skip-bad -y")
+    assert "switched off slow.timer" in as_root(machine, f"{MOVE} -y")
     as_root(machine, check)
 
 
-def _expire_an_account_and_boot(machine: BootedMachine) -> None:
+def assert_the_job_of_an_expired_account_is_refused(machine):
     as_root(machine, "job run leaving --wait")
+
     machine.run("usermod", "--expiredate", "1", "leaver")
+
     assert "the account leaver has expired" in as_root(machine, "job run leaving --wait || true")
-    assert ("booted", "root") not in untidy_machine.ran(machine, by="everbell")
+
+
+def assert_a_boot_timers_job_runs_only_after_a_boot(machine):
+    def has_run():
+        return ("booted", "root") in untidy_machine.ran(machine, by="everbell")
+
+    assert not has_run()
+
     # To a node, the container has booted again.
     real_cron.sh(machine, "touch -h /run/systemd/inaccessible; systemctl restart everbell")
-    until(lambda: ("booted", "root") in untidy_machine.ran(machine, by="everbell"), 20, "at boot")
+
+    until(has_run, 20, "the job of booted.timer runs as root")
 
 
-def _compare_minutes(machine: BootedMachine, plan: str, moved: str, restored: str) -> None:
-    """The same commands ran as the same users, and none of them in a file that is called dead."""
-    with_everbell = untidy_machine.each_minute(machine, moved)
-    with contextlib.suppress(AssertionError):
-        until(lambda: untidy_machine.each_minute(machine, restored) == with_everbell, 5, "all ran")
-    assert with_everbell == untidy_machine.each_minute(machine, restored)
-    assert len(untidy_machine.each_minute(machine, moved, "everbell")) > 10
-    dead = " ".join(re.findall(r"(?m)^stays: (.*) \(cron (?:ignores [ti]|doesn't run)", plan))
-    left = {name for name, _ in untidy_machine.each_minute(machine, moved, "original")}
-    assert left & set(re.findall(r"case\d+", dead)) == set()
+def assert_the_files_are_restored_with_roots_new_line(machine, files_before):
+    files_after = real_cron.files(machine)
+    assert machine.run("crontab", "-l") == real_cron.CRONTABS["root"] + "@yearly true later\n"
+
+    roots_crontab = "var/spool/cron/crontabs/root"
+    del files_before[roots_crontab], files_after[roots_crontab]
+    assert files_after == files_before
+
+
+def assert_the_same_commands_ran(machine, moved_minute, restored_minute):
+    """The same commands ran as the same users, in a minute with Everbell and in one without."""
+    ran_in = partial(untidy_machine.each_minute, machine)
+    with_everbell = ran_in(moved_minute)
+    with contextlib.suppress(AssertionError):  # the next assertion shows the difference
+        until(lambda: ran_in(restored_minute) == with_everbell, 5, "all ran")
+
+    assert with_everbell == ran_in(restored_minute)
+    assert len(ran_in(moved_minute, by="everbell")) > 10, "too few were moved to prove anything"
+
+
+def assert_cron_ran_nothing_that_the_plan_calls_ignored(machine, plan, moved_minute):
+    """The faulty crontabs, and the commands in them, are named case0, case1, and so on."""
+    ignored_files = re.findall(r"(?m)^stays: (.*) \(cron (?:ignores [ti]|doesn't run)", plan)
+    called_ignored = set(re.findall(r"case\d+", " ".join(ignored_files)))
+    still_original = untidy_machine.each_minute(machine, moved_minute, by="original")
+    run_by_cron = {name for name, _ in still_original}
+
+    assert run_by_cron & called_ignored == set()
