@@ -1,8 +1,13 @@
-"""A storm of callbacks through a whole node: real store, real sockets, every run accounted for."""
+"""A storm of callbacks through a whole node: real store, real sockets, every run accounted for.
+
+150 jobs are due in the same second, on the real clock. They have `batch=True`, so the node sends up
+to `batch_max` of their runs in one request, which is called a *chunk*.
+"""
 
 import asyncio
 import contextlib
 import os
+from typing import NamedTuple
 
 import msgspec
 import pytest
@@ -25,15 +30,21 @@ from everbell.telemetry.load import SystemLoad
 JOBS = 150
 
 
+class Chunk(NamedTuple):
+    id: str
+    runs: list[dict]
+
+
 @contextlib.asynccontextmanager
-async def target(statuses):
-    """Answers with each status in turn, then 200; keeps the requests."""
+async def target(first_statuses):
+    """Respond with each status in turn, then with 200. Yield the URL and the received chunks."""
     received = []
 
     async def handle(request):
-        runs = msgspec.json.decode(await request.read())
-        received.append((request.headers["x-payload-chunk-id"], [one["run"] for one in runs]))
-        return web.Response(status=statuses.pop(0) if statuses else 200, text="ok")
+        callbacks = msgspec.json.decode(await request.read())
+        runs = [callback["run"] for callback in callbacks]
+        received.append(Chunk(request.headers["x-payload-chunk-id"], runs))
+        return web.Response(status=first_statuses.pop(0) if first_statuses else 200, text="ok")
 
     app = web.Application()
     app.router.add_post("/hook", handle)
@@ -49,6 +60,7 @@ async def target(statuses):
 
 @contextlib.asynccontextmanager
 async def node(path, callbacks):
+    """Yield the dependencies of a node, and its engine, which hasn't started yet."""
     store, clock = await SqliteStore.open(path), SystemClock()
     executor = HttpExecutor(callbacks, clock, "everbell/test")
     world = NodeDependencies(
@@ -71,6 +83,7 @@ async def node(path, callbacks):
 
 
 async def add_jobs(world, action, count, **more):
+    """Add jobs that all run once, within two seconds."""
     now = world.clock.now_us()
     made = Project(id=0, uuid="p", name="p", description="", created_us=now, updated_us=now)
     project = await world.store.add_project(made)
@@ -91,7 +104,8 @@ async def add_jobs(world, action, count, **more):
     await world.store.add_jobs(fresh, now)
 
 
-async def ended(world, count):
+async def ended_runs(world, count):
+    """Wait until this many runs have succeeded or failed, and return them."""
     async with asyncio.timeout(20):
         while True:
             rows = await world.store.list_runs(RunFilter(states=("succeeded", "failed")), 1000)
@@ -100,44 +114,66 @@ async def ended(world, count):
             await asyncio.sleep(0.05)
 
 
+def runs_in(chunks):
+    return [run for chunk in chunks for run in chunk.runs]
+
+
 @pytest.mark.e2e
 @pytest.mark.slow
-async def test_what_failed_in_a_chunk_is_tried_again_in_another(tmp_path):
+async def test_the_runs_of_a_failed_chunk_are_retried_together_in_new_chunks(tmp_path):
     callbacks = Callbacks(batch_max=40)
     async with (
-        target([503, 500]) as (url, received),
-        node(tmp_path / "a.db", callbacks) as (world, it),
+        target(first_statuses=[503, 500]) as (url, chunks),
+        node(tmp_path / "a.db", callbacks) as (world, engine),
     ):
         action = HttpAction(url=url, batch=True)
         await add_jobs(world, action, JOBS, retry=Retry(max=2, delay_s=0.2))
-        await it.start()
-        rows = await ended(world, JOBS)
-        output = await world.store.read_output(rows[0].key, rows[0].attempt, 0, 1000)
-    assert {row.state for row in rows} == {"succeeded"}
-    assert len({row.key for row in rows}) == JOBS
-    failed = [len(runs) for _, runs in received[:2]]
-    again = [run for _, runs in received for run in runs if run["attempt"] == 2]
-    assert len(again) == sum(failed)
-    assert sum(row.attempt == 2 for row in rows) == len(again)
-    assert len(received) < JOBS / 5, "they share requests again"
-    assert max(len(runs) for _, runs in received) <= 40
-    assert len({name for name, _ in received}) == len(received)
-    assert b"HTTP 200 OK\nok" in b"".join(chunk.data for chunk in output)
+
+        await engine.start()
+        runs = await ended_runs(world, JOBS)
+        output_parts = await world.store.read_output(runs[0].key, runs[0].attempt, 0, 1000)
+
+    # Every run has succeeded, and a run's output has the response to its chunk.
+    states = {run.state for run in runs}
+    run_keys = {run.key for run in runs}
+    output = b"".join(part.data for part in output_parts)
+    assert states == {"succeeded"}
+    assert len(run_keys) == JOBS
+    assert b"HTTP 200 OK\nok" in output
+
+    # There is one retry for each run of the two failed chunks, at the target and in the database.
+    failed = runs_in(chunks[:2])
+    received_retries = [run for run in runs_in(chunks) if run["attempt"] == 2]
+    stored_retries = [run for run in runs if run.attempt == 2]
+    assert len(received_retries) == len(failed)
+    assert len(stored_retries) == len(failed)
+
+    # The retries share chunks too. No chunk exceeds `batch_max`, and each has its own id.
+    chunk_sizes = [len(chunk.runs) for chunk in chunks]
+    chunk_ids = {chunk.id for chunk in chunks}
+    assert len(chunks) < JOBS / 5
+    assert max(chunk_sizes) <= 40
+    assert len(chunk_ids) == len(chunks)
 
 
 @pytest.mark.e2e
 @pytest.mark.slow
-async def test_retries_come_back_when_the_breaker_lets_one_through(tmp_path):
+async def test_every_run_is_delivered_after_enough_failures_to_open_the_breaker(tmp_path):
+    """Two failures in a row open the circuit breaker, which pauses requests for half a second."""
     callbacks = Callbacks(batch_max=20, breaker_failures=2, breaker_open=0.5)
     async with (
-        target([503, 503]) as (url, received),
-        node(tmp_path / "b.db", callbacks) as (world, it),
+        target(first_statuses=[503, 503]) as (url, chunks),
+        node(tmp_path / "b.db", callbacks) as (world, engine),
     ):
         action = HttpAction(url=url, batch=True)
         await add_jobs(world, action, JOBS, retry=Retry(max=4))
-        await it.start()
-        rows = await ended(world, JOBS)
-    assert {row.state for row in rows} == {"succeeded"}
-    delivered = [run["id"] for _, runs in received[2:] for run in runs]
-    assert len(delivered) >= JOBS
-    assert len(set(delivered)) == JOBS
+
+        await engine.start()
+        runs = await ended_runs(world, JOBS)
+
+    states = {run.state for run in runs}
+    accepted_chunks = chunks[2:]
+    delivered_ids = [run["id"] for run in runs_in(accepted_chunks)]
+    assert states == {"succeeded"}
+    assert len(delivered_ids) >= JOBS
+    assert len(set(delivered_ids)) == JOBS

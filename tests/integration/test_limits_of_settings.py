@@ -1,11 +1,14 @@
-"""No value that the settings accept stops a node. The cases come from their schema."""
+"""No value that the settings accept stops a node.
+
+The lowest and the highest value of each numeric setting come from the schema. A node runs on a
+SQLite "file", or on the "servers" PostgreSQL and Redis. The usual cases apply many limits together.
+If one fails, `make test-deep` names the setting: it has a case for each setting alone.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -22,17 +25,20 @@ from everbell.domain.job import CommandAction, HttpAction, Job
 from everbell.domain.run import FINAL
 from everbell.ports.store import RunFilter
 from everbell.stores.postgres.queries import cluster
-from everbell.usecases.context import Services
 from everbell.usecases.runs import runs
 from support.callers.asgi import AsgiClient
 from support.contracts.making import new_job, project
 
 NUMERIC = {name: field for name, field in all_fields().items() if field.base in {int, float}}
 HUGE = 10**30
+"""Stands in for the limit of a setting that has none."""
 SMALLEST = math.ulp(0.0)
+NEEDS_SERVERS = pytest.mark.requires("postgres", "redis-server")
+ECHO = CommandAction(argv=("echo", "hello"))
 
 
 def limit(field: Field, bound: str) -> Any:
+    """Return the bound "gt", "ge" or "le" of a setting, or None if it has no such bound."""
     values = (getattr(meta, bound) for meta in field.metas)
     return next((value for value in values if value is not None), None)
 
@@ -47,40 +53,34 @@ def highest(field: Field) -> float:
     return HUGE if limit(field, "le") is None else limit(field, "le")
 
 
-LIMITS = {
-    "lowest": {name: lowest(field) for name, field in NUMERIC.items()},
-    "highest": {name: highest(field) for name, field in NUMERIC.items()},
-}
-MAY_START_NOTHING = {
-    "lowest": {"node.lease", "node.max_clock_offset", "engine.look_ahead"},
-    "highest": set(),
+HIGHEST = {name: highest(field) for name, field in NUMERIC.items()}
+LOWEST = {name: lowest(field) for name, field in NUMERIC.items()}
+LOWEST_IDLE = {
+    name: LOWEST[name] for name in ("node.lease", "node.max_clock_offset", "engine.look_ahead")
 }
 """With these values, a node rightly starts no run. It must still stay up."""
+LOWEST_WORKING = {name: value for name, value in LOWEST.items() if name not in LOWEST_IDLE}
 
 
-def case(
-    place: str, side: str, values: dict[str, float], name: str, *, is_deep: bool = False
-) -> Any:
-    starts_runs = MAY_START_NOTHING[side].isdisjoint(values)
-    marks = [pytest.mark.requires("postgres", "redis-server")] if place == "servers" else []
-    if is_deep:
-        marks.append(pytest.mark.deep)
-    return pytest.param(place, values, starts_runs, id=f"{place}-{side}-{name}", marks=marks)
+def together(title: str, values: dict[str, float]) -> list[Any]:
+    """Return a case with all values on a file, and one on servers."""
+    return [
+        pytest.param("file", values, id=f"file-{title}"),
+        pytest.param("servers", values, id=f"servers-{title}", marks=NEEDS_SERVERS),
+    ]
 
 
-def cases() -> Iterator[Any]:
-    """Yield all settings at once for each limit, and each one alone as a deep case."""
-    for side, values in LIMITS.items():
-        idle = MAY_START_NOTHING[side]
-        working = {name: value for name, value in values.items() if name not in idle}
-        for place in ("file", "servers"):
-            yield case(place, side, working, "working")
-            if idle:
-                yield case(place, side, values, "all")
-        for name, value in values.items():
-            yield case("file", side, {name: value}, name, is_deep=True)
-            if name.startswith(("database.", "redis.", "node.")):
-                yield case("servers", side, {name: value}, name, is_deep=True)
+def each_alone(title: str, values: dict[str, float]) -> list[Any]:
+    """Return a deep case for each value on a file, and on servers if it concerns them."""
+    cases = []
+    for name, value in values.items():
+        marks = [pytest.mark.deep]
+        cases.append(pytest.param("file", {name: value}, id=f"file-{title}-{name}", marks=marks))
+        if name.startswith(("database.", "redis.", "node.")):
+            case_id = f"servers-{title}-{name}"
+            marks = [pytest.mark.deep, NEEDS_SERVERS]
+            cases.append(pytest.param("servers", {name: value}, id=case_id, marks=marks))
+    return cases
 
 
 def with_valid_lease(values: dict[str, float]) -> dict[str, float]:
@@ -93,9 +93,15 @@ def with_valid_lease(values: dict[str, float]) -> dict[str, float]:
     return values | {"node.lease": lease_s, "node.heartbeat": math.nextafter(lease_s, 0)}
 
 
-async def has_result(services: Services, job: Job) -> bool:
-    stored = await until_available(services.store.list_runs, RunFilter(job_id=job.id), 10)
-    return any(run.state in FINAL or run.attempt > 1 for run in stored)
+def running_node(settings, directory):
+    """Return a context manager that runs a node in this process."""
+
+    async def prepare_nothing(_services):
+        pass
+
+    loaded = load_settings(None, {}, settings, cwd=directory)
+    program = Program(functions=None, prepare=prepare_nothing)
+    return embedded(loaded, Secrets(secret_key="ab" * 32), program)
 
 
 async def until_available(call, *arguments):
@@ -108,6 +114,27 @@ async def until_available(call, *arguments):
                 await asyncio.sleep(0.01)
 
 
+async def request_run(node, action, project_name: str) -> Job:
+    """Create a job in a new project, request a manual run, and return the job."""
+    services = node.services
+    owner = await until_available(services.store.add_project, project(project_name))
+    new = new_job("job", owner.id, cursor=None, action=action)
+    [job] = await until_available(services.store.add_jobs, [new], services.clock.now_us())
+    await until_available(runs.trigger, services, job)
+    return job
+
+
+async def wait_for_first_result(node, job: Job) -> None:
+    """Wait until an attempt of the job has ended, with any result. Fail if the engine fails."""
+    only_job = RunFilter(job_id=job.id)
+    while True:
+        assert not node.engine.failed.is_set(), node.engine.failure
+        stored = await until_available(node.services.store.list_runs, only_job, 10)
+        if any(run.state in FINAL or run.attempt > 1 for run in stored):
+            return
+        await asyncio.sleep(0.01)
+
+
 async def get(client: AsgiClient, path: str):
     answer = await client.request("GET", f"/api/v1{path}")
     if answer.status == 503:
@@ -115,12 +142,23 @@ async def get(client: AsgiClient, path: str):
     return answer
 
 
-async def refuse(_: web.BaseRequest) -> web.Response:
-    return web.Response(status=500, text="not now")
+async def assert_api_responds(node, job: Job) -> None:
+    client = AsgiClient(node.api, local=True)
+    for path in ("/verify", "/runs", "/failed-work", f"/jobs/{job.id}/why"):
+        answer = await until_available(get, client, path)
+        # The API's own limits may apply: 429 = too many requests, 431 = headers too large.
+        assert answer.status in {200, 429, 431}, f"{path}: {answer.text}"
 
 
-async def prepare_nothing(_: Services) -> None:
-    pass
+@pytest.fixture
+async def failing_callback():
+    """An HTTP action whose receiver responds with status 500."""
+
+    async def refuse(_request):
+        return web.Response(status=500, text="not now")
+
+    async with RawTestServer(refuse) as receiver:
+        yield HttpAction(url=str(receiver.make_url("")))
 
 
 @pytest.fixture
@@ -135,40 +173,52 @@ def addresses(request: pytest.FixtureRequest) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(
-    ("addresses", "values", "starts_runs"), list(cases()), indirect=["addresses"]
+    ("addresses", "values"),
+    [
+        *together("lowest-working", LOWEST_WORKING),
+        *together("highest-working", HIGHEST),
+        *each_alone("lowest", LOWEST_WORKING),
+        *each_alone("highest", HIGHEST),
+    ],
+    indirect=["addresses"],
 )
 async def test_a_node_works_at_the_limits_of_its_settings(
-    values: dict[str, float], starts_runs: bool, addresses: dict[str, str], tmp_path: Path
-) -> None:
-    overrides = with_valid_lease(values) | addresses
-    loaded = load_settings(None, {}, overrides, cwd=tmp_path)
-    program = Program(functions=None, prepare=prepare_nothing)
-    async with (
-        RawTestServer(refuse) as receiver,
-        embedded(loaded, Secrets(secret_key="ab" * 32), program) as node,
-    ):
-        services = node.services
-        actions = (
-            CommandAction(argv=("echo", "hello")),
-            HttpAction(url=str(receiver.make_url(""))),
-        )
-        started = []
-        for number, action in enumerate(actions):
-            owner = await until_available(services.store.add_project, project(f"project{number}"))
-            new = new_job("job", owner.id, cursor=None, action=action)
-            [job] = await until_available(services.store.add_jobs, [new], services.clock.now_us())
-            await until_available(runs.trigger, services, job)
-            started.append(job)
+    values, addresses, failing_callback, tmp_path
+):
+    async with running_node(with_valid_lease(values) | addresses, tmp_path) as node:
+        # The node runs a command and a callback.
+        command_job = await request_run(node, ECHO, "project0")
+        callback_job = await request_run(node, failing_callback, "project1")
         async with asyncio.timeout(60):
-            for job in started if starts_runs else ():
-                while not (node.engine.failed.is_set() or await has_result(services, job)):
-                    await asyncio.sleep(0.01)
+            await wait_for_first_result(node, command_job)
+            await wait_for_first_result(node, callback_job)
+
+        # It also deletes old history, and serves the API.
         await until_available(node.engine.retention.delete_batch)
-        client = AsgiClient(node.api, local=True)
-        for path in ("/verify", "/runs", "/failed-work", f"/jobs/{job.id}/why"):
-            answer = await until_available(get, client, path)
-            assert answer.status in {200, 429, 431}, answer.text  # the API's limits may apply
+        await assert_api_responds(node, callback_job)
         assert not node.engine.failed.is_set(), node.engine.failure
+
+    # It shuts down without a failure.
+    assert not node.engine.failed.is_set(), node.engine.failure
+
+
+@pytest.mark.parametrize(
+    ("addresses", "values"),
+    [*together("lowest-all", LOWEST), *each_alone("lowest", LOWEST_IDLE)],
+    indirect=["addresses"],
+)
+async def test_a_node_stays_up_with_limits_that_let_no_run_start(
+    values, addresses, failing_callback, tmp_path
+):
+    async with running_node(with_valid_lease(values) | addresses, tmp_path) as node:
+        # The node accepts requests for runs, deletes old history, and serves the API.
+        await request_run(node, ECHO, "project0")
+        callback_job = await request_run(node, failing_callback, "project1")
+        await until_available(node.engine.retention.delete_batch)
+        await assert_api_responds(node, callback_job)
+        assert not node.engine.failed.is_set(), node.engine.failure
+
+    # It shuts down without a failure.
     assert not node.engine.failed.is_set(), node.engine.failure
 
 
@@ -184,18 +234,18 @@ async def test_a_node_with_the_shortest_heartbeat_starts_although_its_first_one_
 
     monkeypatch.setattr(cluster, "heartbeat", time_out_once)
     url = postgres_server.url(postgres_server.migrated_database())
-    overrides = {"database.url": url, "node.heartbeat": LIMITS["lowest"]["node.heartbeat"]}
-    loaded = load_settings(None, {}, overrides, cwd=tmp_path)
-    program = Program(functions=None, prepare=prepare_nothing)
+    settings = {"database.url": url, "node.heartbeat": LOWEST["node.heartbeat"]}
 
-    async with embedded(loaded, Secrets(secret_key="ab" * 32), program) as node:
-        assert cluster.heartbeat is send_heartbeat
-        assert len(await until_available(node.services.store.list_nodes)) == 1
+    async with running_node(settings, tmp_path) as node:
+        assert cluster.heartbeat is send_heartbeat, "no heartbeat has timed out"
+        registered_nodes = await until_available(node.services.store.list_nodes)
+        assert len(registered_nodes) == 1
 
 
 @pytest.mark.parametrize("text", ["inf", "-inf", "nan"])
 def test_no_setting_accepts_a_number_that_is_not_finite(text: str) -> None:
     for field in NUMERIC.values():
-        for value, is_text in ((text, True), (float(text), False)):
-            with pytest.raises(ConfigError):
-                read_value(field, value, text=is_text)
+        with pytest.raises(ConfigError):
+            read_value(field, text, text=True)
+        with pytest.raises(ConfigError):
+            read_value(field, float(text), text=False)

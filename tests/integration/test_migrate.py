@@ -1,5 +1,11 @@
-"""A whole installation on SQLite moved into a real PostgreSQL: the same through both stores."""
+"""Moving a whole installation from a SQLite file (`source`) to a real PostgreSQL (`url`).
 
+`fill` gives the source a bit of everything: jobs, keys, holds, and more than eight runs, from
+several days around NOW. Three of the runs have a NUL in their error, which PostgreSQL can't store.
+`moved` does what `everbell migrate` does. `usable` fails unless the file still opens and has jobs.
+"""
+
+import contextlib
 import os
 import signal
 import subprocess
@@ -21,7 +27,7 @@ from everbell.domain.errors import (
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
-from everbell.stores.sqlite import SqliteStore, snapshot
+from everbell.stores.sqlite import SqliteStore, connection, snapshot
 from everbell.stores.sqlite.backup import back_up
 from everbell.stores.sqlite.checkup import check_up
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource, inspect
@@ -34,6 +40,7 @@ from support.processes import program
 pytestmark = pytest.mark.timeout(120)
 DAY = 86_400 * SEC
 PAGE = Page(limit=1000)
+EXIT_USAGE = 2
 
 
 @pytest.fixture
@@ -48,148 +55,214 @@ def url(postgres_server):
     return postgres_server.url(postgres_server.new_database())
 
 
-async def test_nothing_of_either_catalog_is_forgotten(source, url):
-    receiver, giver = await PostgresMigrationTarget.open(url), SqliteSnapshot.open(source)
-    store = await PostgresStore.open(url)
+@contextlib.asynccontextmanager
+async def opened(kind, place):
+    store = await kind.open(place)
     try:
-        found, wrong = shapes(giver.columns(), await receiver.columns())
+        yield store
     finally:
-        giver.close()
-        await receiver.close()
         await store.close()
-    assert wrong == []
-    assert all(shape.columns for shape in found)
 
 
-@pytest.mark.parametrize(("rows", "size"), [(snapshot.ROWS, snapshot.BYTES), (2, 3)])
-async def test_every_verb_tells_the_same_of_both(source, url, rows, size, monkeypatch):
-    monkeypatch.setattr(snapshot, "ROWS", rows)
-    monkeypatch.setattr(snapshot, "BYTES", size)
-    store = await SqliteStore.open(source)
-    before = await store_contents(store)
-    await store.close()
-    done = await moved(source, url)
-    assert not done.already
-    assert done.copied.replaced == 3, "NUL in the errors of three ends"
-    rows = {name: digest.rows for name, digest in done.copied.tables.items()}
-    assert rows["runs"] + rows["ended_runs"] == len(before["runs"])
-    store = await PostgresStore.open(url)
-    after = await store_contents(store)
-    await store.close()
+# --- what arrives ---------------------------------------------------------------------------------
+
+
+async def test_a_move_knows_every_table_and_column_of_both_databases(source, url):
+    async with opened(PostgresMigrationTarget, url) as target, opened(PostgresStore, url):
+        with contextlib.closing(SqliteSnapshot.open(source)) as file:
+            tables, mismatches = shapes(file.columns(), await target.columns())
+
+    assert mismatches == []
+    assert all(table.columns for table in tables)
+
+
+def repr_with_nul_replaced(value):
+    return repr(value).replace("\\x00", "\ufffd")
+
+
+@pytest.mark.parametrize(
+    ("batch_rows", "batch_bytes"),
+    [
+        pytest.param(snapshot.ROWS, snapshot.BYTES, id="usual batches"),
+        pytest.param(2, 3, id="tiny batches"),
+    ],
+)
+async def test_every_read_returns_the_same_after_a_move_except_for_nul(
+    source, url, batch_rows, batch_bytes, monkeypatch
+):
+    monkeypatch.setattr(snapshot, "ROWS", batch_rows)
+    monkeypatch.setattr(snapshot, "BYTES", batch_bytes)
+    async with opened(SqliteStore, source) as store:
+        before = await store_contents(store)
+
+    result = await moved(source, url)
+
+    # The result counts each run, and the three errors with a NUL.
+    tables = result.copied.tables
+    assert not result.already
+    assert result.copied.replaced == 3
+    assert tables["runs"].rows + tables["ended_runs"].rows == len(before["runs"])
+
+    # The only difference on PostgreSQL is the replacement character in place of NUL.
+    async with opened(PostgresStore, url) as store:
+        after = await store_contents(store)
+    errors_after = {run.key: run.error for run in after["runs"]}
     for run in before["runs"]:
-        # The one difference that is meant: PostgreSQL has no place for NUL.
-        assert "\0" not in run.error or run.error.replace("\0", "\ufffd") in {
-            one.error for one in after["runs"] if one.key == run.key
-        }
-    for name, expected in before.items():
-        assert spelled(after[name]) == spelled(expected), name
+        assert errors_after[run.key] == run.error.replace("\0", "\ufffd")
+    for read in before:
+        assert repr_with_nul_replaced(after[read]) == repr_with_nul_replaced(before[read]), read
 
 
-async def test_old_days_leave_the_partition_for_the_rest_empty(source, url, monkeypatch):
-    monkeypatch.setattr(snapshot, "DAYS", 1)
+async def test_older_days_share_one_partition_that_a_purge_can_drop(source, url, monkeypatch):
+    monkeypatch.setattr(snapshot, "DAYS", 1)  # only the newest day gets its own partitions
+    count_shared_partitions = "SELECT count(*) FROM partitions WHERE name LIKE '%\\_before'"
+
+    # Ended runs, attempts and output each get a partition `..._before` for the older days. The
+    # default partition `..._rest` stays empty.
     await moved(source, url)
     con = await asyncpg.connect(url, server_settings={"search_path": "everbell"})
-    there = "SELECT count(*) FROM partitions WHERE name LIKE '%\\_before'"
-    assert await con.fetchval(there) == 3
+    assert await con.fetchval(count_shared_partitions) == 3
     assert await con.fetchval("SELECT count(*) FROM ended_runs_before") > 0
     assert await con.fetchval("SELECT count(*) FROM ended_runs_rest") == 0
-    store = await PostgresStore.open(url)
-    await con.execute("DELETE FROM runs")  # a partition with active runs is kept
-    assert await store.purge(NOW - NOW % DAY, 1000) > 0
-    assert await con.fetchval(there) == 0
-    await store.close()
+
+    # A purge of the days before today drops those partitions.
+    async with opened(PostgresStore, url) as store:
+        await con.execute("DELETE FROM runs")  # a partition with active runs is kept
+        midnight_us = NOW - NOW % DAY
+        assert await store.purge(midnight_us, 1000) > 0
+        assert await con.fetchval(count_shared_partitions) == 0
     await con.close()
 
 
-def spelled(thing):
-    return repr(thing).replace("\\x00", "\ufffd")
+async def test_no_id_or_token_is_used_again_even_if_its_row_was_deleted(source, url):
+    async with opened(SqliteStore, source) as store:
+        [old_job] = await store.add_jobs([making.new_job("late")], NOW)
+        old_run = await making.claimed(store, old_job)
+        await store.finish([making.end(old_run)], NOW)
+        await store.delete_job(old_job.id)
+        old_project = await store.add_project(making.project("gone"))
+        await store.delete_project(old_project.id)
+        [old_entry] = await store.list_audit(None, 1)
 
-
-async def test_what_was_given_out_is_not_given_out_again(source, url):
-    store = await SqliteStore.open(source)
-    last = (await store.add_jobs([making.new_job("late")], NOW))[0]
-    taken = await making.claimed(store, last)
-    await store.finish([making.end(taken)], NOW)
-    await store.delete_job(last.id)
-    project = await store.add_project(making.project("gone"))
-    await store.delete_project(project.id)
-    entries = await store.list_audit(None, 1)
-    await store.close()
     await moved(source, url)
-    store = await PostgresStore.open(url)
-    entry = AuditEntry(at_us=NOW, who="me", what="make", kind="job")
-    [job] = await store.audited(entry).add_jobs([making.new_job("new")], NOW)
-    assert job.id == last.id + 1
-    assert (await store.add_project(making.project("new"))).id == project.id + 1
-    assert (await making.claimed(store, job)).token > taken.token
-    assert (await store.list_audit(None, 1))[0].id > entries[0].id
-    await store.close()
+    async with opened(PostgresStore, url) as store:
+        entry = AuditEntry(at_us=NOW, who="me", what="make", kind="job")
+        [new_job] = await store.audited(entry).add_jobs([making.new_job("new")], NOW)
+        new_project = await store.add_project(making.project("new"))
+        new_run = await making.claimed(store, new_job)
+        [new_entry] = await store.list_audit(None, 1)
+
+    assert new_job.id == old_job.id + 1
+    assert new_project.id == old_project.id + 1
+    assert new_run.token > old_run.token
+    assert new_entry.id > old_entry.id
 
 
 async def test_a_slot_of_the_ledger_is_not_claimed_again(source, url):
-    store = await SqliteStore.open(source)
-    taken = [run for run in await store.list_runs(RunFilter(), 1000) if not run.key.trigger_id]
-    await store.close()
+    async with opened(SqliteStore, source) as store:
+        runs = await store.list_runs(RunFilter(), 1000)
+    scheduled_runs = [run for run in runs if not run.key.trigger_id]
+
     await moved(source, url)
-    store = await PostgresStore.open(url)
-    for run in taken:
-        job = await store.get_job(run.key.job_id)
-        decision = making.decision(job, claims=(making.claim(run.key.slot_us),))
-        [answer] = await store.decide("n9", [decision], NOW)
-        assert answer.runs == (), run.key
-    await store.close()
+
+    async with opened(PostgresStore, url) as store:
+        for run in scheduled_runs:
+            job = await store.get_job(run.key.job_id)
+            decision = making.decision(job, claims=(making.claim(run.key.slot_us),))
+            [answer] = await store.decide("n9", [decision], NOW)
+            assert answer.runs == (), run.key
 
 
-async def test_the_source_sends_everybody_on(source, url, tmp_path):
+async def test_a_source_with_the_first_schema_can_be_moved(url, tmp_path):
+    old = tmp_path / "old.db"
+    with contextlib.closing(apsw.Connection(str(old))) as db:
+        connection.migrate(db, upto=1)
+    assert inspect(old, NOW).schema == 1
+
+    await moved(old, url)
+
+
+# --- the source after a move ----------------------------------------------------------------------
+
+
+async def test_a_moved_source_can_only_be_read_and_names_the_new_database(source, url, tmp_path):
     await moved(source, url)
-    where = "was moved to postgresql://"
-    with pytest.raises(ConfigError, match=where) as caught:
+
+    # A node, a backup and a check-up are refused.
+    with pytest.raises(ConfigError, match="was moved to postgresql://") as caught:
         await SqliteStore.open(source)
     assert "database.url = " in caught.value.hint
-    with pytest.raises(ConfigError, match=where):
+    with pytest.raises(ConfigError, match="was moved to postgresql://"):
         back_up(source, tmp_path / "copy.db")
-    with pytest.raises(ConfigError, match=where):
+    with pytest.raises(ConfigError, match="was moved to postgresql://"):
         check_up(source, NOW)
+
+    # The runs can still be read.
     store = await SqliteStore.open_read_only_file(source)
-    assert len(await store.list_runs(RunFilter(), 1000)) > 8, "it can still be looked at"
+    runs = await store.list_runs(RunFilter(), 1000)
     await store.close()
-    # Versions that know of no mark see a schema of the future.
-    db = apsw.Connection(str(source))
-    assert db.pragma("user_version") > 1_000_000
-    db.close()
+    assert len(runs) > 8
+
+    # Releases that don't know of moves see a schema that is too new for them.
+    with contextlib.closing(apsw.Connection(str(source))) as db:
+        assert db.pragma("user_version") > 1_000_000
 
 
 async def test_a_second_call_says_that_it_is_done(source, url):
     first = await moved(source, url)
-    again = await moved(source, url, "two")
+
+    again = await moved(source, url, new_id="two")
+
     assert again.already
     assert again.move == first.move
 
 
 async def test_a_moved_source_goes_nowhere_else(source, url, postgres_server):
     await moved(source, url)
+    other_url = postgres_server.url(postgres_server.new_database())
+
     with pytest.raises(ConflictError, match="was already moved to"):
-        await moved(source, postgres_server.url(postgres_server.new_database()))
+        await moved(source, other_url)
 
 
-async def test_a_target_with_something_in_it_is_refused(source, url):
-    store = await PostgresStore.open(url)
-    await making.add_job(store)
-    await store.close()
-    with pytest.raises(ConflictError, match="is not empty"):
+async def test_restoring_an_earlier_backup_makes_a_moved_source_usable_again(source, url):
+    # Give the installation real secrets in place of the made-up check value, and back it up.
+    home = source.parent
+    program.run(["credential", "init", "--generate"], home)
+    with contextlib.closing(apsw.Connection(str(source))) as db:
+        db.execute("DELETE FROM meta WHERE key = 'secret_check'")
+    assert program.run(["backup", "before.db"], home).returncode == 0
+
+    # After the move, commands refuse the file.
+    await moved(source, url)
+    assert program.run(["job", "list"], home).returncode == EXIT_USAGE
+
+    # After the restore, they work again.
+    restore = program.run(["restore", "before.db", "--yes"], home)
+    assert restore.returncode == 0, restore.stderr
+    assert program.run(["job", "list"], home).returncode == 0
+
+
+# --- targets that aren't empty --------------------------------------------------------------------
+
+
+async def test_a_target_with_a_job_is_refused_without_advice_to_drop_it(source, url):
+    async with opened(PostgresStore, url) as store:
+        await making.add_job(store)
+
+    with pytest.raises(ConflictError, match="is not empty") as caught:
         await moved(source, url)
+
+    assert "DROP" not in caught.value.hint
+    assert "another database" in caught.value.hint
     await usable(source)
 
 
-@pytest.mark.parametrize("content", ["a job", "an earlier move"])
-async def test_no_hint_drops_a_schema_with_jobs_or_runs(source, url, tmp_path, content):
-    if content == "an earlier move":
-        await fill(tmp_path / "other.db")
-        await moved(tmp_path / "other.db", url)
-    else:
-        store = await PostgresStore.open(url)
-        await making.add_job(store)
-        await store.close()
+async def test_the_target_of_another_move_is_refused_without_advice_to_drop_it(
+    source, url, tmp_path
+):
+    await fill(tmp_path / "other.db")
+    await moved(tmp_path / "other.db", url)
 
     with pytest.raises(ConflictError) as caught:
         await moved(source, url)
@@ -198,36 +271,37 @@ async def test_no_hint_drops_a_schema_with_jobs_or_runs(source, url, tmp_path, c
     assert "another database" in caught.value.hint
 
 
-async def test_a_target_that_was_only_looked_at_counts_as_empty(source, url):
-    store = await PostgresStore.open(url)
-    await store.add_project(making.project("default"))
-    await store.insert_meta("secret_check", "another")
-    await store.close()
+async def test_a_target_with_only_a_default_project_and_a_check_value_is_overwritten(source, url):
+    async with opened(PostgresStore, url) as store:
+        await store.add_project(making.project("default"))
+        await store.insert_meta("secret_check", "another")
+
     await moved(source, url)
-    store = await PostgresStore.open(url)
-    assert await store.read_meta("secret_check") == "abc"
-    await store.close()
+
+    async with opened(PostgresStore, url) as store:
+        assert await store.read_meta("secret_check") == "abc"  # the value of the source
 
 
 async def test_another_programs_schema_is_left_alone(source, url):
     con = await asyncpg.connect(url)
     await con.execute("CREATE SCHEMA everbell; CREATE TABLE everbell.theirs (a int)")
     await con.close()
+
     with pytest.raises(Exception, match="another program's"):
         await moved(source, url)
+
     await usable(source)
 
 
-class Careless(PostgresMigrationTarget):
-    """Loses a row of the ledger on the way."""
+# --- failures during a move -----------------------------------------------------------------------
 
+
+class TargetThatLosesARun(PostgresMigrationTarget):
     async def put(self, shape, rows):
         await super().put(shape, rows[1:] if shape.part.name == "ended_runs" else rows)
 
 
-class Twisting(PostgresMigrationTarget):
-    """Stores one figure wrong."""
-
+class TargetThatChangesAToken(PostgresMigrationTarget):
     async def put(self, shape, rows):
         if shape.part.name == "ended_runs":
             rows = [[*rows[0]], *rows[1:]]
@@ -235,47 +309,41 @@ class Twisting(PostgresMigrationTarget):
         await super().put(shape, rows)
 
 
-@pytest.mark.parametrize("kind", [Careless, Twisting])
+@pytest.mark.parametrize("kind", [TargetThatLosesARun, TargetThatChangesAToken])
 async def test_a_copy_that_differs_is_thrown_away(source, url, kind):
     with pytest.raises(StoreCorrupt, match="the copy of ended_runs is different"):
         await moved(source, url, kind=kind)
+
     await usable(source)
-    assert not (await moved(source, url)).already
+    second_try = await moved(source, url)
+    assert not second_try.already
 
 
-async def test_a_connection_lost_on_the_way_leaves_all_as_it_was(source, url, postgres_server):
-    def cut(name, rows, total):
-        if name == "ended_runs":
+async def test_a_lost_connection_leaves_both_databases_as_they_were(source, url, postgres_server):
+    database = url.rpartition("/")[2]
+
+    def disconnect_at_ended_runs(table, rows, total):
+        if table == "ended_runs":
             postgres_server.sql(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
-                f" WHERE datname = '{url.rpartition('/')[2]}'"
+                f" WHERE datname = '{database}'"
             )
 
     with pytest.raises(StoreUnavailable):
-        await moved(source, url, tell=cut)
+        await moved(source, url, tell=disconnect_at_ended_runs)
+
     await usable(source)
-    store = await PostgresStore.open(url)
-    assert await store.list_jobs(JobFilter(), PAGE) == ([], 0)
-    await store.close()
-    assert not (await moved(source, url)).already
+    async with opened(PostgresStore, url) as store:
+        assert await store.list_jobs(JobFilter(), PAGE) == ([], 0)
+    second_try = await moved(source, url)
+    assert not second_try.already
 
 
-async def test_a_backup_from_before_is_the_way_back(source, url):
-    home = source.parent
-    program.run(["credential", "init", "--generate"], home)
-    db = apsw.Connection(str(source))
-    db.execute("DELETE FROM meta WHERE key = 'secret_check'")
-    db.close()
-    assert program.run(["backup", "before.db"], home).returncode == 0
-    await moved(source, url)
-    assert program.run(["job", "list"], home).returncode == 2
-    done = program.run(["restore", "before.db", "--yes"], home)
-    assert done.returncode == 0, done.stderr
-    assert program.run(["job", "list"], home).returncode == 0
+# --- other processes ------------------------------------------------------------------------------
 
 
-async def test_a_source_in_use_is_refused(source, url):
-    script = (
+async def test_a_source_is_refused_while_even_a_suspended_process_has_it_open(source, url):
+    keep_open_until_stdin_ends = (
         "import asyncio, sys\n"
         "from everbell.stores.sqlite import SqliteStore\n"
         "async def main():\n"
@@ -285,67 +353,89 @@ async def test_a_source_in_use_is_refused(source, url):
         "    await store.close()\n"
         "asyncio.run(main())\n"
     )
-    user = subprocess.Popen(
-        [sys.executable, "-c", script, str(source)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    )
+    command = [sys.executable, "-c", keep_open_until_stdin_ends, str(source)]
+    user = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     try:
+        # The process that has the file open is found.
         user.stdout.readline()
         assert inspect(source, NOW).users == (user.pid,)
+
+        # It prevents the move while it is suspended.
         os.kill(user.pid, signal.SIGSTOP)
         with pytest.raises(ConflictError, match="is in use"):
             await moved(source, url)
         os.kill(user.pid, signal.SIGCONT)
     finally:
         user.communicate(b"", timeout=60)
+
+    # Once it has ended, the move succeeds.
     await moved(source, url)
 
 
-async def test_what_opens_the_source_meanwhile_finds_it_locked(source, url):
-    giver = SqliteMigrationSource(source)
-    await giver.begin(Move(id="one", source="", target="", at_us=NOW, state="begun"))
-    script = (
+async def test_the_source_is_locked_for_other_processes_during_a_move(source, url):
+    open_store = (
         "import asyncio, sys\n"
         "from everbell.stores.sqlite import SqliteStore\n"
         "asyncio.run(SqliteStore.open(sys.argv[1], busy_timeout_s=0.2))\n"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", script, str(source)], capture_output=True, text=True
-    )
-    await giver.close()
-    assert "locked by another process" in done.stderr
+    command = [sys.executable, "-c", open_store, str(source)]
+    moving = SqliteMigrationSource(source)
+    await moving.begin(Move(id="one", source="", target="", at_us=NOW, state="begun"))
+
+    other_process = subprocess.run(command, capture_output=True, text=True)
+    await moving.close()
+
+    assert "locked by another process" in other_process.stderr
     await usable(source)
 
 
-async def test_bad_addresses(source, postgres_server, tmp_path):
+# --- wrong paths, URLs and roles ------------------------------------------------------------------
+
+
+async def test_a_missing_source_is_refused(tmp_path):
     with pytest.raises(NotFoundError, match="no database"):
         SqliteMigrationSource(tmp_path / "nothing.db")
+
+
+async def test_a_text_file_is_refused_as_a_source(tmp_path):
     (tmp_path / "text.db").write_text("not a database" * 100)
+
     with pytest.raises(Exception, match="damaged or not a SQLite database"):
         inspect(tmp_path / "text.db", NOW)
+
+
+async def test_a_missing_target_is_refused(postgres_server):
     with pytest.raises(StoreUnavailable, match="does not exist"):
         await PostgresMigrationTarget.open(postgres_server.url("nowhere"))
+
+
+async def test_a_url_whose_port_is_not_a_number_is_refused():
     with pytest.raises(ConfigError):
         await PostgresMigrationTarget.open("postgresql://h:port/x")
-    postgres_server.sql("DO $$ BEGIN CREATE ROLE password_role LOGIN PASSWORD 'right';"
-                        " EXCEPTION WHEN duplicate_object THEN NULL; END $$")  # fmt: skip
-    name = postgres_server.new_database()
+
+
+def create_role(server, definition):
+    """Create a role, unless the shared server has it already."""
+    server.sql(
+        f"DO $$ BEGIN CREATE ROLE {definition}; EXCEPTION WHEN duplicate_object THEN NULL; END $$"
+    )
+
+
+async def test_a_wrong_password_is_refused_and_not_shown(postgres_server):
+    create_role(postgres_server, "password_role LOGIN PASSWORD 'right'")
+    url = postgres_server.url(postgres_server.new_database(), "password_role", "wrong")
+
     with pytest.raises(StoreUnavailable, match="refuses the password") as caught:
-        await PostgresMigrationTarget.open(postgres_server.url(name, "password_role", "wrong"))
+        await PostgresMigrationTarget.open(url)
+
     assert "wrong" not in caught.value.message
-    postgres_server.sql("DO $$ BEGIN CREATE ROLE other_role LOGIN;"
-                        " EXCEPTION WHEN duplicate_object THEN NULL; END $$")  # fmt: skip
+
+
+async def test_a_role_without_privileges_moves_nothing(source, postgres_server):
+    create_role(postgres_server, "other_role LOGIN")
+    url = postgres_server.url(postgres_server.new_database(), "other_role")
+
     with pytest.raises(StoreUnavailable, match=r"lacks a privilege|may not make a schema"):
-        await moved(source, postgres_server.url(name, "other_role"))
+        await moved(source, url)
+
     await usable(source)
-
-
-async def test_an_older_schema_is_brought_up_to_date_first(source, url, tmp_path):
-    from everbell.stores.sqlite import connection
-
-    old = tmp_path / "old.db"
-    db = apsw.Connection(str(old))
-    connection.migrate(db, upto=1)
-    db.close()
-    found = inspect(old, NOW)
-    assert found.schema == 1
-    await moved(old, url)

@@ -1,4 +1,10 @@
-"""Who changed what: every writing route leaves an entry, and only if it changed something."""
+"""Who changed what: every writing route leaves an entry, and only if it changed something.
+
+An entry's `before` and `after` are digests of the changed record; "" means that it doesn't exist.
+"""
+
+from collections import defaultdict
+from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
@@ -13,6 +19,7 @@ PAST = {"from": "2026-02-02T02:00:00Z", "to": "2026-02-02T02:00:00Z"}
 APPLIED = {"jobs": [{**JOB, "project": "q", "description": "y"}], "take_over": True}
 
 # One good request for every route that changes something, in an order that works.
+# The columns: route, method, path, body, and the entry that it leaves (None = it changes nothing).
 STEPS = [
     ("projects_create", "POST", "/projects", {"name": "p"}, "project.create"),
     ("projects_change", "PATCH", "/projects/p", {"description": "d"}, "project.change"),
@@ -80,78 +87,121 @@ STEPS = [
     ("jobs_delete", "DELETE", "/jobs/j", None, "job.delete"),
     ("projects_delete", "DELETE", "/projects/q", None, "project.delete"),
 ]
-READS = {"schedules_preview", "crontabs_preview"}
+READS = {"schedules_preview", "crontabs_preview"}  # these use POST, but write nothing
+
+
+async def read_log(client):
+    """Return the audit log, oldest entry first."""
+    return (await client.get("/audit")).data[::-1]
+
+
+def whats(entries):
+    return [entry["what"] for entry in entries]
+
+
+async def take_all_steps(world):
+    """Send the requests of `STEPS` as `ann`. Return each new entry with the route that added it."""
+    await world.store.heartbeat(replace(node("g", lease=world.clock.us - 1), name="gone"))
+    ann = await world.client(name="ann", scopes=["admin"])
+    log = await read_log(ann)
+    assert whats(log) == ["credential.create"]  # her own key
+
+    run_id, added = "", []
+    for route, method, path, body, _ in STEPS:
+        headers = {"x-request-id": f"req-{route}"}
+        response = await ann.request(method, path.replace("{run}", run_id), body, headers=headers)
+        assert response.status < 300, (route, response.text)
+        if route == "jobs_run":
+            run_id = response.data["id"]
+        earlier, log = log, await read_log(ann)
+        assert whats(log[: len(earlier)]) == whats(earlier), f"{route} changed earlier entries"
+        added += [(route, entry) for entry in log[len(earlier) :]]
+    return added
 
 
 def test_no_route_is_forgotten():
-    writing = {one.name for one in ENDPOINTS if one.method != "GET"} - READS
-    assert writing == {step[0] for step in STEPS}
+    writing_routes = {one.name for one in ENDPOINTS if one.method != "GET"} - READS
+    tested_routes = {route for route, *_ in STEPS}
+
+    assert writing_routes == tested_routes
 
 
-async def test_every_change_is_in_the_log(world):
-    await world.store.heartbeat(replace(node("g", lease=world.clock.us - 1), name="gone"))
-    client = await world.client(name="ann", scopes=["admin"])
-    run, expected, digests = "", ["credential.create"], {}
-    for name, method, path, body, what in STEPS:
-        headers = {"x-request-id": f"req-{name}"}
-        got = await client.request(method, path.replace("{run}", run), body, headers=headers)
-        assert got.status < 300, (name, got.text)
-        run = got.data["id"] if name == "jobs_run" else run
-        expected += [what] if what else []
-        listed = (await client.get("/audit")).data
-        assert [one["what"] for one in reversed(listed)] == expected, name
-        newest = listed[0]
-        if what:
-            assert newest["who"] == "ann"
-            assert newest["credential_id"] == 1
-            assert newest["address"] == "127.0.0.1"
-            assert newest["request_id"] == f"req-{name}"
-            assert newest["at"].endswith("Z")
-            kind = (newest["kind"], newest["target"])
-            if kind[0] in ("project", "job"):
-                # What it was before is what the entry before it left.
-                assert newest["before"] == digests.get(kind, ""), name
-                assert bool(newest["after"]) == (not name.endswith("_delete")), name
-                digests[kind] = newest["after"]
+async def test_every_change_leaves_one_entry_that_names_its_author_and_request(world):
+    expected = [(route, what) for route, *_, what in STEPS if what is not None]
+
+    added = await take_all_steps(world)
+
+    logged = [(route, entry["what"]) for route, entry in added]
+    assert logged == expected
+    for route, entry in added:
+        assert entry["who"] == "ann", route
+        assert entry["credential_id"] == 1, route
+        assert entry["address"] == "127.0.0.1", route
+        assert entry["request_id"] == f"req-{route}"
+        assert entry["at"].endswith("Z"), route
+
+
+async def test_the_digests_of_a_job_or_project_form_a_chain_until_its_deletion(world):
+    added = await take_all_steps(world)
+
+    entries = [entry for _, entry in added if entry["kind"] in ("project", "job")]
+    histories = defaultdict(list)
+    for entry in entries:
+        histories[entry["kind"], entry["target"]].append(entry)
+    for history in histories.values():
+        assert history[0]["before"] == "", history[0]["request_id"]
+        for previous, entry in pairwise(history):
+            assert entry["before"] == previous["after"], entry["request_id"]
+    without_after = [entry for entry in entries if not entry["after"]]
+    assert whats(without_after) == ["job.delete", "job.delete", "project.delete"]
 
 
 async def test_what_is_refused_leaves_no_entry(world):
     job = await world.job()
-    before = len((await world.local.get("/audit")).data)
+    log_before = await read_log(world.local)
+    wrong_version = {"if-match": '"9"'}
+
     for method, path, body, headers in (
-        ("POST", "/jobs", {**JOB, "name": "nightly"}, {}),
+        ("POST", "/jobs", {**JOB, "name": job["name"]}, {}),
         ("PUT", f"/jobs/{job['id']}", {**JOB, "schedule": "x"}, {}),
-        ("PATCH", f"/jobs/{job['id']}", {"description": "x"}, {"if-match": '"9"'}),
-        ("DELETE", f"/jobs/{job['id']}", None, {"if-match": '"9"'}),
+        ("PATCH", f"/jobs/{job['id']}", {"description": "x"}, wrong_version),
+        ("DELETE", f"/jobs/{job['id']}", None, wrong_version),
         ("DELETE", "/jobs/99", None, {}),
         ("POST", "/projects", {"name": ""}, {}),
     ):
-        got = await world.local.request(method, path, body, headers=headers)
-        assert got.status >= 400, (method, path)
-    assert len((await world.local.get("/audit")).data) == before
+        response = await world.local.request(method, path, body, headers=headers)
+        assert response.status >= 400, (method, path)
+
+    assert whats(await read_log(world.local)) == whats(log_before)
 
 
-async def test_a_bound_admin_reads_only_of_its_project_and_others_nothing(world):
+async def test_the_administrator_of_a_project_reads_only_its_entries(world):
     for name in ("mine", "yours"):
         await world.local.post("/projects", {"name": name})
         await world.job(name=f"job of {name}", project=name)
-    bound = await world.client(project="mine", scopes=["admin"])
-    listed = (await bound.get("/audit")).data
-    assert {one["project_id"] for one in listed} == {1}
-    assert {one["what"] for one in listed} == {"project.create", "job.create", "credential.create"}
+    admin = await world.client(project="mine", scopes=["admin"])
+
+    log = await read_log(admin)
+
+    project_ids = {entry["project_id"] for entry in log}
+    assert project_ids == {1}  # `mine`
+    assert set(whats(log)) == {"project.create", "job.create", "credential.create"}
+
+
+async def test_only_administrators_read_the_log(world):
     writer = await world.client(scopes=["read", "run", "write"])
+
     assert (await writer.get("/audit")).status == 403
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3])
-async def test_the_log_is_paged(world, limit):
+async def test_the_log_is_paged_newest_first(world, limit):
     for number in range(5):
         await world.local.post("/projects", {"name": f"p{number}"})
-    seen, cursor = [], ""
-    while True:
-        page = (await world.local.get(f"/audit?limit={limit}{cursor}")).json()
-        seen += [one["target"] for one in page["data"]]
-        if page["page"]["next"] is None:
-            break
-        cursor = f"&cursor={page['page']['next']}"
-    assert seen == ["5", "4", "3", "2", "1"]
+
+    pages = [(await world.local.get(f"/audit?limit={limit}")).json()]
+    while (cursor := pages[-1]["page"]["next"]) is not None:
+        pages.append((await world.local.get(f"/audit?limit={limit}&cursor={cursor}")).json())
+
+    project_ids = [entry["target"] for page in pages for entry in page["data"]]
+    assert project_ids == ["5", "4", "3", "2", "1"]

@@ -1,4 +1,9 @@
-"""Slots of the past, run now."""
+"""A backfill runs slots (planned times) of the past now.
+
+The clock starts at 2026-02-02 02:40:00 UTC, when the jobs are created. `RANGE` has the seven slots
+02:40 to 02:46 of `* * * * *`, but only six of `@every 1m`, whose first slot is 02:41.
+A response counts the slots that it leaves out: `done`, `waiting`, and `more` beyond its `max`.
+"""
 
 import pytest
 
@@ -9,7 +14,20 @@ MINUTE = 60 * SEC
 RANGE = {"from": "2026-02-02T02:40:00Z", "to": "2026-02-02T02:46:00Z"}
 
 
-async def finish(world, state):
+async def job_at_0250(world, **fields):
+    """Create a job, and let ten minutes pass without a node."""
+    job = await world.job(**fields)
+    world.clock.us += 10 * MINUTE
+    return job
+
+
+@pytest.fixture
+async def job_with_seven_slots(world):
+    return await job_at_0250(world, schedule="* * * * *", overlap="allow")
+
+
+async def finish_queued_runs(world, state):
+    """End all queued runs, and return their slots in the order in which a node got them."""
     runs = await world.store.take_queued("n1", world.clock.us, 100)
     ends = [
         Finish(run=run, state=state, started_us=world.clock.us, finished_us=world.clock.us)
@@ -19,118 +37,159 @@ async def finish(world, state):
     return [run.key.slot_us for run in runs]
 
 
-async def fill(world, job, **more):
-    got = await world.local.post(f"/jobs/{job['id']}/backfill", {**RANGE, **more})
-    assert got.status in (200, 201), got.text
-    return got.data
+async def request_backfill(world, job, **fields):
+    return await world.local.post(f"/jobs/{job['id']}/backfill", {**RANGE, **fields})
 
 
-async def test_slots_are_filled_once_and_what_failed_again(world):
-    job = await world.job(schedule="* * * * *", overlap="allow")
-    world.clock.us += 10 * MINUTE
-    dry = await fill(world, job, dry_run=True)
-    assert dry["started"] is False
-    assert len(dry["slots"]) == 7
-    assert dry["done"] == 0
+async def fill(world, job, **fields):
+    response = await request_backfill(world, job, **fields)
+    assert response.status in (200, 201), response.text
+    return response.data
+
+
+async def test_a_dry_run_lists_the_slots_and_starts_none(world, job_with_seven_slots):
+    planned = await fill(world, job_with_seven_slots, dry_run=True)
+
+    assert planned["started"] is False
+    assert len(planned["slots"]) == 7
+    assert planned["done"] == 0
     assert (await world.local.get("/runs")).data == []
-    one = await fill(world, job, max=5, reason="the disk was full")
-    assert len(one["slots"]) == 5
-    assert one["more"] == 2
-    run = one["slots"][0]["run"]
+
+
+async def test_a_backfill_queues_the_oldest_slots_up_to_its_maximum(world, job_with_seven_slots):
+    filled = await fill(world, job_with_seven_slots, max=5, reason="the disk was full")
+
+    assert len(filled["slots"]) == 5
+    assert filled["more"] == 2
+    run = filled["slots"][0]["run"]
     assert run["trigger"] == "backfill"
     assert run["state"] == "queued"
     assert run["reason"] == "the disk was full"
     assert run["slot"] == "2026-02-02T02:40:00Z"
     assert run["due_at"] == "2026-02-02T02:50:00Z"
-    again = await fill(world, job, max=5)
-    assert len(again["slots"]) == 2
-    assert again["waiting"] == 5
-    assert again["more"] == 0
-    slots = await finish(world, "failed")
+
+
+async def test_a_second_backfill_queues_the_rest_and_all_run_in_order(world, job_with_seven_slots):
+    await fill(world, job_with_seven_slots, max=5)
+
+    second = await fill(world, job_with_seven_slots, max=5)
+    slots = await finish_queued_runs(world, "failed")
+
+    assert len(second["slots"]) == 2
+    assert second["waiting"] == 5
+    assert second["more"] == 0
     assert slots == sorted(slots)
     assert len(slots) == 7
-    third = await fill(world, job, max=1)
-    assert third["slots"][0]["before"] == "failed (the disk was full)"
-    assert third["slots"][0]["run"]["id"].endswith("-backfill2")
-    await finish(world, "succeeded")
-    last = await fill(world, job)
-    assert last["done"] == 1
-    assert len(last["slots"]) == 6
+
+
+async def test_a_slot_that_failed_is_filled_again_until_it_succeeds(world, job_with_seven_slots):
+    await fill(world, job_with_seven_slots, reason="the disk was full")
+    await finish_queued_runs(world, "failed")
+
+    [repeated] = (await fill(world, job_with_seven_slots, max=1))["slots"]
+    assert repeated["before"] == "failed (the disk was full)"
+    assert repeated["run"]["id"].endswith("-backfill2")
+
+    await finish_queued_runs(world, "succeeded")
+    rest = await fill(world, job_with_seven_slots)
+    assert rest["done"] == 1
+    assert len(rest["slots"]) == 6
 
 
 async def test_the_overlap_policy_bounds_how_many_run_at_once(world):
-    job = await world.job(schedule="@every 1m", overlap="queue", max_running=2)
-    world.clock.us += 10 * MINUTE
+    job = await job_at_0250(world, schedule="@every 1m", overlap="queue", max_running=2)
+
     await fill(world, job)
+
     assert len(await world.store.take_queued("n1", world.clock.us, 100)) == 2
 
 
 @pytest.mark.parametrize(
     ("body", "pointer"),
     [
-        ({"to": "2026-02-02T02:00:00Z"}, "/to"),
-        ({"to": "2026-02-03T02:00:00Z"}, "/to"),
-        ({"from": "2025-02-02T02:00:00Z"}, "/from"),
+        pytest.param({"to": "2026-02-02T02:00:00Z"}, "/to", id="ends before its start"),
+        pytest.param({"to": "2026-02-03T02:00:00Z"}, "/to", id="ends tomorrow"),
+        pytest.param({"from": "2025-02-02T02:00:00Z"}, "/from", id="starts a year ago"),
         ({"max": 0}, "/max"),
         ({"max": 5000}, "/max"),
         ({"from": "early"}, "/from"),
     ],
 )
-async def test_ranges_that_make_no_sense(world, body, pointer):
-    job = await world.job(schedule="@every 1m")
-    world.clock.us += 10 * MINUTE
-    got = await world.local.post(f"/jobs/{job['id']}/backfill", {**RANGE, **body})
-    assert got.status == 422
-    assert got.json()["errors"][0]["pointer"] == pointer
+async def test_an_invalid_range_is_refused_with_its_field(world, body, pointer):
+    job = await job_at_0250(world, schedule="@every 1m")
+
+    refused = await request_backfill(world, job, **body)
+
+    assert refused.status == 422
+    assert refused.json()["errors"][0]["pointer"] == pointer
 
 
-async def test_jobs_that_would_not_run_them(world):
-    job = await world.job(schedule="@every 1m", overlap="replace")
-    world.clock.us += 10 * MINUTE
-    url = f"/jobs/{job['id']}"
-    got = await world.local.post(f"{url}/backfill", RANGE)
-    assert got.status == 409
-    assert "replace" in got.json()["detail"]
-    await world.local.post(f"{url}/disable")
-    got = await world.local.post(f"{url}/backfill", RANGE)
-    assert got.status == 409
-    assert "disabled" in got.json()["detail"]
-    other = await world.job(name="t", schedule=None)
-    got = await world.local.post(f"/jobs/{other['id']}/backfill", RANGE)
-    assert got.status == 409
-    assert "no schedule" in got.json()["detail"]
-    fast = await world.job(name="f", schedule="@every 1s")
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"schedule": "@every 1m", "overlap": "replace"}, "replace"),
+        ({"schedule": None}, "no schedule"),
+    ],
+)
+async def test_a_job_that_would_not_run_the_slots_is_refused(world, fields, cause):
+    job = await job_at_0250(world, **fields)
+
+    refused = await request_backfill(world, job)
+
+    assert refused.status == 409
+    assert cause in refused.json()["detail"]
+
+
+async def test_a_disabled_job_is_refused_for_that_reason_first(world):
+    job = await job_at_0250(world, schedule="@every 1m", overlap="replace")
+    await world.local.post(f"/jobs/{job['id']}/disable")
+
+    refused = await request_backfill(world, job)
+
+    assert refused.status == 409
+    assert "disabled" in refused.json()["detail"]
+
+
+async def test_a_range_of_more_than_100_000_slots_is_refused(world):
+    job = await world.job(schedule="@every 1s")
     world.clock.us += 120_000 * SEC
-    body = {**RANGE, "to": "2026-02-03T08:00:00Z"}
-    got = await world.local.post(f"/jobs/{fast['id']}/backfill", body)
-    assert got.status == 413
+
+    refused = await request_backfill(world, job, to="2026-02-03T08:00:00Z")  # 105,600 seconds
+
+    assert refused.status == 413
 
 
-async def test_backfilled_slots_leave_the_account_as_it_is(world):
-    job = await world.job(schedule="@every 1m", overlap="allow")
-    world.clock.us += 10 * MINUTE
+async def test_a_backfill_does_not_change_the_result_of_verify(world):
+    job = await job_at_0250(world, schedule="@every 1m", overlap="allow")
     before = (await world.local.get("/verify")).data
+
     await fill(world, job)
-    await finish(world, "succeeded")
-    after = (await world.local.get("/verify")).data
-    assert before == after
+    await finish_queued_runs(world, "succeeded")
+
+    assert (await world.local.get("/verify")).data == before
 
 
-async def test_a_note_says_that_a_node_catches_up_the_latest_slot(world):
+async def test_the_latest_slot_is_left_for_a_node_to_catch_up_with_a_note(world):
     job = await world.job(schedule="@every 1m")
     world.clock.us += 6 * MINUTE + 30 * SEC
-    got = await world.local.post(f"/jobs/{job['id']}/backfill", RANGE)
-    assert len(got.data["slots"]) == 5
-    assert got.data["waiting"] == 1
-    assert "left out 1 slot" in got.json()["notes"][0]
-    assert (await world.local.get("/verify?from=3m")).data["slots"] == 3
+
+    response = await request_backfill(world, job)
+
+    assert len(response.data["slots"]) == 5  # 02:41 to 02:45
+    assert response.data["waiting"] == 1  # 02:46
+    assert "left out 1 slot" in response.json()["notes"][0]
+    last_three_minutes = (await world.local.get("/verify?from=3m")).data
+    assert last_three_minutes["slots"] == 3  # 02:44 to 02:46 count once each, filled or not
 
 
-async def test_a_time_of_day_is_the_last_one(world):
+async def test_a_time_of_day_means_its_latest_occurrence(world):
     job = await world.job()
-    world.clock.us += 3600 * 1_000_000
-    path = f"/jobs/{job['id']}/backfill"
-    short = await world.local.post(path, {"from": "03:00", "to": "03:20", "dry_run": True})
-    whole = {"from": "2026-02-02T03:00:00Z", "to": "2026-02-02T03:20:00Z", "dry_run": True}
+    world.clock.us += 60 * MINUTE
+    times_of_day = {"from": "03:00", "to": "03:20"}
+    full_times = {"from": "2026-02-02T03:00:00Z", "to": "2026-02-02T03:20:00Z"}
+
+    short = await request_backfill(world, job, **times_of_day, dry_run=True)
+    full = await request_backfill(world, job, **full_times, dry_run=True)
+
     assert short.status == 200
-    assert short.data == (await world.local.post(path, whole)).data
+    assert short.data == full.data

@@ -1,4 +1,8 @@
-"""Checks and searches read the part of a long history that they need, and only once."""
+"""Checks and searches read the part of a long history that they need, and only once.
+
+Each job is 20 days old, and has skipped its slot at noon on each of these days. A slot has its own
+row in the database, or is part of a *range*: one row that stands for consecutive slots.
+"""
 
 from itertools import count
 
@@ -32,11 +36,14 @@ async def add_daily_job(world, name, *, ranged_days=0):
     await world.store.decide("n1", [skipped], now_us)
 
 
-@pytest.mark.parametrize("few_from", [1, 99])
-async def test_verify_reads_its_period_and_the_ranges_that_reach_it(world, monkeypatch, few_from):
-    monkeypatch.setattr(verify, "FEW_FROM", few_from)
-    for ranged_days in (0, DAYS - 3, DAYS - 2, DAYS):
-        await add_daily_job(world, f"job-{ranged_days}", ranged_days=ranged_days)
+@pytest.mark.parametrize("min_jobs", [1, 99], ids=["one query for all jobs", "queries per job"])
+async def test_verify_reads_its_period_and_the_ranges_that_reach_it(world, monkeypatch, min_jobs):
+    monkeypatch.setattr(verify, "FEW_FROM", min_jobs)  # this many jobs or more share one query
+    # The period is days 18 to 20. The comments count the rows that cover it.
+    await add_daily_job(world, "no-range")  # 3 rows
+    await add_daily_job(world, "range-before-period", ranged_days=17)  # 3 rows
+    await add_daily_job(world, "range-into-period", ranged_days=18)  # the range and 2 rows
+    await add_daily_job(world, "range-over-period", ranged_days=20)  # only the range
     read_rows = []
     build_run = rows.run
     monkeypatch.setattr(rows, "run", lambda row: read_rows.append(row) or build_run(row))
@@ -44,14 +51,17 @@ async def test_verify_reads_its_period_and_the_ranges_that_reach_it(world, monke
     verified = (await world.local.get(f"/verify?from={iso(world.clock.us - 3 * DAY_US)}")).data
 
     assert verified["findings"] == []
-    assert verified["states"] == {"skipped": 12}
-    assert len(read_rows) == 10  # one range stands for three of the slots
+    assert verified["states"] == {"skipped": 12}  # three slots of each of the four jobs
+    assert len(read_rows) == 3 + 3 + 3 + 1
 
 
-@pytest.mark.parametrize("program", [f"everbell-cli/{__version__}", "everbell-cli/1.0.0", "curl"])
-async def test_only_the_command_line_gets_a_slow_search_in_parts(world, monkeypatch, program):
+async def search_slowly(world, monkeypatch, *, user_agent):
+    """Search for the one skipped slot of the last day, and return the runs of each page.
+
+    Each reading of the clock takes 0.1 s, so the search exceeds its time for a page, which is 1 s.
+    """
     await add_daily_job(world, "daily", ranged_days=DAYS - 1)
-    client = AsgiClient(world.app, local=True, headers={"user-agent": program})
+    client = AsgiClient(world.app, local=True, headers={"user-agent": user_agent})
     seconds = count(step=0.1)
     monkeypatch.setattr(world.clock, "monotonic", lambda: next(seconds))
     url = f"/runs?state=skipped&from={iso(world.clock.us - DAY_US)}"
@@ -59,6 +69,20 @@ async def test_only_the_command_line_gets_a_slow_search_in_parts(world, monkeypa
     pages = [(await client.get(url)).json()]
     while cursor := pages[-1]["page"]["next"]:
         pages.append((await client.get(f"{url}&cursor={cursor}")).json())
+    return [page["data"] for page in pages]
 
-    assert sum(len(page["data"]) for page in pages) == 1
-    assert (len(pages) > 1) == program.endswith(__version__)
+
+async def test_the_command_line_of_this_version_gets_a_slow_search_in_parts(world, monkeypatch):
+    pages = await search_slowly(world, monkeypatch, user_agent=f"everbell-cli/{__version__}")
+
+    runs = [run for page in pages for run in page]
+    assert len(pages) > 1
+    assert len(runs) == 1
+
+
+@pytest.mark.parametrize("user_agent", ["everbell-cli/1.0.0", "curl"])
+async def test_other_programs_get_a_slow_search_in_one_page(world, monkeypatch, user_agent):
+    pages = await search_slowly(world, monkeypatch, user_agent=user_agent)
+
+    assert len(pages) == 1
+    assert len(pages[0]) == 1

@@ -1,5 +1,10 @@
 """No text in a request costs much more than its length, blocks the event loop or gets status 500.
 
+An *input* is a string in a request, and its *place* is the route and the field. A *filling* is a
+fragment that is repeated to make it long. ``judge.problem_of`` sends ever longer texts, and reports
+status 500, a hang, about 150 ms on the event loop, or over 20 times the CPU time for 10 times the
+length. The last four tests show that this method can find such problems.
+
 The routes and their fields come from the product's tables, so a new one is tested by being there.
 ``make test`` tries a part of them with medium sizes, and ``make test-deep`` all up to their limits.
 """
@@ -24,15 +29,16 @@ pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.system]
 IS_DEEP = EFFORT > 1
 MEDIUM = 100_000
 QUICK_SHARE = 12
-"""``make test`` takes one in so many texts."""
-READERS = {
+"""``make test`` takes one in so many inputs."""
+ARGUMENTS = "POST /ui/jobs/{id}/run args"
+MAIN_PARSERS = {
     "POST /schedules/preview /schedule": "@daily",
     "POST /crontabs/preview /text": "@daily true",
     "POST /ui/jobs/new cwd": "/",
-    "POST /ui/jobs/{id}/run args": "-v",
+    ARGUMENTS: "-v",
     "POST /ui/jobs/preview times": "1:00",
 }
-"""A text for each of the main parsers, with a valid value. These always get all their fillings."""
+"""A place for each of the main parsers, with a valid value. These always get all their fillings."""
 REPEATED = ("PUT /jobs/{id}", "POST /apply", "POST /ui/jobs/{id}/edit")
 """Routes that give a job's fields to the same parsers as creating a job does."""
 
@@ -45,25 +51,39 @@ async def site(tmp_path_factory):
     await opened.close()
 
 
-def cases(text):
-    """Yield the patterns to fill an input with, each with its largest size."""
-    # The quick suite tries only a sample. A checksum makes that the same in each run.
-    number = zlib.crc32(text.place.encode())
-    own = syntax.own_syntax(text.field)
-    fillings = [*own, *syntax.ANY_TEXT]
-    chosen = fillings[number % len(fillings)]
-    if text.place in READERS:
-        yield from ((filling, MAX_BODY if IS_DEEP else MEDIUM) for filling in own)
-    if not IS_DEEP:
-        if number // len(fillings) % QUICK_SHARE == 0:
-            yield chosen, MEDIUM
-        return
-    yield chosen, MAX_BODY
+def draw_lots(text):
+    """Return a filling for an input, and whether ``make test`` tries it.
+
+    A checksum of the place serves as a random number that is the same in each run.
+    """
+    fillings = [*syntax.own_syntax(text.field), *syntax.ANY_TEXT]
+    lot, index = divmod(zlib.crc32(text.place.encode()), len(fillings))
+    return fillings[index], lot % QUICK_SHARE == 0
+
+
+def quick_cases(text):
+    """Yield the fillings that ``make test`` tries in an input, each with its largest size."""
+    drawn_filling, is_in_sample = draw_lots(text)
+    if text.place in MAIN_PARSERS:
+        yield from ((filling, MEDIUM) for filling in syntax.own_syntax(text.field))
+    if is_in_sample:
+        yield drawn_filling, MEDIUM
+
+
+def deep_cases(text):
+    """Yield the fillings that ``make test-deep`` tries in an input, each with its largest size."""
+    drawn_filling, _ = draw_lots(text)
+    own_fillings = syntax.own_syntax(text.field)
+    if text.place in MAIN_PARSERS:
+        yield from ((filling, MAX_BODY) for filling in own_fillings)
+    yield drawn_filling, MAX_BODY
     if not text.place.startswith(REPEATED):
-        yield from ((filling, MEDIUM) for filling in (*own, Filling("0", tail="1")))
+        yield from ((filling, MEDIUM) for filling in (*own_fillings, Filling("0", tail="1")))
 
 
-async def check(site, inputs):
+async def assert_long_texts_are_harmless(site, inputs):
+    """Fail with a line for each problem, which names the place, the size and the filling."""
+    cases = deep_cases if IS_DEEP else quick_cases
     problems = [
         await judge.problem_of(site, text, filling, largest)
         for text in inputs
@@ -74,32 +94,35 @@ async def check(site, inputs):
 
 @pytest.mark.parametrize("route", api_inputs.OPERATIONS)
 async def test_the_api(site, route):
-    await check(site, api_inputs.described_inputs(site, route))
+    """Long texts are harmless in each input that the API's description lists for a route."""
+    await assert_long_texts_are_harmless(site, api_inputs.described_inputs(site, route))
 
 
 @pytest.mark.parametrize("route", api_inputs.SCHEDULER0_ROUTES)
-async def test_the_routes_for_scheduler0(site, route):
-    await check(site, api_inputs.scheduler0_inputs(site, route))
+async def test_long_texts_are_harmless_in_the_routes_for_scheduler0(site, route):
+    await assert_long_texts_are_harmless(site, api_inputs.scheduler0_inputs(site, route))
 
 
 @pytest.mark.parametrize("route", page_inputs.PAGES)
 async def test_the_dashboard(site, route):
-    await check(site, await page_inputs.page_inputs(site, route))
+    """Long texts are harmless in each input of a page."""
+    await assert_long_texts_are_harmless(site, await page_inputs.page_inputs(site, route))
 
 
-async def test_whole_bodies_and_headers(site):
-    await check(site, api_inputs.raw_inputs(site))
+async def test_long_texts_are_harmless_as_whole_bodies_and_headers(site):
+    await assert_long_texts_are_harmless(site, api_inputs.raw_inputs(site))
 
 
-async def test_the_bus(site):
-    await check(site, api_inputs.bus_inputs(site))
+async def test_long_texts_are_harmless_in_requests_on_the_bus(site):
+    await assert_long_texts_are_harmless(site, api_inputs.bus_inputs(site))
 
 
 @pytest.mark.parametrize("path", ["/jobs", "/apply"])
 async def test_the_scripts_of_many_new_jobs_are_not_parsed_on_the_event_loop(site, path):
     action = {"kind": "script", "text": "a|" * 10_000}
     jobs = [{"name": f"piped{number}", "action": action} for number in range(10)]
-    body = json.dumps(jobs if path == "/jobs" else {"jobs": jobs}).encode()
+    body_by_path = {"/jobs": jobs, "/apply": {"jobs": jobs}}
+    body = json.dumps(body_by_path[path]).encode()
 
     cost = await site.measure([Request("POST", path, body, site.login | api_inputs.JSON)])
 
@@ -107,7 +130,10 @@ async def test_the_scripts_of_many_new_jobs_are_not_parsed_on_the_event_loop(sit
     assert cost.event_loop_s < cost.cpu_s / 2
 
 
-async def reader(site, place):
+# --- the method finds problems --------------------------------------------------------------------
+
+
+async def input_at(site, place):
     method, path, _ = place.split()
     if path.startswith("/ui/"):
         inputs = await page_inputs.page_inputs(site, f"{method} {path.removeprefix('/ui/')}")
@@ -117,10 +143,13 @@ async def reader(site, place):
     return text
 
 
-@pytest.mark.parametrize(("place", "valid"), list(READERS.items()))
+@pytest.mark.parametrize(("place", "valid"), list(MAIN_PARSERS.items()))
 async def test_the_other_fields_of_a_request_are_valid(site, place, valid):
-    text = await reader(site, place)
+    """Otherwise a request could be refused before its long text reaches the parser."""
+    text = await input_at(site, place)
+
     cost = await site.measure(text.requests(Filling(valid), len(valid)))
+
     assert cost.status < 400
 
 
@@ -131,7 +160,7 @@ def use_cpu(seconds):
 
 
 async def test_a_quadratic_parser_is_found(site, monkeypatch):
-    at_medium_s = 500 * loop_s()
+    at_medium_s = 500 * loop_s()  # about 1.5 s, scaled to the speed of this machine
 
     def split_slowly(text):
         use_cpu(at_medium_s * (len(text) / MEDIUM) ** 2)
@@ -139,19 +168,29 @@ async def test_a_quadratic_parser_is_found(site, monkeypatch):
 
     monkeypatch.setattr(job_fields, "split_words", split_slowly)
     monkeypatch.setattr(judge, "MEASUREMENTS", 1)
-    text = await reader(site, "POST /ui/jobs/{id}/run args")
-    assert "but a tenth of it only" in await judge.problem_of(site, text, Filling("a"), MEDIUM)
+    text = await input_at(site, ARGUMENTS)
+
+    problem = await judge.problem_of(site, text, Filling("a"), largest=MEDIUM)
+
+    assert "but a tenth of it only" in problem
 
 
 async def test_work_on_the_event_loop_is_found(site, monkeypatch):
-    text = await reader(site, "POST /ui/jobs/{id}/run args")
+    text = await input_at(site, ARGUMENTS)
     monkeypatch.setattr(
         site.services.hints, "changed", lambda _: use_cpu(2 * judge.max_event_loop_s())
     )
-    assert "occupies the event loop" in await judge.problem_of(site, text, Filling("a"), 100)
+
+    problem = await judge.problem_of(site, text, Filling("a"), largest=100)
+
+    assert "occupies the event loop" in problem
 
 
 async def test_an_unexpected_error_is_found(site, monkeypatch):
+    # The text has only one word, so this parser raises IndexError.
     monkeypatch.setattr(job_fields, "split_words", lambda text: shlex.split(text)[1])
-    text = await reader(site, "POST /ui/jobs/{id}/run args")
-    assert "status 500" in await judge.problem_of(site, text, Filling("a"), 100)
+    text = await input_at(site, ARGUMENTS)
+
+    problem = await judge.problem_of(site, text, Filling("a"), largest=100)
+
+    assert "status 500" in problem

@@ -3,6 +3,9 @@
 Then either another client changes the state, or the server can't be reached any more. The node's
 audit log and runs show whether the client did anything twice. The requests start below the clients'
 methods, so that all clients share the cases; the coverage tests tie each method to its operation.
+
+A client may repeat a request once. That is safe for `READS`, for `KEYED_CHANGES`, which have an
+idempotency key, and for `STATE_CHANGES`, which set a state. It isn't safe for `OTHER_CHANGES`.
 """
 
 from __future__ import annotations
@@ -132,6 +135,10 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     status: int
     body: bytes
 
+    @property
+    def is_error(self) -> bool:
+        return self.status >= 300
+
 
 def forward(connection: socket.socket, node: NodeProcess) -> Response:
     """Pass one request to the node, and return the node's response."""
@@ -162,13 +169,14 @@ def effects(scene: Scene) -> dict[str, Any]:
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     error_classes: set[str]
     repeats: list[Response]
+    """The node's responses to the repeated requests."""
+    effects_at_loss: dict[str, Any]
+    """The effects after the first request and the other client's change."""
+    effects_at_end: dict[str, Any]
 
 
 def lose_response(node: NodeProcess, caller: Caller, operation: str, *, dies: bool) -> Outcome:
-    """Act as a proxy that loses the first response.
-
-    Fails if the client has a second effect, other than setting a state again.
-    """
+    """Act as a proxy that loses the first response. With `dies`, it then refuses connections."""
     scene = Scene(node)
     case = CASES[operation](scene)
     effects_at_start = effects(scene)
@@ -177,60 +185,130 @@ def lose_response(node: NodeProcess, caller: Caller, operation: str, *, dies: bo
     listener.settimeout(30)
     url = f"http://127.0.0.1:{listener.getsockname()[1]}"
     call_ended, end_signal = socket.socketpair()
+
     with ThreadPoolExecutor(1) as pool, listener, call_ended:
         call = pool.submit(caller, url, operation, case)
         call.add_done_callback(lambda _call: end_signal.close())
+
+        # The node handles the first request, but the connection closes without the response.
         with listener.accept()[0] as connection:
             lost_response = forward(connection, node)
-            assert (lost_response.status >= 300) == case.is_refused, lost_response
+            assert lost_response.is_error == case.is_refused, lost_response
             if operation in READS:
-                assert effects(scene) == effects_at_start
+                assert effects(scene) == effects_at_start, "a read has changed something"
             case.meanwhile()
             effects_at_loss = effects(scene)
             if dies:
                 listener.close()
+
+        # Further requests get their responses, until the client's call ends.
         while not dies and listener in select.select([listener, call_ended], [], [])[0]:
             with listener.accept()[0] as connection:
                 repeats.append(forward(connection, node))
                 send_back(connection, repeats[-1])
         error_classes = call.result()
-    if repeats and operation in STATE_CHANGES:
-        assert effects(scene)["runs"] == effects_at_loss["runs"]
-    else:
-        assert effects(scene) == effects_at_loss
+
+    effects_at_end = effects(scene)
     if operation == "nodes_drain":  # later cases need a node that takes runs
         scene.call("POST", f"/nodes/{scene.node_id}/resume")
-    return Outcome(error_classes=error_classes, repeats=repeats)
+    return Outcome(
+        error_classes=error_classes,
+        repeats=repeats,
+        effects_at_loss=effects_at_loss,
+        effects_at_end=effects_at_end,
+    )
 
 
 def test_every_operation_has_a_case() -> None:
     assert sorted([*READS, *KEYED_CHANGES, *STATE_CHANGES, *OTHER_CHANGES]) == sorted(OPERATIONS)
 
 
-@pytest.mark.parametrize("operation", CASES)
+# --- another client changes the state, so a repeated request may no longer find its record --------
+
+
+@pytest.mark.parametrize("operation", READS)
 @pytest.mark.system
-def test_the_state_changes(own_node: NodeProcess, caller: Caller, operation: str) -> None:
+def test_a_read_is_repeated_and_does_not_report_the_loss(
+    own_node: NodeProcess, caller: Caller, operation: str
+) -> None:
     outcome = lose_response(own_node, caller, operation, dies=False)
-    if operation in OTHER_CHANGES:
-        assert outcome.error_classes == {"error", "AnswerLost"}
-        assert outcome.repeats == []
-        return
+
     [repeat] = outcome.repeats
-    if repeat.status < 300:
-        assert outcome.error_classes == set()
-    elif operation in READS:
-        assert outcome.error_classes == {"error", "NotFound"}
-    elif operation == "nodes_remove":  # refused, because the node is alive
-        assert outcome.error_classes == {"error", "AnswerLost"}
-    else:
-        assert outcome.error_classes == {"error", "NotFound", "AnswerLost"}
+    expected = {"error", "NotFound"} if repeat.is_error else set()
+    assert outcome.error_classes == expected
+    assert outcome.effects_at_end == outcome.effects_at_loss
 
 
-@pytest.mark.parametrize("operation", CASES)
+@pytest.mark.parametrize("operation", KEYED_CHANGES)
 @pytest.mark.system
-def test_the_server_dies(own_node: NodeProcess, caller: Caller, operation: str) -> None:
+def test_a_keyed_change_is_repeated_without_a_second_effect(
+    own_node: NodeProcess, caller: Caller, operation: str
+) -> None:
+    outcome = lose_response(own_node, caller, operation, dies=False)
+
+    [repeat] = outcome.repeats
+    expected = {"error", "NotFound", "AnswerLost"} if repeat.is_error else set()
+    assert outcome.error_classes == expected
+    assert outcome.effects_at_end == outcome.effects_at_loss
+
+
+@pytest.mark.parametrize("operation", [name for name in STATE_CHANGES if name != "nodes_remove"])
+@pytest.mark.system
+def test_a_change_of_state_is_repeated_and_starts_no_run(
+    own_node: NodeProcess, caller: Caller, operation: str
+) -> None:
+    outcome = lose_response(own_node, caller, operation, dies=False)
+
+    [repeat] = outcome.repeats
+    expected = {"error", "NotFound", "AnswerLost"} if repeat.is_error else set()
+    assert outcome.error_classes == expected
+    # Setting the state again may add an audit entry, so only the runs must be the same.
+    assert outcome.effects_at_end["runs"] == outcome.effects_at_loss["runs"]
+
+
+@pytest.mark.system
+def test_a_refused_repetition_reports_the_loss(own_node: NodeProcess, caller: Caller) -> None:
+    # The node refuses its own removal, because it is alive.
+    outcome = lose_response(own_node, caller, "nodes_remove", dies=False)
+
+    [repeat] = outcome.repeats
+    assert repeat.is_error
+    assert outcome.error_classes == {"error", "AnswerLost"}
+    assert outcome.effects_at_end["runs"] == outcome.effects_at_loss["runs"]
+
+
+@pytest.mark.parametrize("operation", OTHER_CHANGES)
+@pytest.mark.system
+def test_an_unsafe_change_is_not_repeated_and_reports_the_loss(
+    own_node: NodeProcess, caller: Caller, operation: str
+) -> None:
+    outcome = lose_response(own_node, caller, operation, dies=False)
+
+    assert outcome.repeats == []
+    assert outcome.error_classes == {"error", "AnswerLost"}
+    assert outcome.effects_at_end == outcome.effects_at_loss
+
+
+# --- the server dies ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("operation", [*READS, *KEYED_CHANGES, *STATE_CHANGES])
+@pytest.mark.system
+def test_a_safe_request_reports_the_loss_and_the_dead_server(
+    own_node: NodeProcess, caller: Caller, operation: str
+) -> None:
     outcome = lose_response(own_node, caller, operation, dies=True)
-    if operation in OTHER_CHANGES:
-        assert outcome.error_classes == {"error", "AnswerLost"}
-    else:
-        assert outcome.error_classes == {"error", "AnswerLost", "Unreachable"}
+
+    assert outcome.error_classes == {"error", "AnswerLost", "Unreachable"}
+    assert outcome.effects_at_end == outcome.effects_at_loss
+
+
+@pytest.mark.parametrize("operation", OTHER_CHANGES)
+@pytest.mark.system
+def test_an_unsafe_change_reports_only_the_loss_if_the_server_dies(
+    own_node: NodeProcess, caller: Caller, operation: str
+) -> None:
+    outcome = lose_response(own_node, caller, operation, dies=True)
+
+    assert outcome.error_classes == {"error", "AnswerLost"}
+    assert outcome.effects_at_end == outcome.effects_at_loss

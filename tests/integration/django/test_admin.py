@@ -1,17 +1,31 @@
-"""The jobs in Django's admin, without a browser and without a runner."""
+"""The jobs in Django's admin, without a browser and without a runner.
 
+The tests share one database with the jobs of `support.shop`. They use these:
+
+- `report` ("Report the users") is due each day at 07:30:15 and 23:05.
+- `send_orders` is due every 10 minutes, and `clear-sessions` each day.
+- `refund` and `count_async` have no schedule. `refund` starts `report` and `send_orders`.
+
+An override is a schedule that a person sets in place of the one in the code. The checkbox
+`notify_on_success` is stored as the tag `mail-output`.
+"""
+
+import asyncio
 import re
 from datetime import datetime
 from html import unescape
 
 import pytest
 from django.core.management import call_command
-from django.test import override_settings
+from django.test import Client, override_settings
 
+from everbell.django.client import connect
+from everbell.django.registry import ProjectJobs
 from support.schedules.schedule_texts import ADDED
 from support.shop import shop_in
 
 HOME = "/admin/everbell/job/"
+DAY_US = 86_400 * 10**6
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -24,14 +38,18 @@ def shop(tmp_path_factory):
 def visitor(*permissions):
     """Return the test client of a user with these permissions, or of a superuser."""
     from django.contrib.auth.models import Permission, User
-    from django.test import Client
 
     name = "-".join(permissions) or "admin"
     user, _ = User.objects.get_or_create(username=name, is_staff=True, is_superuser=not permissions)
     user.user_permissions.set(Permission.objects.filter(codename__in=permissions))
-    client = Client(enforce_csrf_checks=False)
-    client.force_login(user)
-    return client
+    browser = Client(enforce_csrf_checks=False)
+    browser.force_login(user)
+    return browser
+
+
+@pytest.fixture
+def admin():
+    return visitor()
 
 
 def text(response):
@@ -42,25 +60,32 @@ def text(response):
 
 
 def job(name):
-    from everbell.django.client import connect
-
     with connect() as client:
         return client.jobs.get(name)
 
 
-def page_of(name):
-    return f"{HOME}{job(name).id}/change/"
+def change_by_api(name, **fields):
+    with connect() as client:
+        client.jobs.change(name, fields)
 
 
-def save(client, name, **fields):
+def page_of(name, page="change"):
+    return f"{HOME}{job(name).id}/{page}/"
+
+
+def save(browser, name, **fields):
     """Send the form of a job as a browser does; return the page after it."""
-    return client.post(page_of(name), {"enabled": "on", "_continue": "1", **fields}, follow=True)
+    return browser.post(page_of(name), {"enabled": "on", "_continue": "1", **fields}, follow=True)
 
 
-def test_the_index_links_the_jobs_and_the_list_describes_them():
-    admin = visitor()
-    assert HOME in admin.get("/admin/").content.decode()
+# --- the list -------------------------------------------------------------------------------------
+
+
+def test_the_index_links_the_jobs_and_the_list_describes_them(admin):
+    index = admin.get("/admin/").content.decode()
     said = text(admin.get(HOME))
+
+    assert HOME in index
     assert "No runner is connected" in said
     assert "send_orders Shop: Send the orders every 10 minutes" in said
     assert "every day at 07:30:15 and 23:05 " in said
@@ -69,96 +94,113 @@ def test_the_index_links_the_jobs_and_the_list_describes_them():
 @pytest.mark.parametrize(
     ("query", "names"),
     [
-        ("q=ORDER+send", ["send_orders"]),
-        ("state=disabled", ["refund"]),
-        ("state=failed", []),
-        ("o=-1&q=re", ["report", "refund"]),
-        ("o=99&p=x&q=report", ["report"]),
+        pytest.param("q=ORDER+send", ["send_orders"], id="words in any order and case"),
+        pytest.param("state=disabled", ["refund"], id="disabled"),
+        pytest.param("state=failed", [], id="failed"),
+        pytest.param("o=-1&q=re", ["report", "refund"], id="names in descending order"),
+        pytest.param("o=99&p=x&q=report", ["report"], id="invalid column and page"),
     ],
 )
-def test_the_list_is_searched_filtered_and_sorted(query, names):
-    from everbell.django.client import connect
-
+def test_the_list_is_searched_filtered_and_sorted(admin, query, names):
     with connect() as client:
         client.jobs.disable("refund")
-    found = re.findall(r'/change/">(\w+)</a>', visitor().get(f"{HOME}?{query}").content.decode())
-    assert found == names
+
+    page = admin.get(f"{HOME}?{query}").content.decode()
+
+    linked_names = re.findall(r'/change/">(\w+)</a>', page)
+    assert linked_names == names
 
 
-def test_an_override_replaces_the_schedule_until_it_is_cleared():
-    admin = visitor()
+# --- overrides ------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def restore_report():
+    yield
+    change_by_api("report", enabled=True, override=None, start_at=None, tags=[])
+
+
+def test_an_override_replaces_the_schedule_until_it_is_cleared(admin, restore_report):
+    # Enter times of day.
     said = text(save(admin, "report", override_times="02:00, 14:30:15"))
     assert "was changed successfully" in said
     assert "Default: every day at 07:30:15 and 23:05" in said
     assert "Every day at 02:00 and 14:30:15" in said
     assert job("report").override == "times 02:00, 14:30:15"
+
+    # Replace them with an interval.
     save(admin, "report", override_interval="05:30")
     assert job("report").override == "interval 05:30"
+
+    # Ticking the checkbox keeps the override.
     save(admin, "report", override_interval="05:30", notify_on_success="on")
     assert job("report").override == "interval 05:30"
     assert job("report").tags == ("mail-output",)
+
+    # An empty form clears both.
     save(admin, "report")
     assert job("report").override is None
     assert job("report").tags == ()
 
 
 def opened_in(response):
+    """Return the hidden field in which a form remembers the job as its page has shown it."""
     return unescape(re.search(r'name="opened" value="([^"]*)"', response.content.decode())[1])
 
 
 @pytest.mark.parametrize("override", ADDED)
-def test_an_edit_keeps_an_override_that_the_form_has_no_field_for(override):
-    from everbell.django.client import connect
-
-    admin = visitor()
-    with connect() as client:
-        client.jobs.change("report", {"override": override, "start_at": "2020-01-01T00:00:00Z"})
+def test_an_edit_keeps_an_override_that_the_form_has_no_field_for(admin, restore_report, override):
+    change_by_api("report", override=override, start_at="2020-01-01T00:00:00Z")
     opened = opened_in(admin.get(page_of("report")))
 
     save(admin, "report", opened=opened, notify_on_success="on")
 
-    stored = job("report")
-    with connect() as client:
-        client.jobs.change("report", {"override": None, "start_at": None, "tags": []})
-    assert stored.override == override
-    assert stored.tags == ("mail-output",)
+    assert job("report").override == override
+    assert job("report").tags == ("mail-output",)
 
 
-def test_an_old_page_undoes_no_change_of_an_operator():
-    from everbell.django.client import connect
+@pytest.fixture
+def old_page(admin, restore_report):
+    """The page of `report` from before an operator has disabled it and set an override."""
+    page = admin.get(page_of("report"))
+    change_by_api("report", enabled=False, override="times 05:00")
+    return page
 
-    admin = visitor()
-    opened = opened_in(admin.get(page_of("report")))
-    with connect() as client:
-        client.jobs.change("report", {"enabled": False, "override": "times 05:00"})
-    save(admin, "report", opened=opened, notify_on_success="on")
+
+def test_an_old_page_undoes_no_change_of_an_operator(admin, old_page):
+    save(admin, "report", opened=opened_in(old_page), notify_on_success="on")
+
     stored = job("report")
     assert stored.enabled is False
     assert stored.override == "times 05:00"
     assert stored.tags == ("mail-output",)
 
-    page = save(admin, "report", opened=opened, override_times="06:00")
-    assert "the override is now “times 05:00”" in text(page)
+
+def test_an_old_page_replaces_the_override_of_an_operator_only_after_a_warning(admin, old_page):
+    warning_page = save(admin, "report", opened=opened_in(old_page), override_times="06:00")
+
+    assert "the override is now “times 05:00”" in text(warning_page)
     assert job("report").override == "times 05:00"
-    save(admin, "report", opened=opened_in(page), override_times="06:00")
+
+    save(admin, "report", opened=opened_in(warning_page), override_times="06:00")
+
     assert job("report").enabled is False
     assert job("report").override == "times 06:00"
-    save(admin, "report")
 
 
-def test_the_preview_shows_the_next_runs_that_a_saved_override_has():
-    admin = visitor()
+def test_the_preview_shows_the_next_runs_that_a_saved_override_has(admin, restore_report):
     fields = {"override_times": "", "override_interval": "07:30"}
-    preview = admin.get(f"{HOME}{job('report').id}/preview/", fields).content.decode()
-    assert "Every 7 minutes 30 seconds" in preview
-    first = re.search(r'datetime="([^"]+)"', preview)[1]
+
+    preview = admin.get(page_of("report", "preview"), fields).content.decode()
     save(admin, "report", **fields)
-    assert job("report").next_run == datetime.fromisoformat(first)
-    save(admin, "report")
+
+    first_previewed = re.search(r'datetime="([^"]+)"', preview)[1]
+    assert "Every 7 minutes 30 seconds" in preview
+    assert job("report").next_run == datetime.fromisoformat(first_previewed)
 
 
 @pytest.mark.parametrize(
-    ("fields", "message", "times"),
+    ("fields", "message", "marked_fields"),
     [
         (
             {"override_times": "02:00", "override_interval": "05:30"},
@@ -170,128 +212,294 @@ def test_the_preview_shows_the_next_runs_that_a_saved_override_has():
         ({"override_interval": "00:00"}, "not positive", 1),
     ],
 )
-def test_a_wrong_override_is_explained_at_its_field(fields, message, times):
-    admin = visitor()
+def test_a_wrong_override_is_explained_at_its_field(admin, fields, message, marked_fields):
     said = text(save(admin, "report", **fields))
-    assert said.count(message) == times
+    preview = text(admin.get(page_of("report", "preview"), fields))
+
+    assert said.count(message) == marked_fields
     assert "In use: Every day at 07:30:15 and 23:05" in said
     assert job("report").override is None
-    preview = admin.get(f"{HOME}{job('report').id}/preview/", fields)
-    assert text(preview).count(message) == 1
+    assert preview.count(message) == 1
 
 
-def test_a_job_is_queued_and_the_page_says_what_it_waits_for():
-    admin = visitor()
-    said = text(admin.post(f"{HOME}{job('refund').id}/run/", follow=True))
+def test_a_nul_character_in_the_preview_is_explained(admin):
+    preview = admin.get(page_of("report", "preview"), {"override_times": "\0"})
+
+    assert "Null characters are not allowed" in text(preview)
+
+
+@pytest.fixture
+def hidden_doubtful_schedule():
+    """An override of `report` hides a schedule that gets a warning: each minute from 03:00."""
+    original = job("report").schedule
+    change_by_api("report", schedule="* 3 * * *", override_times="05:00")
+    yield
+    change_by_api("report", schedule=original, override=None)
+
+
+def test_the_admin_shows_the_warning_of_a_change_once(admin, hidden_doubtful_schedule):
+    said = text(save(admin, "report", override_times=""))
+
+    assert said.count("`report` has the schedule `* 3 * * *`") == 1
+
+
+def test_the_command_shows_the_warning_of_a_change_once(hidden_doubtful_schedule, capsys):
+    call_command("scheduled_jobs", "override", "report", "--clear")
+
+    assert capsys.readouterr().err.count("`report` has the schedule `* 3 * * *`") == 1
+
+
+# --- runs, holds and actions ----------------------------------------------------------------------
+
+
+def test_a_job_is_queued_and_the_page_says_what_it_waits_for(admin):
+    said = text(admin.post(page_of("refund", "run"), follow=True))
+
     assert "Queued: refund" in said
     assert "Queued runs start when a runner is connected." in said
     assert "Starts after" not in said
     assert "Then starts report send_orders" in said
 
 
-def test_all_jobs_are_held_with_a_reason_and_released_with_a_choice():
-    admin = visitor()
+@pytest.fixture
+def release_afterwards():
+    yield
+    visitor().post(f"{HOME}release/", {"missed": "skip"})
+
+
+def test_all_jobs_are_held_with_a_reason_and_released_with_a_choice(admin):
     assert "Hold all jobs" in text(admin.get(HOME))
+
+    # The banner of the hold replaces the button.
     said = text(admin.post(f"{HOME}hold/", {"reason": "new <disks>"}, follow=True))
     assert "All jobs are on hold since" in said
     assert "by admin: new <disks>" in said
     assert "Hold all jobs" not in said
-    again = admin.post(f"{HOME}hold/", {"reason": "me too"})
-    assert again.status_code == 409
-    assert "already" in text(again)
-    assert "Choose what happens to missed runs." in text(admin.post(f"{HOME}release/"))
+
+    # A release without a choice is refused.
+    said = text(admin.post(f"{HOME}release/"))
+    assert "Choose what happens to missed runs." in said
     assert "on hold" in text(admin.get(HOME))
+
+    # With a choice, the hold ends.
     said = text(admin.post(f"{HOME}release/", {"missed": "skip"}, follow=True))
     assert "Released: all jobs" in said
     assert "on hold since" not in said
 
 
-def test_a_hold_of_everything_is_released_unless_it_may_protect_other_projects():
-    from everbell.django.client import connect
+def test_a_second_hold_of_all_jobs_is_refused(admin, release_afterwards):
+    admin.post(f"{HOME}hold/", {"reason": "new disks"})
 
-    admin = visitor()
+    second = admin.post(f"{HOME}hold/", {"reason": "me too"})
+
+    assert second.status_code == 409
+    assert "already" in text(second)
+
+
+@pytest.fixture
+def global_hold(release_afterwards):
+    """A hold of all projects. Its banner ends with the reason, and then any link "Release"."""
+    with connect() as client:
+        client.holds.create("all", reason="maintenance")
+
+
+def test_a_named_project_shows_a_global_hold_without_a_link_to_release_it(admin, global_hold):
     with connect() as client:
         client.projects.create("shop")
-        client.holds.create("all", reason="move")
+
     with override_settings(EVERBELL={"project": "shop"}):
         said = text(admin.get(HOME))
-        assert "move. Release" not in said
-        assert "move." in said
-    assert "move. Release" in text(admin.get(HOME))
+
+    assert "maintenance." in said
+    assert "maintenance. Release" not in said
+
+
+def test_the_default_project_can_release_a_global_hold(admin, global_hold):
+    assert "maintenance. Release" in text(admin.get(HOME))
+
     admin.post(f"{HOME}release/", {"missed": "skip"})
+
     assert "on hold since" not in text(admin.get(HOME))
 
 
-def test_actions_change_the_selected_jobs():
-    admin = visitor()
-    chosen = [job(name).id for name in ("report", "send_orders")]
+def act_on_two_jobs(browser, action):
+    """Select `report` and `send_orders` in the list, and return the page after an action."""
+    ids = [job("report").id, job("send_orders").id]
+    return browser.post(HOME, {"action": action, "_selected_action": ids, "index": 0}, follow=True)
 
-    def act(action):
-        given = {"action": action, "_selected_action": chosen, "index": 0}
-        return admin.post(HOME, given, follow=True)
 
-    assert "Disabled: report, send_orders" in text(act("disable"))
+def address_of(page):
+    """Return the address to which the last redirect has led."""
+    address, _ = page.redirect_chain[-1]
+    return address
+
+
+def test_actions_change_the_selected_jobs(admin):
+    assert "Disabled: report, send_orders" in text(act_on_two_jobs(admin, "disable"))
     assert not job("report").enabled
-    assert "Enabled: report, send_orders" in text(act("enable"))
-    assert "Queued: report, send_orders" in text(act("run_now"))
-    asked = act("hold")
-    assert "Hold 2 jobs" in text(asked)
-    admin.post(asked.redirect_chain[-1][0], {"reason": "audit"})
+
+    assert "Enabled: report, send_orders" in text(act_on_two_jobs(admin, "enable"))
+
+
+def test_an_action_queues_the_selected_jobs(admin):
+    assert "Queued: report, send_orders" in text(act_on_two_jobs(admin, "run_now"))
+
+
+def test_actions_hold_and_release_the_selected_jobs_after_a_form(admin):
+    hold_form = act_on_two_jobs(admin, "hold")
+    admin.post(address_of(hold_form), {"reason": "audit"})
+
+    assert "Hold 2 jobs" in text(hold_form)
     assert text(admin.get(f"{HOME}?state=held")).count("on hold") == 2
-    asked = act("release")
-    said = text(admin.post(asked.redirect_chain[-1][0], {"missed": "once"}, follow=True))
+
+    release_form = act_on_two_jobs(admin, "release")
+    said = text(admin.post(address_of(release_form), {"missed": "once"}, follow=True))
+
     assert "Released: report, send_orders" in said
 
 
-def test_every_action_needs_its_own_permission():
-    number = job("report").id
-    posts = {
-        "run_job": f"{number}/run/",
-        "hold_job": "hold/",
-        "change_job": f"{number}/reset/",
-    }
+# --- permissions ----------------------------------------------------------------------------------
+
+
+def test_a_viewer_sees_a_job_without_buttons_and_cannot_save_it():
     viewer = visitor("view_job")
+
     said = text(viewer.get(page_of("report")))
+    saved = save(viewer, "report", override_interval="05:30")
+
     assert "Default: every day" in said
-    assert not {"Run now", "Hold", "Save"} & set(re.findall("Run now|Hold|Save", said))
-    assert visitor("run_job").get(HOME).status_code == 403, "running needs viewing"
-    assert visitor("change_job").get(page_of("report")).status_code == 200, "as for any model"
-    assert save(viewer, "report", override_interval="05:30").status_code == 403
-    for own in posts:
-        client = visitor("view_job", own)
-        for needed, url in posts.items():
-            assert client.post(HOME + url).status_code == (302 if own == needed else 403)
-    visitor().post(f"{HOME}release/", {"missed": "skip"})
+    assert re.findall("Run now|Hold|Save", said) == []
+    assert saved.status_code == 403
 
 
-def test_nothing_is_changed_without_a_token_or_by_get():
-    from django.test import Client
+def test_the_permission_to_change_includes_viewing_but_that_to_run_does_not():
+    assert visitor("change_job").get(page_of("report")).status_code == 200
+    assert visitor("run_job").get(HOME).status_code == 403
 
-    admin, careful = visitor(), Client(enforce_csrf_checks=True)
-    careful.cookies = admin.cookies
-    for url in (f"{job('report').id}/run/", f"{job('report').id}/reset/"):
-        assert admin.get(HOME + url).status_code == 405
-        assert careful.post(HOME + url).status_code == 403
-    for url in ("hold/", "release/"):
-        assert admin.get(HOME + url).status_code == 200
-        assert careful.post(HOME + url, {"missed": "skip"}).status_code == 403
+
+DONE = 302
+FORBIDDEN = 403
+
+
+@pytest.mark.parametrize(
+    ("permission", "run", "hold", "reset"),
+    [
+        ("run_job", DONE, FORBIDDEN, FORBIDDEN),
+        ("hold_job", FORBIDDEN, DONE, FORBIDDEN),
+        ("change_job", FORBIDDEN, FORBIDDEN, DONE),
+    ],
+)
+def test_every_action_needs_its_own_permission(release_afterwards, permission, run, hold, reset):
+    user = visitor("view_job", permission)
+
+    assert user.post(page_of("report", "run")).status_code == run
+    assert user.post(f"{HOME}hold/").status_code == hold
+    assert user.post(page_of("report", "reset")).status_code == reset
+
+
+def test_nothing_is_changed_without_a_csrf_token_or_by_get(admin):
+    without_token = Client(enforce_csrf_checks=True)
+    without_token.cookies = admin.cookies
+
+    for button in (page_of("report", "run"), page_of("report", "reset")):
+        assert admin.get(button).status_code == 405
+        assert without_token.post(button).status_code == 403
+    for form in (f"{HOME}hold/", f"{HOME}release/"):
+        assert admin.get(form).status_code == 200
+        assert without_token.post(form, {"missed": "skip"}).status_code == 403
+
     assert "on hold" not in text(admin.get(HOME))
 
 
-def test_jobs_of_other_projects_are_not_found():
-    from everbell.django.client import connect
-
+def test_jobs_of_other_projects_are_not_found(admin):
     with connect() as client:
         client.projects.create("other")
         command = {"kind": "command", "argv": ["true"]}
         other = client.jobs.create({"name": "theirs", "project": "other", "action": command})
         run = client.jobs.run(other)
-    admin = visitor()
+
     assert "theirs" not in text(admin.get(HOME))
     assert admin.post(f"{HOME}{other.id}/run/").status_code == 404
     assert admin.get(f"{HOME}runs/{run.id}/output/").status_code == 404
     assert admin.get(f"{HOME}runs/?job={other.id}").status_code == 404
-    assert admin.get(f"{HOME}{other.id}/change/").status_code == 302
+    assert admin.get(f"{HOME}{other.id}/change/").status_code == 302  # as for any missing object
+
+
+def test_only_a_job_that_left_the_code_can_be_deleted(admin):
+    sessions = job("clear-sessions")
+    delete_page = page_of("clear-sessions", "delete")
+    assert admin.get(delete_page).status_code == 403
+
+    # Deploy code without the job.
+    with override_settings(SCHEDULED_JOBS={}):
+        asyncio.run(ProjectJobs().register())
+    assert "no longer in the code" in text(admin.get(f"{HOME}{sessions.id}/change/"))
+
+    # The confirmation names another job that starts this one.
+    referrer = {
+        "name": "first",
+        "action": {"kind": "http", "url": "https://example.com/"},
+        "then": [{"job": str(sessions.id)}],
+        "project": sessions.project,
+    }
+    with connect() as client:
+        client.jobs.create(referrer)
+    confirmation = text(admin.get(delete_page))
+    assert "clear-sessions and its runs (still referred to by first)" in confirmation
+
+    # Delete the other job, and then confirm.
+    with connect() as client:
+        client.jobs.delete("first")
+    said = text(admin.post(delete_page, {"post": "yes"}, follow=True))
+    assert "deleted successfully" in said
+    assert "Clear" not in said
+
+
+# --- overdue jobs ---------------------------------------------------------------------------------
+# Work is overdue after a grace period. These tests make that period negative instead of waiting.
+
+
+@pytest.fixture
+def overdue_count(admin, monkeypatch):
+    """Return a function that reads the list's banner. Work of the next two days is overdue."""
+    monkeypatch.setattr("everbell.usecases.health.status.UNSTARTED_US", -2 * DAY_US)
+    # The banner appears only if a runner is connected.
+    monkeypatch.setattr("everbell.django.job_pages.runners", lambda _: ["a runner"])
+    return lambda: int(re.search(r"(\d+) jobs? (is|are) overdue", text(admin.get(HOME)))[1])
+
+
+def test_a_job_does_not_count_as_overdue_while_it_is_on_hold(admin, overdue_count):
+    before = overdue_count()
+
+    admin.post(f"{HOME}hold/?job={job('report').id}")
+    during_hold = overdue_count()
+    admin.post(f"{HOME}release/?job={job('report').id}", {"missed": "skip"})
+
+    assert during_hold == before - 1
+    assert overdue_count() == before
+
+
+def test_a_job_without_a_schedule_counts_as_overdue_if_its_run_waits(admin, overdue_count):
+    before = overdue_count()
+
+    admin.post(page_of("count_async", "run"))
+
+    assert overdue_count() == before + 1
+
+
+def test_the_filter_failed_includes_an_overdue_job_without_a_failed_run(admin, monkeypatch):
+    failed_list = f"{HOME}?state=failed"
+    assert "Report" not in text(admin.get(failed_list))
+
+    # For the server's health rule, work of the next 40 days becomes overdue.
+    monkeypatch.setattr("everbell.core.health.health.OVERDUE_US", -40 * DAY_US)
+    monkeypatch.setattr("everbell.domain.health.stalls.OVERDUE_US", -40 * DAY_US)
+
+    assert "Report" in text(admin.get(failed_list))
+    assert not job("report").failures
+
+
+# --- the project's settings and Django's own commands ---------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -301,112 +509,29 @@ def test_jobs_of_other_projects_are_not_found():
         ("postgresql://127.0.0.1:1/jobs", "127.0.0.1"),
     ],
 )
-def test_a_missing_or_unavailable_database_is_explained(url, message):
-    admin = visitor()
+def test_a_missing_or_unavailable_database_is_explained(admin, url, message):
     with override_settings(EVERBELL={"database.url": url, "project": "shop"}):
         for page in (HOME, f"{HOME}1/change/", f"{HOME}hold/"):
-            answer = admin.get(page)
-            assert answer.status_code == 503
-            assert message in text(answer)
+            response = admin.get(page)
 
-
-def test_jobs_that_left_the_code_can_be_deleted():
-    import asyncio
-
-    from everbell.django.client import connect
-    from everbell.django.registry import ProjectJobs
-
-    admin, number = visitor(), job("clear-sessions").id
-    assert admin.get(f"{HOME}{number}/delete/").status_code == 403
-    with override_settings(SCHEDULED_JOBS={}):
-        asyncio.run(ProjectJobs().register())
-    assert "no longer in the code" in text(admin.get(f"{HOME}{number}/change/"))
-    with connect() as client:
-        action = {"kind": "http", "url": "https://example.com/"}
-        client.jobs.create(
-            {
-                "name": "first",
-                "action": action,
-                "then": [{"job": str(number)}],
-                "project": job("clear-sessions").project,
-            }
-        )
-    asked = text(admin.get(f"{HOME}{number}/delete/"))
-    assert "clear-sessions and its runs (still referred to by first)" in asked
-    with connect() as client:
-        client.jobs.delete("first")
-    said = text(admin.post(f"{HOME}{number}/delete/", {"post": "yes"}, follow=True))
-    assert "deleted successfully" in said
-    assert "Clear" not in said
-
-
-def test_overdue_jobs_are_counted_except_those_on_hold(monkeypatch):
-    from everbell.django import job_pages
-
-    monkeypatch.setattr(job_pages, "runners", lambda _: ["one"])
-    monkeypatch.setattr(
-        "everbell.usecases.health.status.UNSTARTED_US", -2 * 86_400 * 10**6
-    )  # what runs until then
-
-    def overdue():
-        return int(re.search(r"(\d+) jobs? (is|are) overdue", text(admin.get(HOME)))[1])
-
-    admin = visitor()
-    before = overdue()
-    number = job("report").id
-    admin.post(f"{HOME}hold/?job={number}")
-    assert overdue() == before - 1
-    admin.post(f"{HOME}release/?job={number}", {"missed": "skip"})
-    admin.post(f"{HOME}{job('count_async').id}/run/")
-    assert overdue() == before + 1, "it has no schedule, but its run waits for a worker"
-
-
-def test_the_server_decides_which_jobs_are_failing(monkeypatch):
-    def failing():
-        return "Report" in text(admin.get(f"{HOME}?state=failed"))
-
-    admin = visitor()
-    assert not failing()
-    for module in ("core.health.health", "domain.health.stalls"):  # its next run is overdue
-        monkeypatch.setattr(f"everbell.{module}.OVERDUE_US", -40 * 86_400 * 10**6)
-    assert failing()
-    assert not job("report").failures
+            assert response.status_code == 503
+            assert message in text(response)
 
 
 def test_the_pages_work_in_a_project_without_time_zones():
     with override_settings(USE_TZ=False):
         admin = visitor()
-        for page in (HOME, f"{HOME}release/"):
-            assert admin.get(page).status_code == 200
+
+        assert admin.get(HOME).status_code == 200
+        assert admin.get(f"{HOME}release/").status_code == 200
 
 
 @pytest.mark.parametrize("words", [(), ("--all",)])
 def test_the_data_of_the_project_can_be_dumped_although_jobs_have_no_table(words, capsys):
     call_command("dumpdata", *words)
+
     assert "auth.permission" in capsys.readouterr().out
 
 
 def test_the_models_have_their_migrations():
     call_command("makemigrations", "everbell", "--check", verbosity=0)
-
-
-def test_a_nul_character_in_the_preview_is_explained():
-    preview = visitor().get(f"{HOME}{job('report').id}/preview/", {"override_times": "\0"})
-    assert "Null characters are not allowed" in text(preview)
-
-
-def test_the_admin_and_the_command_show_the_warnings_of_a_change(capsys):
-    from everbell.django.client import connect
-
-    warning = "`report` has the schedule `* 3 * * *`"
-
-    def cover_a_doubtful_schedule():
-        with connect() as client:
-            client.jobs.change("report", {"schedule": "* 3 * * *", "override_times": "05:00"})
-
-    cover_a_doubtful_schedule()
-    assert text(save(visitor(), "report")).count(warning) == 1
-    cover_a_doubtful_schedule()
-    call_command("scheduled_jobs", "override", "report", "--clear")
-    assert capsys.readouterr().err.count(warning) == 1
-    call_command("migrate", verbosity=0)

@@ -1,4 +1,14 @@
-"""The admin and `scheduled_jobs` promise only runs that can start and work."""
+"""The admin and `scheduled_jobs` promise only runs that can start and work.
+
+There is no runner. The tests share one database with the jobs of `support.shop`, and these:
+
+- `remind` and `remind_async` call functions that need the argument `user`, but don't pass it.
+- `complete` and `complete-async` call the same functions with all their arguments.
+- `clear-sessions` was removed from the code, which has disabled it.
+- `TASK` is the job of a task of `django.tasks`.
+
+An override is a schedule that a person sets in place of the one in the code.
+"""
 
 import asyncio
 import json
@@ -16,6 +26,7 @@ from support.shop import shop_in
 
 HOME = "/admin/everbell/job/"
 TASK = "support.shop.tasks.note"
+JOBS_WITHOUT_USER = ["remind", "remind_async"]
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -40,7 +51,7 @@ def shop(tmp_path_factory):
         patch.setattr(sources, "DECLARED", [*sources.DECLARED, *declared])
         with override_settings(SCHEDULED_JOBS={}):  # removes `clear-sessions` from the code
             asyncio.run(registry.ProjectJobs().register())
-        withdraw(tasks.note.enqueue("stores its job").id)
+        withdraw(tasks.note.enqueue("stores its job").id)  # withdrawing a task stores its job
         yield
 
 
@@ -52,7 +63,19 @@ def client():
         yield client
 
 
+@pytest.fixture
+def manage(capsys):
+    """Return a function that runs `manage.py`. Its result has the output in `.out` and `.err`."""
+
+    def run(*words):
+        call_command(*words)
+        return capsys.readouterr()
+
+    return run
+
+
 def visitor(*permissions):
+    """Return the test client of a user with these permissions, or of a superuser."""
     from django.contrib.auth.models import Permission, User
     from django.test import Client
 
@@ -73,54 +96,70 @@ def page_of(job):
 
 
 def act(action, job):
+    """Apply an action of the admin's list to a job, and return what the next page says."""
     fields = {"action": action, "_selected_action": [job.id], "index": 0}
     return text(visitor().post(HOME, fields, follow=True))
 
 
-def park(job):
-    from everbell.django.client import services
-    from everbell.django.registry import project_jobs
-
-    async def change():
-        async with services(project_jobs().program()) as opened:
-            stored = await opened.store.get_job(job.id)
-            parked = replace(stored, parked="failed 3 times")
-            await opened.store.change_job(parked, stored.version, opened.clock.now_us())
-
-    asyncio.run(change())
-
-
 def test_a_viewer_sees_the_override(client):
     job = client.jobs.change("report", {"override_times": "02:00"})
+
     said = text(visitor("view_job").get(page_of(job)))
+
     assert "Override times: 02:00 Override interval: - " in said
 
 
-def test_a_disabled_job_says_that_its_tasks_still_run(client, capsys):
+def test_the_job_of_a_task_says_that_tasks_still_run_while_it_is_disabled(client, manage):
     job = client.jobs.get(TASK)
+
     assert "tasks still run" in act("disable", job)
     assert "tasks still run" in text(visitor("view_job").get(page_of(job)))
-    call_command("scheduled_jobs", "disable", TASK)
-    assert "tasks still run" in capsys.readouterr().err
-    assert "tasks still run" not in act("enable", job) + text(visitor().get(page_of(job)))
+    assert "tasks still run" in manage("scheduled_jobs", "disable", TASK).err
+
+    assert "tasks still run" not in act("enable", job)
+    assert "tasks still run" not in text(visitor().get(page_of(job)))
+
+
+def test_disabling_another_job_says_nothing_about_tasks(client):
     assert "tasks still run" not in act("disable", client.jobs.get("refund"))
 
 
-@pytest.mark.parametrize("name", ["remind", "remind_async"])
-def test_a_function_that_needs_arguments_gets_no_run_and_no_schedule(client, capsys, name):
-    admin = visitor()
+# --- functions that need arguments ----------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", JOBS_WITHOUT_USER)
+def test_the_admin_refuses_a_run_without_arguments_and_the_command_warns(client, manage, name):
     job = client.jobs.get(name)
-    assert "Run now" not in text(admin.get(page_of(job)))
+
+    assert "Run now" not in text(visitor().get(page_of(job)))
     assert "needs a value for user" in act("run_now", job)
     assert not client.runs.list(job=job).first().items
-    refused = admin.post(page_of(job), {"enabled": "on", "override_interval": "05:00"})
-    assert "needs a value for user" in text(refused)
+
+    assert "needs a value for user" in manage("scheduled_jobs", "run", name).err
+
+
+@pytest.mark.parametrize("name", JOBS_WITHOUT_USER)
+def test_the_admin_refuses_an_override_if_arguments_are_missing(client, name):
+    job = client.jobs.get(name)
+
+    page = visitor().post(page_of(job), {"enabled": "on", "override_interval": "05:00"})
+
+    assert "needs a value for user" in text(page)
     assert client.jobs.get(name).override is None
-    for words in (("run", name), ("override", name, "05:00")):
-        call_command("scheduled_jobs", *words)
-        assert "needs a value for user" in capsys.readouterr().err
-    admin.post(page_of(job), {"enabled": "on", "override_interval": ""})
-    assert client.jobs.get(name).override is None, "a stored override can be cleared"
+
+
+@pytest.mark.parametrize("name", JOBS_WITHOUT_USER)
+def test_the_command_only_warns_of_such_an_override_and_the_admin_clears_it(client, manage, name):
+    job = client.jobs.get(name)
+
+    printed = manage("scheduled_jobs", "override", name, "05:00")
+
+    assert "needs a value for user" in printed.err
+    assert client.jobs.get(name).override == "interval 05:00"
+
+    visitor().post(page_of(job), {"enabled": "on", "override_interval": ""})
+
+    assert client.jobs.get(name).override is None
 
 
 @pytest.mark.parametrize("name", ["complete", "complete-async", "count-users-outside", "report"])
@@ -128,47 +167,96 @@ def test_a_function_that_has_its_arguments_can_be_run(client, name):
     assert f"Queued: {name}" in act("run_now", client.jobs.get(name))
 
 
-def test_a_removed_job_is_not_enabled_by_the_admin(client, capsys):
-    admin = visitor()
-    job = client.jobs.get("clear-sessions")
-    page = admin.get(page_of(job))
+# --- a job that was removed from the code ---------------------------------------------------------
+
+
+@pytest.fixture
+def removed_job(client):
+    return client.jobs.get("clear-sessions")
+
+
+def test_the_page_of_a_removed_job_has_no_checkbox_to_enable_it_and_no_next_run(removed_job):
+    page = visitor().get(page_of(removed_job))
+
     assert 'name="enabled"' not in page.text
     assert "Next:" not in text(page)
-    admin.post(page_of(job), {"enabled": "on"})
-    assert "no longer in the code" in act("enable", job)
-    assert not client.jobs.get(job.id).enabled
 
-    call_command("scheduled_jobs", "enable", job.name)
-    assert "no longer in the code" in capsys.readouterr().err
-    said = text(admin.get(page_of(job)))
+
+def test_neither_the_form_nor_the_action_enables_a_removed_job(client, removed_job):
+    visitor().post(page_of(removed_job), {"enabled": "on"})
+    said = act("enable", removed_job)
+
+    assert "no longer in the code" in said
+    assert not client.jobs.get(removed_job.id).enabled
+
+
+def test_the_command_enables_a_removed_job_and_the_form_disables_it(client, manage, removed_job):
+    printed = manage("scheduled_jobs", "enable", removed_job.name)
+
+    said = text(visitor().get(page_of(removed_job)))
+    assert "no longer in the code" in printed.err
     assert "so it is disabled" not in said
     assert "but it was enabled again" in said
-    admin.post(page_of(job), {})
-    assert not client.jobs.get(job.id).enabled
+
+    visitor().post(page_of(removed_job), {})  # a browser doesn't send an empty checkbox
+
+    assert not client.jobs.get(removed_job.id).enabled
 
 
-def test_a_parked_job_has_no_next_run(client, capsys):
+# --- a parked job ---------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def parked_job(client):
+    """`send_orders` is due every 10 minutes, but was stopped after failures."""
+    from everbell.django.client import services
+    from everbell.django.registry import project_jobs
+
     job = client.jobs.get("send_orders")
-    park(job)
-    said = text(visitor().get(page_of(job)))
+
+    async def park():
+        async with services(project_jobs().program()) as opened:
+            stored = await opened.store.get_job(job.id)
+            parked = replace(stored, parked="failed 3 times")
+            await opened.store.change_job(parked, stored.version, opened.clock.now_us())
+
+    asyncio.run(park())
+    return job
+
+
+def test_the_page_of_a_parked_job_has_no_next_run(parked_job):
+    said = text(visitor().get(page_of(parked_job)))
+
     assert "Next run stopped" in said
     assert "Next:" not in said
-    call_command("scheduled_jobs", "list")
-    assert re.search(r"^send_orders .* - +- +parked", capsys.readouterr().out, re.MULTILINE)
-    call_command("scheduled_jobs", "next", "-n", "100")
-    assert "send_orders" not in capsys.readouterr().out
-    call_command("scheduled_jobs", "enable", "send_orders")
-    assert "next run -" in capsys.readouterr().out
-    call_command("everbell", "job", "enable", "send_orders")
-    assert capsys.readouterr().out.endswith("enabled\n")
+
+
+def test_the_lists_of_the_command_have_no_next_run_of_a_parked_job(manage, parked_job):
+    table = manage("scheduled_jobs", "list").out
+    next_runs = manage("scheduled_jobs", "next", "-n", "100").out
+
+    # The two dashes are the columns NEXT RUN and LAST RUN.
+    assert re.search(r"^send_orders .* - +- +parked", table, re.MULTILINE)
+    assert "send_orders" not in next_runs
+
+
+def test_enabling_a_parked_job_promises_no_next_run(manage, parked_job):
+    assert "next run -" in manage("scheduled_jobs", "enable", "send_orders").out
+    assert manage("everbell", "job", "enable", "send_orders").out.endswith("enabled\n")
+
+
+# --- pages and commands ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("logger", ["django.tasks", "django_tasks"])
 def test_the_summary_of_a_run_is_what_the_task_wrote(logger):
     from everbell.django.job_pages import ShownRun
 
-    djangos = f"2027-01-12 12:00:00,000 INFO {logger}: Task id=1-a path=a.b state=SUCCESSFUL\n"
-    assert ShownRun(None, f"{djangos}sent 3 mails\n{djangos}", False).last_line == "sent 3 mails"
+    log_line = f"2027-01-12 12:00:00,000 INFO {logger}: Task id=1-a path=a.b state=SUCCESSFUL\n"
+
+    shown = ShownRun(run=None, output=f"{log_line}sent 3 mails\n{log_line}", is_cut=False)
+
+    assert shown.last_line == "sent 3 mails"
 
 
 def test_the_pages_work_in_another_admin_site(client):
@@ -182,6 +270,7 @@ def test_the_pages_work_in_another_admin_site(client):
     site.register(Job, JobAdmin)
     urls = ModuleType("urls")
     urls.urlpatterns = [path("own/", site.urls)]
+
     with override_settings(ROOT_URLCONF=urls):
         for page in ("", f"{client.jobs.get(TASK).id}/change/", "runs/"):
             assert visitor().get(f"/own/everbell/job/{page}").status_code == 200
@@ -190,22 +279,30 @@ def test_the_pages_work_in_another_admin_site(client):
 def test_an_argument_of_a_manual_run_must_be_finite(capsys):
     with pytest.raises(SystemExit):
         call_command("everbell", "job", "run", "count_users", "--arg", "minimum=NaN")
+
     assert "--arg minimum contains a number that is not finite" in capsys.readouterr().err
 
 
-def test_the_page_has_the_time_that_was_chosen_for_the_job(client):
+def test_the_page_shows_the_time_that_h_stands_for_in_a_schedule(client):
     from django.utils.timezone import localtime
 
     job = client.jobs.change("count_users", {"override": "H H(4-23) * * *"})
-    at = f"{localtime(job.next_run):%H:%M}"
+    chosen = f"{localtime(job.next_run):%H:%M}"
+
     said = text(visitor().get(page_of(job)))
     client.jobs.change(job, {"override": None})
-    assert re.search(rf"Every day at {at} (Next|Would run): [^·]*{at} ·", said)
+
+    # The time is in the schedule's words, and in the first of the runs, which dots separate.
+    assert re.search(rf"Every day at {chosen} (Next|Would run): [^·]*{chosen} ·", said)
 
 
-def test_only_what_was_held_is_reported_as_released(client):
-    for query in ("", f"?job={client.jobs.get('refund').id}"):
-        said = text(visitor().post(f"{HOME}release/{query}", {"missed": "once"}, follow=True))
+def test_a_release_without_a_hold_is_not_reported_as_released(client):
+    release_all = f"{HOME}release/"
+    release_one = f"{HOME}release/?job={client.jobs.get('refund').id}"
+
+    for address in (release_all, release_one):
+        said = text(visitor().post(address, {"missed": "once"}, follow=True))
+
         assert "Released" not in said
         assert "Not released" in said
 
@@ -213,12 +310,16 @@ def test_only_what_was_held_is_reported_as_released(client):
 @pytest.mark.parametrize("action", ["hold", "release"])
 def test_a_selection_of_deleted_jobs_does_not_mean_all_jobs(action):
     fields = {"action": action, "_selected_action": [99999], "index": 0}
-    assert visitor().post(HOME, fields).url == HOME
+
+    redirect = visitor().post(HOME, fields)
+
+    assert redirect.url == HOME  # not the form that holds or releases all jobs
 
 
 def test_an_empty_name_does_not_mean_all_jobs(client):
     with pytest.raises(CommandError, match="empty"):
         call_command("scheduled_jobs", "hold", "")
+
     assert not list(client.holds.list())
 
 
@@ -226,11 +327,16 @@ def test_links_have_ids_without_separators(client):
     job = client.jobs.get("refund")
     page = visitor().get(page_of(job))
     page.context_data["original"].pk = 1234
+
     with override_settings(USE_THOUSAND_SEPARATOR=True):
-        assert set(re.findall(r'\?job=([^"]+)', page.rendered_content)) == {"1234"}
+        rendered_again = page.rendered_content
+
+    linked_ids = set(re.findall(r'\?job=([^"]+)', rendered_again))
+    assert linked_ids == {"1234"}
 
 
 def add_owing_job(client, name, *states):
+    """Add a job that must run every slot (planned time). Its last slots have these states."""
     from everbell.django.client import services
 
     action = {"kind": "command", "argv": ["true"]}
@@ -244,24 +350,30 @@ def add_owing_job(client, name, *states):
     return job
 
 
-def states_of_slots(client, job):
+def states_of_failed_work(client, job):
     return [work.state for work in client.failed.list(job=job, include=["scheduled"])]
 
 
 def test_the_retry_action_asks_before_several_runs(client):
     job = add_owing_job(client, "export", "failed", "failed", "missed", "succeeded")
-    page = f"{HOME}retry-failed/?job={job.id}"
+    confirm = f"{HOME}retry-failed/?job={job.id}"
 
+    # The action offers the two failed slots, and leaves out the missed one.
     question = act("retry_failed", job)
-
     assert "export: 2 slots, from" in question
     assert "Left out: a hold, an outage" in question
-    assert visitor("view_job").post(page).status_code == 403
-    assert states_of_slots(client, job) == ["failed"] * 3
-    assert "1 left out" in text(visitor().post(page, follow=True))
-    assert states_of_slots(client, job) == ["retrying", "retrying", "failed"]
-    visitor().post(page, {"include": "never_ran"})
-    assert states_of_slots(client, job) == ["retrying"] * 3
+
+    # A viewer can't confirm, so all three slots still count as failed work.
+    assert visitor("view_job").post(confirm).status_code == 403
+    assert states_of_failed_work(client, job) == ["failed", "failed", "failed"]
+
+    # The confirmation retries two slots.
+    assert "1 left out" in text(visitor().post(confirm, follow=True))
+    assert states_of_failed_work(client, job) == ["retrying", "retrying", "failed"]
+
+    # The missed slot is retried on request.
+    visitor().post(confirm, {"include": "never_ran"})
+    assert states_of_failed_work(client, job) == ["retrying", "retrying", "retrying"]
 
 
 def test_the_retry_action_queues_a_single_run_once(client):
@@ -271,12 +383,12 @@ def test_the_retry_action_queues_a_single_run_once(client):
     assert "already being retried" in act("retry_failed", job)
 
 
-def test_a_release_offers_whole_commands(client):
+def test_a_release_without_a_choice_offers_a_working_command_for_each_choice(client):
     call_command("scheduled_jobs", "hold")
     with pytest.raises(CommandError) as refusal:
         call_command("scheduled_jobs", "release")
     _, *commands = str(refusal.value).split("manage.py ")
-    assert len(commands) == 3
+    assert len(commands) == 3  # once, each and skip
 
     call_command(*commands[-1].split())
 

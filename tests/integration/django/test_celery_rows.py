@@ -1,4 +1,9 @@
-"""Jobs imported from django-celery-beat send what beat's own scheduler sends for their rows."""
+"""Jobs imported from django-celery-beat send what beat's own scheduler sends for their rows.
+
+A row is a periodic task in django-celery-beat's table. The tests share the table, so their rows
+have different names. With `--keep-workers`, a job sends its task to the broker, which is in memory.
+Without that option, the job calls the task.
+"""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -26,11 +31,12 @@ pytestmark = [
     # Celery deprecates a queue in the decorator, but still obeys it.
     pytest.mark.filterwarnings("ignore::celery.exceptions.CDeprecationWarning"),
 ]
-TYPED = [Decimal("1.5"), date(2020, 1, 2)]
+TYPED_ARGS = [Decimal("1.5"), date(2020, 1, 2)]
 
 
 @pytest.fixture(scope="module")
 def beat(tmp_path_factory):
+    """`add` creates a row that sends `bill` every 5 minutes. `entry` is beat's view of a row."""
     with shop_in(tmp_path_factory.mktemp("shop")):
         call_command("migrate", verbosity=0)
         with override_settings(INSTALLED_APPS=["django_celery_beat"]):
@@ -52,6 +58,7 @@ def beat(tmp_path_factory):
 
 @pytest.fixture
 def celery(beat, monkeypatch):
+    """The application `billing.app`, whose task `bill` has its own options for sending."""
     app = Celery("shop", broker="memory://")
 
     @app.task(name="bill", queue="heavy", priority=6, expires=40, shared=False)
@@ -64,7 +71,8 @@ def celery(beat, monkeypatch):
     project_jobs.cache_clear()
 
 
-def bring(*words):
+def import_rows(*words):
+    """Import all rows, and return what the command prints."""
     out = StringIO()
     call_command("scheduled_jobs", "import", "celery-beat", *words, stdout=out)
     return out.getvalue()
@@ -88,30 +96,67 @@ def received(celery, queue_name):
     }
 
 
-@pytest.mark.filterwarnings("ignore::celery.exceptions.AlwaysEagerIgnored")
-@pytest.mark.parametrize("obstacle", ["none", "eager", "arguments", "import", "serializer"])
-@pytest.mark.parametrize("options", [{}, {"queue": "own", "priority": 0, "expire_seconds": 90}])
-def test_a_job_sends_the_message_of_beat(beat, celery, obstacle, options):
-    queue = options.get("queue", "heavy")
-    args = [] if obstacle == "arguments" else TYPED
-    row = beat.add(f"{obstacle} {queue}", args=dumps(args), **options)
+def message_of_beat(beat, celery, row, queue):
+    """Let beat's scheduler send a row, without Celery's check of the arguments."""
     celery.tasks["bill"].typing = False
     Scheduler(celery, lazy=True).apply_async(beat.entry(row, celery), advance=False)
-    expected = received(celery, queue)
     celery.tasks["bill"].typing = True
-    celery.conf.task_always_eager = obstacle == "eager"
-    celery.conf.imports = ["only_on_workers"] if obstacle == "import" else []
-    celery.tasks["bill"].serializer = "only_on_workers" if obstacle == "serializer" else "json"
+    return received(celery, queue)
 
-    bring("--keep-workers")
+
+def change_nothing(celery):
+    pass
+
+
+def make_tasks_eager(celery):
+    """An eager task runs in the process that should send it."""
+    celery.conf.task_always_eager = True
+
+
+def import_a_module_that_only_workers_have(celery):
+    celery.conf.imports = ["only_on_workers"]
+
+
+def use_a_serializer_that_only_workers_have(celery):
+    celery.tasks["bill"].serializer = "only_on_workers"
+
+
+@pytest.mark.filterwarnings("ignore::celery.exceptions.AlwaysEagerIgnored")
+@pytest.mark.parametrize(
+    ("configure_runner", "args"),
+    [
+        pytest.param(change_nothing, TYPED_ARGS, id="ordinary task"),
+        pytest.param(make_tasks_eager, TYPED_ARGS, id="eager task"),
+        pytest.param(change_nothing, [], id="missing arguments"),
+        pytest.param(import_a_module_that_only_workers_have, TYPED_ARGS, id="missing module"),
+        pytest.param(use_a_serializer_that_only_workers_have, TYPED_ARGS, id="missing serializer"),
+    ],
+)
+@pytest.mark.parametrize(
+    ("options", "queue"),
+    [
+        pytest.param({}, "heavy", id="task options"),
+        pytest.param(
+            {"queue": "own", "priority": 0, "expire_seconds": 90}, "own", id="row options"
+        ),
+    ],
+)
+def test_a_job_sends_the_message_of_beat_even_if_celery_would_not_send_it_here(
+    beat, celery, request, configure_runner, args, options, queue
+):
+    row = beat.add(request.node.callspec.id, args=dumps(args), **options)
+    expected = message_of_beat(beat, celery, row, queue)
+    configure_runner(celery)
+
+    import_rows("--keep-workers")
     calls.run_celery_task(*job(row.name).action.args)
 
     assert received(celery, queue) == expected
 
 
 def test_a_thread_calls_the_named_application_with_typed_arguments(beat, celery):
-    beat.add("typed", args=dumps(TYPED))
-    bring()
+    beat.add("typed", args=dumps(TYPED_ARGS))
+    import_rows()
     other = Celery("other", broker="memory://")
 
     with (
@@ -120,23 +165,37 @@ def test_a_thread_calls_the_named_application_with_typed_arguments(beat, celery)
     ):
         result = threads.submit(calls.run_celery_task, *job("typed").action.args).result()
 
-    assert result == TYPED
+    assert result == TYPED_ARGS
 
 
-def test_only_new_jobs_get_the_retries_of_a_send(beat, celery):
-    beat.add("stored")
-    bring("--keep-workers")
-    with connect() as client:
-        before = client.jobs.change(job("stored"), {"retry": None, "overlap": "allow"})
+def changed_lines(printed):
+    """Return the lines in which an import names the jobs that it has changed."""
+    return [line for line in printed.splitlines() if line.startswith("changed")]
+
+
+def test_a_new_job_gets_the_retries_of_a_send_and_keeps_them(beat, celery):
     beat.add("new")
 
-    bring("--keep-workers")
+    import_rows("--keep-workers")
+    second_import = import_rows("--keep-workers")
 
-    assert "\nchanged" not in "\n" + bring("--keep-workers")
-    assert job("stored").retry == before.retry
-    assert job("stored").overlap == "allow"
-    assert job("new").retry.max == 18
+    assert changed_lines(second_import) == []
+    assert job("new").retry.max == 18  # enough for a broker that is down for about four minutes
     assert job("new").overlap == "skip"
+
+
+def test_later_imports_keep_the_retries_and_overlap_that_a_person_has_set(beat, celery):
+    beat.add("stored")
+    import_rows("--keep-workers")
+    with connect() as client:
+        edited = client.jobs.change(job("stored"), {"retry": None, "overlap": "allow"})
+
+    import_rows("--keep-workers")
+    third_import = import_rows("--keep-workers")
+
+    assert changed_lines(third_import) == []
+    assert job("stored").retry == edited.retry
+    assert job("stored").overlap == "allow"
 
 
 def test_entries_without_a_row_are_named(beat, celery):
@@ -144,21 +203,26 @@ def test_entries_without_a_row_are_named(beat, celery):
     entry = {"task": "bill", "schedule": 60}
     celery.conf.beat_schedule = {"both": entry, "coded": entry}
 
-    assert "only in the code aren't imported: 'coded';" in bring("--keep-workers")
+    assert "only in the code aren't imported: 'coded';" in import_rows("--keep-workers")
 
 
-@pytest.mark.parametrize("is_migrated", [False, True])
-def test_a_declared_row_gives_only_its_disabled_state(beat, celery, is_migrated):
-    rows = [beat.add(f"{is_migrated} {enabled}", enabled=enabled) for enabled in (False, True)]
-    celery.conf.beat_schedule = {row.name: {"task": "bill", "schedule": 60} for row in rows}
+@pytest.mark.parametrize("earlier_migrates", [0, 1], ids=["jobs not stored yet", "jobs stored"])
+def test_a_row_that_the_code_declares_gives_only_its_disabled_state(beat, celery, earlier_migrates):
+    disabled = beat.add(f"disabled {earlier_migrates}", enabled=False).name
+    enabled = beat.add(f"enabled {earlier_migrates}", enabled=True).name
+    each_minute = {"task": "bill", "schedule": 60}
+    celery.conf.beat_schedule = {disabled: each_minute, enabled: each_minute}
 
     with override_settings(SCHEDULED_JOBS_CELERY="billing.app"):
-        if is_migrated:
+        for _ in range(earlier_migrates):
             call_command("migrate", verbosity=0)
-        assert f"would be changed: {rows[0].name}" in bring("--keep-workers", "--dry-run")
-        assert f"changed: {rows[0].name}" in bring("--keep-workers")
+        dry_run = import_rows("--keep-workers", "--dry-run")
+        real_import = import_rows("--keep-workers")
         call_command("migrate", verbosity=0)
 
-    for row in rows:
-        assert job(row.name).schedule == "@every 60s"
-        assert job(row.name).enabled == row.enabled
+    assert f"would be changed: {disabled}" in dry_run
+    assert f"changed: {disabled}" in real_import
+    assert job(disabled).enabled is False
+    assert job(enabled).enabled is True
+    assert job(disabled).schedule == "@every 60s"
+    assert job(enabled).schedule == "@every 60s"

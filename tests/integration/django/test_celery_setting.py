@@ -1,4 +1,9 @@
-"""``SCHEDULED_JOBS_CELERY`` follows the schedule of an application whose broker is in memory."""
+"""``SCHEDULED_JOBS_CELERY`` follows the schedule of an application whose broker is in memory.
+
+An entry is a periodic task in Celery's code, and a row is one in django-celery-beat's table. Each
+test has an empty database, and starts with one hourly entry, `sums`. `migrate` stores a job for
+each entry. `scheduled_jobs check` exits with 1 if `migrate` would change a job, or finds a problem.
+"""
 
 import asyncio
 import os
@@ -22,6 +27,9 @@ from support.shop import shop_in
 pytestmark = pytest.mark.slow
 
 HOURLY = {"task": "shop.add", "schedule": 3600}
+EACH_MINUTE = {"task": "shop.add", "schedule": 60}
+UNSUPPORTED = {**HOURLY, "relative": True}
+INCOMPLETE = "Celery's schedule may be incomplete, and no job is disabled"
 
 
 def new_process():
@@ -48,6 +56,8 @@ def celery(tmp_path, monkeypatch):
 
 @pytest.fixture
 def manage(celery, capsys, monkeypatch):
+    """Return a function that runs `manage.py`, checks its exit code, and returns all its output."""
+
     def run(command, exit_code=0):
         words = shlex.split(command)
         monkeypatch.setattr(sys, "argv", ["manage.py", *words])
@@ -72,6 +82,8 @@ def job(name):
 
 
 def run_on_node(name):
+    """Start a runner, which stores the jobs. Let it run one job, and stop it."""
+
     async def run(project):
         async with project.running():
             await asyncio.to_thread(call_command, "everbell", "job", "run", name, "--wait")
@@ -85,6 +97,7 @@ def sent_count(celery):
 
 
 def add_rows(**enabled_by_name):
+    """Create django-celery-beat's tables, with hourly rows that send the task of `sums`."""
     with override_settings(INSTALLED_APPS=["django_celery_beat"]):
         from django_celery_beat import models
 
@@ -105,7 +118,7 @@ def test_a_deployment_follows_the_code_and_keeps_an_override(celery, manage):
     manage("migrate")
     manage("scheduled_jobs override sums 05:30")
     before = job("sums")
-    celery.conf.beat_schedule = {"sums": {**HOURLY, "schedule": 60}}
+    celery.conf.beat_schedule = {"sums": EACH_MINUTE}
 
     assert "would have changed: sums" in manage("scheduled_jobs check", exit_code=1)
     manage("migrate")
@@ -118,6 +131,8 @@ def test_a_deployment_follows_the_code_and_keeps_an_override(celery, manage):
 
 
 def beside_a_runner(work):
+    """Call a function while a runner is alive, and return its result."""
+
     def work_and_close():
         try:
             return work()
@@ -131,23 +146,33 @@ def beside_a_runner(work):
     return asyncio.run(run(new_process()))
 
 
-def test_the_environment_of_a_live_runner_decides(celery, manage):
+def test_changed_entries_wait_for_the_restart_of_a_live_runner(celery, manage):
     celery.conf.beat_schedule["removed"] = HOURLY
     manage("migrate")
 
     def deploy():
-        celery.conf.beat_schedule = {"sums": {**HOURLY, "schedule": 60}, "new": HOURLY}
-        assert "runner's restart: new, removed, sums" in manage("migrate")
-        assert "pending until the runner's restart: new," in manage("scheduled_jobs check")
+        # The new code changes one entry, adds one, and removes one.
+        celery.conf.beat_schedule = {"sums": EACH_MINUTE, "new": HOURLY}
+
+        # Both commands succeed, and name the three entries as pending.
+        migrated = manage("migrate")
+        checked = manage("scheduled_jobs check")
+        assert "follow at the runner's restart: new, removed, sums" in migrated
+        assert "pending until the runner's restart: new, removed, sums" in checked
+
+        # The stored jobs are still those of the runner.
         assert "new" not in manage("scheduled_jobs list").split()
         assert job("sums").schedule == "@every 3600s"
         assert job("removed").enabled is True
-        celery.conf.beat_schedule["bad"] = {**HOURLY, "relative": True}
+
+        # Unlike a pending change, an unsupported entry fails the check.
+        celery.conf.beat_schedule["bad"] = UNSUPPORTED
         manage("scheduled_jobs check", exit_code=1)
 
     beside_a_runner(deploy)
-    run_on_node("new")
 
+    # The next runner stores all three changes.
+    run_on_node("new")
     assert job("sums").schedule == "@every 60s"
     assert job("removed").enabled is False
 
@@ -163,79 +188,119 @@ def test_a_runner_without_celery_leaves_the_entries_to_migrate(celery, manage):
         assert "created: sums" in beside_a_runner(follow_celery)
 
 
-def test_only_a_runner_disables_the_mail_alerts(manage, caplog):
+def test_migrate_changes_the_mail_alerts_but_only_a_runner_disables_them(manage, caplog):
     with override_settings(SCHEDULED_JOBS_EMAIL="old@shop.example"):
         manage("migrate")
+
+    # `migrate` stores another address.
     with override_settings(SCHEDULED_JOBS_EMAIL="new@shop.example"):
         assert "now go to new@shop.example instead of old@shop.example" in manage("migrate")
 
+    # Without an address, `migrate` leaves the alerts enabled.
     with override_settings(SCHEDULED_JOBS_EMAIL=""):
         manage("migrate")
         assert job("scheduled-jobs-email").enabled
-        run_on_node("sums")
 
+    # A runner without an address disables them.
+    with override_settings(SCHEDULED_JOBS_EMAIL=""):
+        run_on_node("sums")
     assert not job("scheduled-jobs-email").enabled
     assert "the alerts to new@shop.example are disabled" in caplog.text
 
 
-def test_a_bad_entry_fails_only_the_explicit_check(celery, manage):
-    celery.conf.beat_schedule["bad"] = {**HOURLY, "relative": True}
+def test_an_unsupported_entry_fails_only_the_explicit_check(celery, manage):
+    celery.conf.beat_schedule["bad"] = UNSUPPORTED
 
     assert "'bad': left out" in manage("migrate")
     assert "'bad': left out" in manage("scheduled_jobs check", exit_code=1)
+
     run_on_node("sums")
     assert sent_count(celery) == 1
 
 
-@pytest.mark.parametrize("path", ["shop_celery.app", "shop_celery.typo", "os.path", 7])
-def test_a_late_handler_or_a_wrong_setting_retires_no_job(celery, manage, path):
-    manage("migrate")
+def test_an_entry_whose_handler_is_connected_too_late_keeps_its_job(celery, manage):
+    manage("migrate")  # finalizes the application, so Celery never calls the handler below
     celery.conf.beat_schedule = {}
 
     @celery.on_after_finalize.connect
     def add_entries(sender, **_):
         sender.add_periodic_task(3600, sender.signature("shop.add"), name="sums")
 
-    with override_settings(SCHEDULED_JOBS_CELERY=path):
-        assert "may be incomplete" in manage("migrate")
-        assert "may be incomplete" in manage("check")
-        assert "restart the node" in manage("scheduled_jobs check", exit_code=1)
+    assert INCOMPLETE in manage("migrate")
+    assert INCOMPLETE in manage("check")
+    assert "restart the node" in manage("scheduled_jobs check", exit_code=1)
     assert job("sums").enabled
 
 
-@pytest.mark.parametrize("row", ["sums", "Ann's sums"])
+@pytest.mark.parametrize(
+    "setting",
+    [
+        pytest.param("shop_celery.typo", id="missing attribute"),
+        pytest.param("os.path", id="not a Celery application"),
+        pytest.param(7, id="not a string"),
+    ],
+)
+def test_a_wrong_setting_is_reported_and_disables_no_job(celery, manage, setting):
+    manage("migrate")
+    celery.conf.beat_schedule = {}
+
+    with override_settings(SCHEDULED_JOBS_CELERY=setting):
+        assert INCOMPLETE in manage("migrate")
+        assert INCOMPLETE in manage("check")
+        assert "restart the node" in manage("scheduled_jobs check", exit_code=1)
+
+    assert job("sums").enabled
+
+
+def advised_commands(warning, start):
+    """Return the commands of `manage.py` that a warning quotes, and that begin with `start`."""
+    return re.findall(f"`python manage.py ({start} [^`]+)`", warning)
+
+
+@pytest.mark.parametrize("row", ["sums", "Ann's sums"], ids=["name of the entry", "another name"])
 def test_the_advice_replaces_an_imported_job_and_keeps_its_runs(celery, manage, monkeypatch, row):
     monkeypatch.setattr(_state, "default_app", celery)  # as Celery does under Django
+
+    # Without the setting, import a row that does the same work as the entry, and run its job.
     add_rows(**{row: True})
     with override_settings(SCHEDULED_JOBS_CELERY=None):
         manage("migrate")
         manage("scheduled_jobs import celery-beat --keep-workers")
         run_on_node(row)
     imported = job(row)
+
+    # With the setting, the entry conflicts with the imported job.
     warning = manage("migrate")
     assert "already does its work" in manage("scheduled_jobs check", exit_code=1)
 
-    for command in re.findall(r"`python manage.py (everbell job [^`]+)`", warning):
+    # The advice disables the imported job, and renames it if it has the entry's name.
+    for command in advised_commands(warning, "everbell job"):
         manage(command)
-    run_on_node("sums")
 
+    # The entry's job then runs, and the check neither fails nor warns of the row.
+    run_on_node("sums")
     assert "enabled row" not in manage("scheduled_jobs check")
-    assert sent_count(celery) == 2
+    assert sent_count(celery) == 2  # one message from each job
+
+    # The imported job is disabled, and still has its run.
     assert not job(imported.id).enabled
     assert "succeeded" in manage(f"everbell run list --job {imported.id}")
 
 
 def test_rows_without_a_job_get_a_warning_until_they_are_imported(celery, manage):
-    celery.conf.beat_schedule["sums"] = {**HOURLY, "args": [1]}
+    celery.conf.beat_schedule["sums"] = {**HOURLY, "args": [1]}  # so `extra` isn't a copy of it
     celery.conf.beat_scheduler = "django_celery_beat.schedulers:DatabaseScheduler"
     add_rows(sums=True, extra=True, disabled=False)
 
+    # Only `extra` is enabled and has no entry.
     warning = manage("migrate")
     assert "beat_scheduler" in warning
     assert "1 enabled row of django-celery-beat, such as 'extra';" in warning
     assert "enabled row" in manage("scheduled_jobs check")
-    manage(re.search(r"`python manage.py (scheduled_jobs import [^`]+)`", warning)[1])
 
+    # The advised import gives it a job.
+    import_command, *_ = advised_commands(warning, "scheduled_jobs import")
+    manage(import_command)
     assert "enabled row" not in manage("scheduled_jobs check")
     assert job("extra").enabled
 
@@ -251,9 +316,14 @@ def test_the_admin_shows_and_switches_the_job_without_reading_celery(manage):
 
     page = admin.get(f"/admin/everbell/job/{job_id}/change/")
     assert b"Sends the Celery task shop.add" in page.content
-    for action in ("disable", "enable"):
-        admin.post("/admin/everbell/job/", {"action": action, "_selected_action": job_id})
-        assert job("sums").enabled == (action == "enable")
+
+    admin.post("/admin/everbell/job/", {"action": "disable", "_selected_action": job_id})
+    assert job("sums").enabled is False
+
+    admin.post("/admin/everbell/job/", {"action": "enable", "_selected_action": job_id})
+    assert job("sums").enabled is True
+
+    # A process that has read Celery's schedule would know the job.
     assert "sums" not in web_process.jobs
 
 
@@ -327,7 +397,7 @@ def python(*words):
 
 @pytest.mark.system
 def test_check_reads_the_schedule_but_a_worker_and_its_schedules_do_not(project):
-    python("-c", WITHOUT_CELERY)
+    python("-c", WITHOUT_CELERY)  # creates the database, and asserts that Celery isn't imported
 
     assert python("manage.py", "check").count("the schedule is read") == 1
     assert "the schedule is read" not in python("-c", WORKER)

@@ -1,15 +1,21 @@
-"""Each entry point of a Django project uses its database, and leaves other projects alone."""
+"""Each entry point of a Django project uses its database, and leaves other projects alone.
+
+Each test starts in an empty directory, `home`. A deployment disables the stored jobs that are no
+longer in its code, so `deploy() == ("old",)` shows that it has used the database that has `old`.
+"""
 
 import asyncio
 import socket
 from types import SimpleNamespace
+from unittest.mock import patch
+from uuid import uuid4
 
 import pytest
 from django.core.management import call_command
 from django.test import override_settings
 
 from everbell.config.secrets import Secrets, create_secrets
-from everbell.domain.errors import DatabaseMissing
+from everbell.domain.errors import DatabaseMissing, StoreUnavailable
 from support.shop import shop_in
 
 JOB = {"command": "clearsessions", "schedule": "@daily"}
@@ -32,6 +38,7 @@ def deploy(*job_names):
 
 
 def use_database(monkeypatch, vendor, **settings):
+    """Let Everbell see these settings as the project's `DATABASES["default"]`."""
     from everbell.django import conf, sharing
 
     unset = {"NAME": "", "USER": "", "PASSWORD": "", "HOST": "", "PORT": "", "OPTIONS": {}}
@@ -44,10 +51,13 @@ def test_init_uses_the_database_of_the_settings_and_writes_no_files(home, capsys
     with override_settings(EVERBELL={"database.url": "sqlite:///jobs.db"}):
         call_command("everbell", "init")
         assert "api_secret" in capsys.readouterr().out
-        call_command("everbell", "init")
+
+        call_command("everbell", "init")  # a second time does no harm
         call_command("everbell", "job", "list")
-    assert "clear-sessions" in capsys.readouterr().out
-    assert {path.name.partition("-")[0] for path in home.iterdir()} == {"jobs.db"}
+        assert "clear-sessions" in capsys.readouterr().out
+
+    names_without_sqlite_suffix = {path.name.partition("-")[0] for path in home.iterdir()}
+    assert names_without_sqlite_suffix == {"jobs.db"}
 
 
 def test_a_command_says_when_it_writes_to_default_instead_of_the_project(home, capsys):
@@ -62,6 +72,8 @@ def test_a_command_says_when_it_writes_to_default_instead_of_the_project(home, c
 
     with override_settings(EVERBELL={"project": "shop"}):
         deploy("digest")
+
+        # These commands write to the project `default`, unless they name another one.
         for words in (
             ["secret", "set", "TOKEN", "--file", "token"],
             ["limit", "set", "mail", "2"],
@@ -70,92 +82,159 @@ def test_a_command_says_when_it_writes_to_default_instead_of_the_project(home, c
         ):
             assert is_noted(*words), words
             assert not is_noted(*words, "--project", "shop"), words
+
+        # A command for an existing job needs no note, nor does an explicit `default`.
         assert not is_noted("job", "disable", "digest")
         assert not is_noted("limit", "set", "mail", "2", "--project", "default")
 
 
-@pytest.mark.parametrize(
-    ("vendor", "first", "second"),
-    [
-        ("sqlite", {"NAME": "db.one"}, {"NAME": "db.two"}),
-        ("postgresql", {}, {"OPTIONS": {"options": "-c search_path=blog,\\ public"}}),
-    ],
-)
-def test_projects_that_share_a_database_keep_each_others_jobs(
-    vendor, first, second, monkeypatch, caplog
-):
+# --- two Django projects, a shop and a blog, that share Everbell's database by accident -----------
+
+DATABASE_SETTINGS = {
+    "sqlite": {"shop": {"NAME": "db.one"}, "blog": {"NAME": "db.two"}},
+    "postgresql": {"shop": {}, "blog": {"OPTIONS": {"options": "-c search_path=blog,\\ public"}}},
+}
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def switch_to(request, monkeypatch):
+    """Return a function that makes this process the shop or the blog."""
+    vendor = request.param
+    monkeypatch.setenv("EVERBELL_DATABASE_URL", "sqlite:///shared.db")
+    return lambda project: use_database(monkeypatch, vendor, **DATABASE_SETTINGS[vendor][project])
+
+
+def test_the_second_project_disables_no_job_and_is_advised_to_name_itself(switch_to, caplog):
     from everbell.django.registry import ProjectJobs
 
-    monkeypatch.setenv("EVERBELL_DATABASE_URL", "sqlite:///shared.db")
-    use_database(monkeypatch, vendor, **first)
-    deploy("first", "old")
+    switch_to("shop")
+    deploy("orders")
     assert '"project"' not in caplog.text
 
-    use_database(monkeypatch, vendor, **second)
-    assert deploy("second") == ()
+    switch_to("blog")
+    disabled = deploy("posts")
+    would_disable = asyncio.run(ProjectJobs().compare()).retired
+
+    assert disabled == ()
+    assert would_disable == ()
     assert '"project": "NAME"' in caplog.text
-    assert asyncio.run(ProjectJobs().compare()).retired == ()
 
-    use_database(monkeypatch, vendor, **first)
-    assert deploy("first") == ("old",)
 
-    use_database(monkeypatch, vendor, **second)
+def test_the_first_project_disables_only_its_own_removed_jobs(switch_to):
+    switch_to("shop")
+    deploy("orders", "removed")
+    switch_to("blog")
+    deploy("posts")
+
+    switch_to("shop")
+    disabled = deploy("orders")
+
+    assert disabled == ("removed",)
+
+
+def test_a_second_project_that_names_itself_default_takes_over_all_jobs(switch_to):
+    """With this setting, a user says that it is the same project, whose database has changed."""
+    switch_to("shop")
+    deploy("orders")
+    switch_to("blog")
+    deploy("posts")
+
     with override_settings(EVERBELL={"project": "default"}):
-        assert deploy("second") == ("first",)
+        disabled = deploy("posts")
+
+    assert disabled == ("orders",)
 
 
-def test_a_service_names_the_database_unless_the_jobs_are_elsewhere(
-    home, postgres_server, monkeypatch, caplog
-):
-    import psycopg
+# --- a project that names its PostgreSQL database only in a service file --------------------------
+# Everbell before 1.5 ignored the service's database, and used the one with the name of the role.
 
-    from everbell.django import conf, pg_service
-    from everbell.domain.errors import StoreUnavailable
 
-    def execute(database, statement):
-        address = f"host=127.0.0.1 port={postgres_server.port} user=postgres dbname={database}"
-        with psycopg.connect(address, autocommit=True) as connection:
-            cursor = connection.execute(statement)
-            return cursor.fetchone()[0] if cursor.description else None
-
-    def has_tables(database):
-        return execute(database, "SELECT count(*) FROM pg_tables WHERE tablename = 'meta'") > 0
-
-    def start_process(role, database, port=postgres_server.port):
-        service = f"[shop]\nhost=127.0.0.1\nport={port}\nuser={role}\ndbname={database}\n"
-        (home / "services").write_text(service)
-        monkeypatch.setattr(pg_service, "_urls_in_use", {})
-        monkeypatch.setattr("everbell.django.client._secrets", {})
-
+@pytest.fixture
+def start_process(home, postgres_server, monkeypatch):
+    """Return a function that writes the service file, and empties the caches of this process."""
     monkeypatch.setenv("PGSERVICEFILE", str(home / "services"))
     use_database(monkeypatch, "postgresql", OPTIONS={"service": "shop"})
-    role = postgres_server.new_database()  # the role has a database with its name
-    for name in (role, f"{role}_alone"):
-        execute(role, f'CREATE ROLE "{name}" LOGIN SUPERUSER')
 
-    new_database = postgres_server.new_database()
-    start_process(f"{role}_alone", new_database)
+    def start(role, database, port=postgres_server.port):
+        service = f"[shop]\nhost=127.0.0.1\nport={port}\nuser={role}\ndbname={database}\n"
+        (home / "services").write_text(service)
+        monkeypatch.setattr("everbell.django.pg_service._urls_in_use", {})
+        monkeypatch.setattr("everbell.django.client._secrets", {})
+
+    return start
+
+
+def new_role(server, name):
+    server.sql(f'CREATE ROLE "{name}" LOGIN SUPERUSER')
+    return name
+
+
+def role_with_database(server):
+    return new_role(server, name=server.new_database())
+
+
+def role_without_database(server):
+    return new_role(server, name=f"role_{uuid4().hex}")
+
+
+def has_everbell_tables(server, database):
+    import psycopg
+
+    address = f"host=127.0.0.1 port={server.port} user=postgres dbname={database}"
+    with psycopg.connect(address, autocommit=True) as connection:
+        cursor = connection.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'meta'")
+        return cursor.fetchone()[0] > 0
+
+
+def deploy_before_1_5(*job_names):
+    """Store jobs in the role's database."""
+    with patch("everbell.django.conf._is_named_by_service", return_value=False):
+        deploy(*job_names)
+
+
+def test_a_new_project_uses_the_database_of_the_service(postgres_server, start_process):
+    service_database = postgres_server.new_database()
+    start_process(role_without_database(postgres_server), service_database)
+
     deploy("digest")
-    assert has_tables(new_database)
 
-    unused_database = postgres_server.new_database()
-    start_process(role, unused_database)
-    with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(conf, "_is_named_by_service", lambda: False)
-        deploy("old")
+    assert has_everbell_tables(postgres_server, service_database)
+
+
+def test_jobs_in_the_database_of_the_role_stay_there(postgres_server, start_process, caplog):
+    service_database = postgres_server.new_database()
+    start_process(role_with_database(postgres_server), service_database)
+    deploy_before_1_5("old")
+
     assert deploy() == ("old",)
-    assert not has_tables(unused_database)
+    assert not has_everbell_tables(postgres_server, service_database)
     assert "stay in the database with the name of the PostgreSQL role" in caplog.text
 
-    start_process(role, new_database)
-    assert deploy() == ("digest",)
+
+def test_the_database_of_the_service_wins_if_both_have_jobs(postgres_server, start_process):
+    service_database = postgres_server.new_database()
+    start_process(role_without_database(postgres_server), service_database)
+    deploy("of-service")
+    start_process(role_with_database(postgres_server), service_database)
+    deploy_before_1_5("of-role")
+
+    assert deploy() == ("of-service",)
+
+
+def test_no_database_is_guessed_while_the_server_of_the_service_is_down(start_process):
+    from everbell.django import conf
 
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
-        start_process(role, unused_database, not_listening.getsockname()[1])
-        conf.load(may_connect=False)
+        _, closed_port = not_listening.getsockname()
+        start_process("shop", "shop", closed_port)
+
+        conf.load(may_connect=False)  # only checks the settings, so it works
         with pytest.raises(StoreUnavailable):
             conf.load()
+
+
+# --- replicas, keys and mail ----------------------------------------------------------------------
 
 
 def test_the_result_of_a_waiting_task_is_read_from_the_primary():
@@ -164,8 +243,10 @@ def test_the_result_of_a_waiting_task_is_read_from_the_primary():
     call_command("migrate", "everbell", verbosity=0)
     result = add.enqueue(1, 2)
     router = SimpleNamespace(db_for_read=lambda *_, **__: "a replica that can't be read")
+
     with override_settings(DATABASE_ROUTERS=[router]):
         result.refresh()
+
     assert result.status == "READY"
 
 
@@ -188,9 +269,11 @@ def test_with_a_key_migrate_creates_tables_only_in_its_own_database(postgres_ser
     cluster_url = postgres_server.url(postgres_server.new_database())
     shared = {"database.url": cluster_url, "project": "shop"}
 
+    # The project's own database gets its tables, and keeps the job.
     deploy("digest")
-
     assert deploy() == ("digest",)
+
+    # An empty database that `database.url` names doesn't.
     with override_settings(EVERBELL=shared), pytest.raises(DatabaseMissing):
         deploy("digest")
 

@@ -1,4 +1,9 @@
-"""In a Django project, a job is stored and runs alike, however it is declared."""
+"""In a Django project, a job is stored and runs alike, however it is declared.
+
+The project is `support.shop`. An entry is a job in the setting `SCHEDULED_JOBS`. The shop's command
+`report` has a method `should_run`, which finds no work here, because there are no users. `freeze`
+runs the jobs in virtual time, from the given instant.
+"""
 
 import asyncio
 import importlib
@@ -19,8 +24,6 @@ from everbell.testing.kit import freeze
 from support.shop import shop_in
 
 pytestmark = pytest.mark.slow
-OPTIONS = {"retry": 2, "timeout": 90, "tags": {"b", "a", "c"}, "misfire": "skip"}
-OPTIONS |= {"description": "The same job", "overlap": "queue", "start": datetime(2026, 1, 1)}
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -42,6 +45,7 @@ def wrapped():
 
 
 def project(**scheduled_jobs):
+    """Return the shop's jobs, with these entries."""
     from everbell.django.registry import ProjectJobs
 
     with override_settings(SCHEDULED_JOBS=scheduled_jobs):
@@ -51,65 +55,138 @@ def project(**scheduled_jobs):
 @pytest.mark.usefixtures("wrapped")
 @pytest.mark.system
 def test_wrappers_and_partials_apply_in_each_mode():
+    # The functions of `support.shop.wrapped` return their argument `dry_run`. It is False, unless
+    # the wrapper `dry` or a partial passes True. The wrapper `locked` puts its name in front.
+    expected = {
+        "wrapped": "dry_run=True",  # `dry(function)` in a subprocess
+        "wrapped async": "dry_run=True",  # `dry(coroutine function)` in the node
+        "partial": "dry_run=True",  # a partial in the node
+        "partial outside": "dry_run=True",  # a partial in a subprocess
+        "safe": "dry_run=True",  # the entry below, which names `dry(function)`
+        "rehearsal": "dry_run=True",  # `@scheduled` above `@dry`
+        "real": "dry_run=False",  # the same function, with `@scheduled` below `@dry`
+        "guarded": "locked work",  # the function's only `@scheduled` is below `@locked`
+    }
     app = project(safe={"function": "support.shop.wrapped.safe", "mode": "subprocess"})
-    dry = ("wrapped", "wrapped async", "partial", "partial outside", "safe", "rehearsal")
-    expected = dict.fromkeys(dry, "dry_run=True")
-    expected |= {"real": "dry_run=False", "guarded": "locked work"}
 
-    async def result(name):
-        return await (await app.jobs[name].run_now()).result(120)
+    async def result_of(name):
+        run = await app.jobs[name].run_now()
+        return name, await run.result(120)
 
-    async def results():
+    async def results_by_job():
         async with app.running():
-            return await asyncio.gather(*map(result, expected))
+            return dict(await asyncio.gather(*map(result_of, expected)))
 
     assert app.problems == []
-    assert asyncio.run(results()) == list(expected.values())
+    assert asyncio.run(results_by_job()) == expected
+
+
+# --- the same job, declared in different ways -----------------------------------------------------
+# Its function `clean` returns its argument, as in "dry_run=True".
+
+NIGHTLY = "0 2 * * *"
+OPTIONS = {
+    "retry": 2,
+    "timeout": 90,
+    "tags": {"b", "a", "c"},
+    "misfire": "skip",
+    "description": "The same job",
+    "overlap": "queue",
+    "start": datetime(2026, 1, 1),
+}
+FUNCTION_OPTIONS = OPTIONS | {"kwargs": {"dry_run": True}}
+ENTRIES = {
+    "setting": {"function": "support.shop.wrapped.clean", "schedule": NIGHTLY, **FUNCTION_OPTIONS},
+    "command": {"command": "clearsessions", "schedule": NIGHTLY, **OPTIONS},
+}
+
+
+@pytest.fixture
+def plain_app(wrapped):
+    """A program without Django, which has the job as `clean`."""
+    from django.conf import settings
+
+    app = Everbell("plain", database="memory:", timezone=settings.TIME_ZONE)
+    app.add(wrapped.clean, NIGHTLY, **FUNCTION_OPTIONS)
+    return app
+
+
+@pytest.fixture
+def django_app(wrapped):
+    """The shop, which has the job as `decorator`, `setting` and `command`."""
+    from everbell.django import scheduled
+
+    scheduled(NIGHTLY, name="decorator", **FUNCTION_OPTIONS)(wrapped.clean)
+    return project(**ENTRIES)
 
 
 @pytest.mark.system
-def test_the_same_job_is_stored_alike_in_each_way_and_a_second_deployment_changes_nothing(wrapped):
-    from django.conf import settings
-
-    from everbell.django import scheduled
+def test_options_give_the_same_definition_as_in_a_plain_program(plain_app, django_app):
     from everbell.django.backend import EverbellBackend
 
-    options = OPTIONS | {"kwargs": {"dry_run": True}}
-    scheduled("0 2 * * *", name="decorator", **options)(wrapped.clean)
-    setting = {"function": "support.shop.wrapped.clean", "schedule": "0 2 * * *", **options}
-    command = {"command": "clearsessions", "schedule": "0 2 * * *", **OPTIONS}
-    plain = Everbell("plain", database="memory:", timezone=settings.TIME_ZONE)
-    plain.add(wrapped.clean, "0 2 * * *", **options)
-    app = project(setting=setting, command=command)
-    task = EverbellBackend("default", {"OPTIONS": OPTIONS}).job("shop.task")
-    drafts = [app.drafts[name] for name in ("decorator", "setting", "command")]
-    expected = plain.drafts["clean"].definition
-    own_fields = {"name": "clean", "action": expected.action, "run_on": "", "schedule": "0 2 * * *"}
-    for draft in (*drafts, task):
-        assert replace(draft.definition, **own_fields) == expected
+    expected = plain_app.drafts["clean"].definition
+    task_draft = EverbellBackend("default", {"OPTIONS": OPTIONS}).job("shop.task")
 
-    assert {"decorator", "setting", "command"} <= set(asyncio.run(app.register()).created)
-    assert asyncio.run(project(setting=setting, command=command).register()).changed == ()
-    for program, names in ((plain, ["clean"]), (app, ["decorator", "setting"])):
-        with freeze(program, "2026-03-01T12:00:00Z") as time:
-            time.advance(days=1)
-            for name in names:
-                assert [run.result for run in time.runs(name)] == ["dry_run=True"]
+    def comparable(draft):
+        """Ignore what must differ: name, action, Django's label, and a task's lack of schedule."""
+        return replace(
+            draft.definition, name="clean", action=expected.action, run_on="", schedule=NIGHTLY
+        )
+
+    assert comparable(django_app.drafts["decorator"]) == expected
+    assert comparable(django_app.drafts["setting"]) == expected
+    assert comparable(django_app.drafts["command"]) == expected
+    assert comparable(task_draft) == expected
 
 
-@pytest.mark.parametrize("own_check", [{}, {"check": lambda: True}])
-def test_a_command_in_the_settings_is_asked_whether_it_should_run(own_check):
+@pytest.mark.system
+def test_a_second_deployment_of_the_same_declarations_changes_nothing(django_app):
+    first = asyncio.run(django_app.register())
+    second = asyncio.run(project(**ENTRIES).register())
+
+    assert {"decorator", "setting", "command"} <= set(first.created)
+    assert second.changed == ()
+
+
+def results_of_a_day(app, *names):
+    """Let a day pass, and return the results of each job's runs."""
+    with freeze(app, "2026-03-01T12:00:00Z") as time:
+        time.advance(days=1)
+        return {name: [run.result for run in time.runs(name)] for name in names}
+
+
+@pytest.mark.system
+def test_the_function_runs_once_a_day_with_its_kwargs_in_each_way(plain_app, django_app):
+    in_plain_app = results_of_a_day(plain_app, "clean")
+    in_django = results_of_a_day(django_app, "decorator", "setting")
+
+    assert in_plain_app == {"clean": ["dry_run=True"]}
+    assert in_django == {"decorator": ["dry_run=True"], "setting": ["dry_run=True"]}
+
+
+# --- checks and warnings --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "own_check", [{}, {"check": lambda: True}], ids=["no own check", "own check finds work"]
+)
+def test_an_entry_is_skipped_if_the_should_run_of_its_command_finds_no_work(own_check):
     app = project(again={"command": "report", "schedule": "@hourly", **own_check})
+
     with freeze(app, "2026-03-01T12:30:00Z") as time:
         time.advance(hours=1)
-        assert [(run.state, run.reason) for run in time.runs("again")] == [
-            ("skipped", "nothing_to_do")
-        ]
+
+        [run] = time.runs("again")
+        assert run.state == "skipped"
+        assert run.reason == "nothing_to_do"
 
 
 @pytest.fixture
 def manage(monkeypatch, capsys):
-    """Return a function that runs ``manage.py`` with two entries, and returns its stderr."""
+    """Return a function that runs ``manage.py``, and returns its stderr.
+
+    There are two entries. The command of `again` has a `should_run`, and that of `sessions` hasn't.
+    """
     app = project(again={"command": "report"}, sessions={"command": "clearsessions"})
     monkeypatch.setattr("everbell.django.registry.project_jobs", lambda: app)
 
@@ -123,6 +200,7 @@ def manage(monkeypatch, capsys):
 
 def test_migrate_warns_of_an_entry_that_should_run_can_skip(manage):
     warnings = manage("migrate", skip_checks=False)
+
     assert "(everbell.W003) SCHEDULED_JOBS['again'] is skipped whenever" in warnings
     assert "SCHEDULED_JOBS['sessions']" not in warnings
 
@@ -133,6 +211,7 @@ def test_check_accepts_an_entry_that_should_run_can_skip(manage):
 
 def test_a_command_takes_no_kwargs():
     [problem] = project(again={"command": "report", "kwargs": {"days": 7}}).problems
+
     assert problem.message == "a command takes no `kwargs`"
 
 
@@ -140,12 +219,18 @@ def test_the_job_of_a_task_keeps_its_stored_zone():
     from everbell.django.backend import EverbellBackend
 
     backend = EverbellBackend("default", {})
-    assert backend.job("shop.task", stored_zone="UTC").definition.timezone == "UTC"
+
+    draft = backend.job("shop.task", stored_zone="UTC")
+
+    assert draft.definition.timezone == "UTC"  # although the shop's zone is Europe/Paris
 
 
 @pytest.mark.parametrize(
     ("schedule", "kwargs", "message"),
-    [(datetime(2020, 1, 1, tzinfo=UTC), {}, "schedule"), ("@daily", {"minimun": 1}, "minimun")],
+    [
+        pytest.param(datetime(2020, 1, 1, tzinfo=UTC), {}, "schedule", id="time in the past"),
+        pytest.param("@daily", {"minimun": 1}, "minimun", id="misspelled argument"),
+    ],
 )
 @pytest.mark.parametrize("job", ["count_users", "count-users-outside"])
 def test_a_schedule_is_refused_before_the_commit(job, schedule, kwargs, message):
@@ -157,6 +242,8 @@ def test_a_schedule_is_refused_before_the_commit(job, schedule, kwargs, message)
 
 @pytest.mark.usefixtures("wrapped")
 def test_migrate_warns_of_a_new_or_changed_schedule_only_once(monkeypatch, capsys):
+    """A schedule that is due in each minute of one hour gets a warning."""
+
     def migrate(schedule):
         app = project(doubtful={"function": "support.shop.wrapped.safe", "schedule": schedule})
         monkeypatch.setattr("everbell.django.registry.project_jobs", lambda: app)
@@ -170,20 +257,25 @@ def test_migrate_warns_of_a_new_or_changed_schedule_only_once(monkeypatch, capsy
 
 @pytest.mark.usefixtures("wrapped")
 def test_a_start_logs_a_new_or_changed_schedule_only_once(caplog):
-    async def start(schedule):
+    async def warnings_at_start(schedule):
         caplog.clear()
         app = project(logged={"function": "support.shop.wrapped.safe", "schedule": schedule})
         async with app.running():
             return caplog.text.count("job `logged` has the schedule")
 
-    schedules = ("* 3 * * *", "* 3 * * *", "* 4 * * *")
-    assert [asyncio.run(start(schedule)) for schedule in schedules] == [1, 0, 1]
+    assert asyncio.run(warnings_at_start("* 3 * * *")) == 1
+    assert asyncio.run(warnings_at_start("* 3 * * *")) == 0
+    assert asyncio.run(warnings_at_start("* 4 * * *")) == 1
 
 
+# --- advice about a schedule's start and end ------------------------------------------------------
+
+# This entry is refused, because it has no start from which to count the three days.
 COUNTED = {"command": "report", "schedule": "every 3 days at 03:00"}
 
 
 def advised_keys(problem):
+    """Return the keys and values that a hint advises adding to an entry."""
     assert "SCHEDULED_JOBS" in problem.hint
     return json.loads("{" + re.search("`(.+)`", problem.hint)[1] + "}")
 
@@ -232,9 +324,9 @@ def test_a_module_that_sets_a_schedule_is_advised_its_own_start(monkeypatch):
 
 
 def test_a_deployment_that_moves_counted_days_names_the_job(caplog):
-    async def deploy(start):
+    async def is_named_in_log(start):
         async with project(counted=COUNTED | {"start": start}).running():
             return "job `counted` has a changed start" in caplog.text
 
-    assert not asyncio.run(deploy("2090-01-01"))
-    assert asyncio.run(deploy("2090-01-02"))
+    assert not asyncio.run(is_named_in_log("2090-01-01"))
+    assert asyncio.run(is_named_in_log("2090-01-02"))

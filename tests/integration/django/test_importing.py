@@ -1,18 +1,26 @@
-"""``manage.py scheduled_jobs import`` reads the real tables of other schedulers."""
+"""``manage.py scheduled_jobs import`` reads the real tables of other schedulers.
+
+The project is `support.shop`, whose code declares the jobs `refund`, `report` and `send_orders`.
+"""
 
 import pickle
+import re
 from datetime import UTC, datetime, time, timedelta
 from functools import partial
 from io import StringIO
+from types import SimpleNamespace
 
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection, connections
 from django.test import override_settings
 
+from everbell.django import calls
+from everbell.django.client import connect, list_jobs
 from support.shop import shop_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+TOMORROW = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -22,7 +30,7 @@ def shop(tmp_path_factory):
         yield directory
 
 
-def bring(*words):
+def import_from(*words):
     """Return what the import prints."""
     out = StringIO()
     call_command("scheduled_jobs", "import", *words, stdout=out)
@@ -30,50 +38,92 @@ def bring(*words):
 
 
 def job(name):
-    from everbell.django.client import connect
-
     with connect() as client:
         return client.jobs.get(name, project="default")
 
 
-def test_celery_beat():
+# --- django-celery-beat ---------------------------------------------------------------------------
+# A row is a periodic task in its table. With `--keep-workers`, the row's job sends the task to
+# Celery's workers. Without that option, the job calls the task.
+
+
+@pytest.fixture
+def celery():
+    """An application with the tasks `shop.add` and `shop.mail`, and a broker in memory."""
     from celery import Celery
 
-    from everbell.django import calls
+    app = Celery("shop", broker="memory://")
 
-    celery = Celery("shop", broker="memory://")
-
-    @celery.task(name="shop.add", shared=False)
+    @app.task(name="shop.add", shared=False)
     def total(first, second):
         return first + second
 
-    @celery.task(name="shop.mail", bind=True, time_limit=2, shared=False)
+    @app.task(name="shop.mail", bind=True, time_limit=2, shared=False)
     def mail(self):
         self.retry(countdown=300)
 
-    with pytest.raises(CommandError, match="has no table django_celery_beat_periodictask"):
-        bring("celery-beat")
+    return app
+
+
+@pytest.fixture
+def beat(celery):
+    """Beat's tables, for one test. `add` creates a row, and `entry` is beat's view of a row."""
     # Without the admin: it would keep these models, and then fail in later tests.
     with override_settings(INSTALLED_APPS=["django_celery_beat"]):
         from django_celery_beat import models
+        from django_celery_beat.schedulers import ModelEntry
 
         kinds = ("Interval", "Crontab", "Solar", "Clocked")
         schedules = [getattr(models, f"{kind}Schedule") for kind in kinds]
+        tables = [*schedules, models.PeriodicTasks, models.PeriodicTask]
         with connection.schema_editor() as editor:
-            for one in (*schedules, models.PeriodicTasks, models.PeriodicTask):
-                editor.create_model(one)
-        add = models.PeriodicTask.objects.create
-        crontab = models.CrontabSchedule.objects.create(minute="30", hour="7", timezone="UTC")
-        interval = models.IntervalSchedule.objects.create(every=5, period="minutes")
-        solar = models.SolarSchedule.objects.create(event="sunset", latitude=59, longitude=18)
-        add(name="sums", task="shop.add", args="[2]", kwargs='{"second": 3}', crontab=crontab)
-        add(name="dusk", task="shop.add", solar=solar)
-        add(name="report", task="shop.add", interval=interval)
-        queued = add(name="mails", task="shop.mail", interval=interval, queue="mail", enabled=False)
-        add(name="old", task="shop.add", crontab=crontab, expires=datetime(2020, 1, 2, tzinfo=UTC))
-        add(name="odd", task="shop.add", crontab=crontab, kwargs="[1]")
-        add(name="sums ", task="shop.add", crontab=crontab)
-    assert bring("celery-beat", "--dry-run").splitlines() == [
+            for model in tables:
+                editor.create_model(model)
+        at_0730 = models.CrontabSchedule.objects.create(minute="30", hour="7", timezone="UTC")
+        five_minutes = models.IntervalSchedule.objects.create(every=5, period="minutes")
+        sunset = models.SolarSchedule.objects.create(event="sunset", latitude=59, longitude=18)
+
+    yield SimpleNamespace(
+        rows=models.PeriodicTask.objects,
+        add=partial(models.PeriodicTask.objects.create, task="shop.add"),
+        entry=partial(ModelEntry, app=celery),
+        at_0730=at_0730,
+        five_minutes=five_minutes,
+        sunset=sunset,
+    )
+
+    with connection.schema_editor() as editor:
+        for model in reversed(tables):
+            editor.delete_model(model)
+    with connect() as client:
+        for stored in list_jobs(client):
+            if stored.owner == "django-celery-beat":
+                client.jobs.delete(stored)
+
+
+@pytest.fixture
+def seven_rows(beat):
+    """Only `sums` and `mails` can be imported."""
+    beat.add(name="sums", args="[2]", kwargs='{"second": 3}', crontab=beat.at_0730)
+    beat.add(name="dusk", solar=beat.sunset)
+    beat.add(name="report", interval=beat.five_minutes)
+    beat.add(
+        name="mails", task="shop.mail", interval=beat.five_minutes, queue="mail", enabled=False
+    )
+    beat.add(name="old", crontab=beat.at_0730, expires=datetime(2020, 1, 2, tzinfo=UTC))
+    beat.add(name="odd", crontab=beat.at_0730, kwargs="[1]")
+    beat.add(name="sums ", crontab=beat.at_0730)
+
+
+def test_a_missing_table_of_celery_beat_is_named(celery):
+    with pytest.raises(CommandError, match="has no table django_celery_beat_periodictask"):
+        import_from("celery-beat")
+
+
+def test_a_dry_run_says_what_would_happen_to_each_row(seven_rows):
+    printed = import_from("celery-beat", "--dry-run")
+
+    assert printed.splitlines() == [
         "would be added: sums",
         "would be added: mails",
         "unchanged: 0",
@@ -91,55 +141,43 @@ def test_celery_beat():
         "note: tasks that start other tasks still need Celery's workers",
         "note: stop `celery beat` before the runner starts these jobs, or tasks run twice",
     ]
-    assert "added: sums" in bring("celery-beat", "--keep-workers")
-    assert "unchanged: 2" in bring("celery-beat", "--keep-workers")
+
+
+def test_only_the_first_real_import_adds_jobs(seven_rows):
+    import_from("celery-beat", "--dry-run")
+
+    first = import_from("celery-beat", "--keep-workers")
+    second = import_from("celery-beat", "--keep-workers")
+
+    assert "added: sums" in first
+    assert "unchanged: 2" in second
+    not_imported = re.findall(r"^note: (.+): not imported", second, re.MULTILINE)
+    assert not_imported == ["dusk", "report", "old", "odd", "sums "]
+
+
+def test_a_job_gets_the_schedule_state_and_queue_of_its_row(seven_rows):
+    import_from("celery-beat", "--keep-workers")
+
     assert job("sums").schedule == "30 7 * * *"
     assert job("sums").enabled is True
-    found = job("mails")
-    assert found.schedule == "@every 300s"
-    assert found.enabled is False
-    options = {"queue": "mail", "headers": {"periodic_task_name": "mails"}}
-    assert found.action.args == ("shop.mail", [], {}, options)
-    assert job("report").schedule != "@every 300s"
-    models.PeriodicTask.objects.filter(id=queued.id).update(enabled=True)
-    assert "changed: mails\nunchanged: 1" in bring("celery-beat", "--keep-workers")
-
-    # The rest compares with what beat does with the same rows.
-    with override_settings(INSTALLED_APPS=["django_celery_beat"]):
-        from django_celery_beat.schedulers import ModelEntry
-
-    end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
-    brief = add(name="brief", task="shop.add", interval=interval, expire_seconds=60)
-    ending = add(name="ending", task="shop.add", interval=interval, expires=end)
-    done = add(name="done", task="shop.add", interval=interval, one_off=True, total_run_count=1)
-    add(name="pending", task="shop.add", interval=interval, one_off=True)
-    bring("celery-beat", "--keep-workers")
-    for row in (brief, ending):
-        options = ModelEntry(row, celery).options
-        from_beat = sent_expiry(celery, partial(celery.send_task, row.task, **options))
-        from_job = sent_expiry(celery, partial(calls.run_celery_task, *job(row.name).action.args))
-        assert from_job is not None
-        assert abs(from_job - from_beat) < timedelta(seconds=30)
-    assert not ModelEntry(done, celery).is_due().is_due
-    assert job("done").enabled is False
-    assert job("pending").enabled is True
-    assert done.enabled is False
-    assert True is True
-    assert "its expires" not in bring("celery-beat")
-    assert job("sums").overlap == "allow"
-
-    cleanup = "celery.backend_cleanup"
-    add(name=cleanup, task=cleanup, crontab=crontab)
-    assert f"note: {cleanup}: not imported, because" in bring("celery-beat")
-    printed = bring("celery-beat", "--keep-workers")
-    assert f"added: {cleanup}" in printed
-    for row in models.PeriodicTask.objects.all():
-        assert f"note: {row.name}: not imported" in printed or job(row.name)
+    assert job("mails").schedule == "@every 300s"
+    assert job("mails").enabled is False
+    send_options = {"queue": "mail", "headers": {"periodic_task_name": "mails"}}
+    assert job("mails").action.args == ("shop.mail", [], {}, send_options)
+    assert job("report").schedule != "@every 300s"  # the shop's own job isn't overwritten
 
 
-def sent_expiry(celery, send):
-    """Return when the message that ``send`` publishes expires, or None."""
-    send()
+def test_a_second_import_changes_only_the_job_of_a_changed_row(beat, seven_rows):
+    import_from("celery-beat", "--keep-workers")
+    beat.rows.filter(name="mails").update(enabled=True)
+
+    printed = import_from("celery-beat", "--keep-workers")
+
+    assert "changed: mails\nunchanged: 1" in printed
+
+
+def take_expiry(celery):
+    """Take the next message from the broker, and return when it expires, or None."""
     with celery.connection_for_read() as broker, broker.SimpleQueue("celery") as queue:
         message = queue.get(timeout=5)
         message.ack()
@@ -147,54 +185,130 @@ def sent_expiry(celery, send):
     return expires and datetime.fromisoformat(expires)
 
 
-def test_a_celery_task_runs_in_the_runner():
+EXPIRIES = [
+    pytest.param({"expire_seconds": 60}, id="after a minute"),
+    pytest.param({"expires": TOMORROW}, id="at a time"),
+]
+
+
+@pytest.mark.parametrize("expiry", EXPIRIES)
+def test_the_message_of_a_job_expires_like_that_of_beat(celery, beat, expiry):
+    row = beat.add(name="brief", interval=beat.five_minutes, **expiry)
+    import_from("celery-beat", "--keep-workers")
+
+    celery.send_task(row.task, **beat.entry(row).options)
+    from_beat = take_expiry(celery)
+    calls.run_celery_task(*job("brief").action.args)
+    from_job = take_expiry(celery)
+
+    assert from_job is not None
+    assert abs(from_job - from_beat) < timedelta(seconds=30)
+
+
+@pytest.mark.parametrize("expiry", EXPIRIES)
+def test_an_expiry_is_not_noted_as_lost_without_workers(beat, expiry):
+    beat.add(name="brief", interval=beat.five_minutes, **expiry)
+    import_from("celery-beat", "--keep-workers")
+
+    assert "its expires" not in import_from("celery-beat")
+
+
+def test_a_one_off_row_that_has_run_gives_a_disabled_job(beat):
+    done = beat.add(name="done", interval=beat.five_minutes, one_off=True, total_run_count=1)
+    beat.add(name="pending", interval=beat.five_minutes, one_off=True)
+
+    import_from("celery-beat", "--keep-workers")
+
+    assert job("done").enabled is False
+    assert job("pending").enabled is True
+
+    # Beat agrees: at its next check, it disables the row instead of sending it.
+    assert not beat.entry(done).is_due().is_due
+    assert done.enabled is False
+
+
+def test_a_job_that_changes_from_sending_to_calling_its_task_allows_overlaps(beat):
+    beat.add(name="sums", crontab=beat.at_0730)
+    import_from("celery-beat", "--keep-workers")
+
+    import_from("celery-beat")
+
+    assert job("sums").overlap == "allow"
+
+
+def test_the_cleanup_of_celery_is_imported_only_with_workers(beat):
+    beat.add(name="celery.backend_cleanup", task="celery.backend_cleanup", crontab=beat.at_0730)
+
+    without_workers = import_from("celery-beat")
+    with_workers = import_from("celery-beat", "--keep-workers")
+
+    assert "note: celery.backend_cleanup: not imported, because" in without_workers
+    assert "added: celery.backend_cleanup" in with_workers
+    assert job("celery.backend_cleanup").schedule == "30 7 * * *"
+
+
+def test_a_celery_task_runs_in_the_runner_with_its_own_retries():
     from celery import Celery
 
-    from everbell.django import calls
-
     app = Celery("shop")
-    tried = []
+    retry_numbers = []
 
     # A shared task would be part of every application that later tests create.
     @app.task(name="shop.add", bind=True, autoretry_for=(ConnectionError,), shared=False)
-    def add(self, first, second):
-        tried.append(self.request.retries)
+    def add_at_second_try(self, first, second):
+        retry_numbers.append(self.request.retries)
         if not self.request.retries:
             raise ConnectionError
         return first + second
 
-    assert calls.run_celery_task("shop.add", [2], {"second": 3}) == 5
-    assert tried == [0, 1]
+    result = calls.run_celery_task("shop.add", [2], {"second": 3})
+
+    assert result == 5
+    assert retry_numbers == [0, 1]
 
 
-def test_apscheduler():
+# --- APScheduler ----------------------------------------------------------------------------------
+
+
+def apscheduler_state(trigger, next_run_time, **options):
+    """Return what APScheduler stores for a job that calls `operator.index`."""
     from apscheduler.schedulers.background import BackgroundScheduler
 
-    scheduler = BackgroundScheduler(timezone="UTC")
     defaults = {"misfire_grace_time": 1, "coalesce": True, "max_instances": 1}
-    defaults["next_run_time"] = soon = datetime.now(UTC).replace(
-        second=7, microsecond=0
-    ) + timedelta(hours=3)
-    rows = []
-    for name, trigger, options in (
-        ("daily", "interval", {"days": 1, "args": ["${secret.X}"]}),
-        ("dated", "interval", {"days": 1, "args": [[soon.date()]]}),
-        ("once", "date", {"args": [1]}),
-        ("past", "date", {"args": [1], "next_run_time": soon - timedelta(days=1)}),
-    ):
-        added = scheduler.add_job("operator:index", trigger, id=name, **defaults | options)
-        rows.append((name, pickle.dumps(added.__getstate__())))
-    rows.append(("torn", pickle.dumps({"trigger": None})))
-    for name, args in (("count", [5]), ("odd", [scheduler.timezone, object()])):
-        added = scheduler.add_job("operator:index", "cron", [5], id=name, hour=4, **defaults)
-        rows.append((name, pickle.dumps({**added.__getstate__(), "args": args})))
+    added = BackgroundScheduler(timezone="UTC").add_job(
+        "operator:index", trigger, next_run_time=next_run_time, **defaults, **options
+    )
+    return added.__getstate__()
+
+
+def store_in_apscheduler(**states_by_id):
+    rows = [(name, pickle.dumps(state | {"id": name})) for name, state in states_by_id.items()]
     with connection.cursor() as cursor:
         cursor.execute(
             "CREATE TABLE apscheduler_jobs"
             " (id varchar(191) PRIMARY KEY, next_run_time float, job_state blob NOT NULL)"
         )
         cursor.executemany("INSERT INTO apscheduler_jobs VALUES (%s, NULL, %s)", rows)
-    assert bring("apscheduler").splitlines() == [
+
+
+def test_each_job_of_apscheduler_is_imported_or_gets_a_note():
+    # With its 7 seconds, this is never the 04:00:00 of the cron trigger.
+    soon = datetime.now(UTC).replace(second=7, microsecond=0) + timedelta(hours=3)
+    at_four = apscheduler_state("cron", soon, hour=4, args=[5])
+    store_in_apscheduler(
+        count=at_four,
+        # This argument only looks like a reference to one of Everbell's secrets.
+        daily=apscheduler_state("interval", soon, days=1, args=["${secret.X}"]),
+        once=apscheduler_state("date", soon, args=[1]),
+        dated=apscheduler_state("interval", soon, days=1, args=[[soon.date()]]),
+        odd=at_four | {"args": [at_four["trigger"].timezone, object()]},
+        past=apscheduler_state("date", soon - timedelta(days=1), args=[1]),
+        torn={"trigger": None},
+    )
+
+    printed = import_from("apscheduler")
+
+    assert printed.splitlines() == [
         "added: count",
         "added: daily",
         "added: once",
@@ -210,17 +324,21 @@ def test_apscheduler():
     ]
     assert job("daily").next_run == soon
     assert job("once").next_run == soon
-    found = job("count")
-    assert found.schedule == "0 4 * * *"
-    assert found.action.args == ("operator:index", [5], {})
-    assert "unchanged: 3" in bring("apscheduler")
+    assert job("count").schedule == "0 4 * * *"
+    assert job("count").action.args == ("operator:index", [5], {})
+
+    # A second import changes nothing.
+    assert "unchanged: 3" in import_from("apscheduler")
 
 
-def test_pgeu_system(postgres_server):
-    """Its tables need PostgreSQL; the project's own database may be another one."""
-    own = connections.databases["default"]
+# --- pgeu-system ----------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def pgeu_cursor(postgres_server):
+    """A cursor in a second database, `old`, with pgeu-system's tables, which need PostgreSQL."""
     connections.databases["old"] = {
-        **own,
+        **connections.databases["default"],
         "ENGINE": "django.db.backends.postgresql",
         "HOST": "127.0.0.1",
         "PORT": postgres_server.port,
@@ -236,41 +354,54 @@ def test_pgeu_system(postgres_server):
                 );
                 CREATE TABLE scheduler_schedulerconfig (id int, hold_all_jobs boolean);
                 CREATE TABLE scheduler_jobhistory (id int);
-                INSERT INTO scheduler_schedulerconfig VALUES (1, true);
-                INSERT INTO scheduler_jobhistory VALUES (1), (2);
             """)
-            cursor.executemany(
-                "INSERT INTO scheduler_scheduledjob VALUES (%s, %s, %s, %s, %s)",
-                [
-                    ("gone", True, False, None, None),
-                    ("refund", False, True, None, timedelta(hours=1, seconds=5)),
-                    ("send_orders", True, False, [time(2), time(14, 30)], None),
-                ],
-            )
-        assert "would be changed: refund" in bring("pgeu-system", "--database=old", "--dry-run")
-        assert bring("pgeu-system", "--database=old").splitlines() == [
-            "changed: refund",
-            "changed: send_orders",
-            "unchanged: 0",
-            "note: gone: not imported, because no command declares this job",
-            "note: all jobs were held, and stay held: see `manage.py scheduled_jobs release`",
-            "note: 2 earlier runs stay in the table scheduler_jobhistory",
-        ]
-        assert "unchanged: 2" in bring("pgeu-system", "--database=old")
+            yield cursor
     finally:
         connections["old"].close()
         del connections.databases["old"]
-    refund, orders = job("refund"), job("send_orders")
-    assert refund.override == "interval 01:00:05"
-    assert refund.enabled is False
-    assert refund.tags == ("mail-output",)
-    assert orders.override == "times 02:00:00,14:30:00"
-    assert orders.enabled is True
+
+
+def test_the_settings_that_people_changed_in_pgeu_system_go_to_the_declared_jobs(pgeu_cursor):
+    pgeu_cursor.execute("INSERT INTO scheduler_schedulerconfig VALUES (1, true)")
+    pgeu_cursor.execute("INSERT INTO scheduler_jobhistory (id) VALUES (1), (2)")
+    pgeu_cursor.executemany(
+        "INSERT INTO scheduler_scheduledjob"
+        " (command, enabled, notifyonsuccess, override_times, override_interval)"
+        " VALUES (%s, %s, %s, %s, %s)",
+        [
+            ("gone", True, False, None, None),
+            ("refund", False, True, None, timedelta(hours=1, seconds=5)),
+            ("send_orders", True, False, [time(2), time(14, 30)], None),
+        ],
+    )
+
+    dry_run = import_from("pgeu-system", "--database=old", "--dry-run")
+    first = import_from("pgeu-system", "--database=old")
+    second = import_from("pgeu-system", "--database=old")
+
+    assert "would be changed: refund" in dry_run
+    assert first.splitlines() == [
+        "changed: refund",
+        "changed: send_orders",
+        "unchanged: 0",
+        "note: gone: not imported, because no command declares this job",
+        "note: all jobs were held, and stay held: see `manage.py scheduled_jobs release`",
+        "note: 2 earlier runs stay in the table scheduler_jobhistory",
+    ]
+    assert "unchanged: 2" in second
+    assert job("refund").override == "interval 01:00:05"
+    assert job("refund").enabled is False
+    assert job("refund").tags == ("mail-output",)
+    assert job("send_orders").override == "times 02:00:00,14:30:00"
+    assert job("send_orders").enabled is True
+
+
+# --- all sources ----------------------------------------------------------------------------------
 
 
 def test_an_unknown_database_is_explained():
     with pytest.raises(CommandError, match=r"invalid choice: 'olt'.*default"):
-        bring("apscheduler", "--database", "olt")
+        import_from("apscheduler", "--database", "olt")
 
 
 def test_times_are_local_in_a_project_without_time_zones():
@@ -281,4 +412,5 @@ def test_times_are_local_in_a_project_without_time_zones():
     with override_settings(USE_TZ=False):
         User.objects.create(username="anna", date_joined="2026-07-01 12:00")
         (row,) = _rows("default", "auth_user", "SELECT date_joined FROM auth_user")
-    assert row["date_joined"] == datetime(2026, 7, 1, 10, tzinfo=UTC)
+
+    assert row["date_joined"] == datetime(2026, 7, 1, 10, tzinfo=UTC)  # noon in the shop's Paris

@@ -1,4 +1,9 @@
-"""A job that a program adds after its start survives a restart like any other."""
+"""A job that a program adds after its start survives a restart like any other.
+
+Such a *late job* isn't in the code yet at the next start. It is then *missing*: it doesn't run, and
+the node waits five minutes (`AWAITED_US`) for the program to add it again. Only then is the job
+*retired* (disabled). Each `program()` is another process on one database, on the real clock.
+"""
 
 import asyncio
 import contextlib
@@ -19,6 +24,9 @@ from support.eventually import eventually
 
 pytestmark = pytest.mark.slow
 
+API_ONLY = {"node.roles": ["api"]}
+"""The settings of a process that runs no jobs."""
+
 
 def backup():
     return "saved"
@@ -28,12 +36,20 @@ async def stored(app, name="backup"):
     return await jobs.find(app.services, app.actor, name)
 
 
-async def add_late(program, schedule="@daily"):
+async def add_backup_late_and_stop(program):
     async with program().running() as app:
-        await app.add(backup, schedule).stored()
+        await app.add(backup, "@daily").stored()
 
 
-async def test_it_catches_up_without_a_warning(program, caplog):
+async def missing_since_after_a_start(program):
+    """Start without the late job. Return, by name, since when each late job has been missing."""
+    async with program().running() as app:
+        job = await stored(app)
+        return await late_jobs.read(app.services.store, job.project_id, "shop")
+
+
+async def test_a_late_job_catches_up_without_a_warning(program, caplog):
+    # The job's only slot passes while the program is down.
     async with program().running() as app:
         slot = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=3)
         await app.add(backup, at(slot)).stored()
@@ -44,11 +60,14 @@ async def test_it_catches_up_without_a_warning(program, caplog):
         await asyncio.sleep(0.5)  # the node meets the slot before it has the function
         job = app.add(backup, at(slot))
 
-        async def states():
+        async def final_states():
             return [run.state for run in await job.runs() if run.finished_us]
 
-        assert await eventually(states, within_s=20, poll_s=0.05) == ["succeeded"]
-    assert [it.message for it in caplog.records if it.levelno >= logging.WARNING] == []
+        states = await eventually(final_states, within_s=20, poll_s=0.05)
+
+    warnings = [entry.message for entry in caplog.records if entry.levelno >= logging.WARNING]
+    assert states == ["succeeded"]
+    assert warnings == []
 
 
 async def test_only_a_late_job_waits_to_be_retired(program):
@@ -58,26 +77,27 @@ async def test_only_a_late_job_waits_to_be_retired(program):
         await first.add(backup, "@daily").stored()
 
     async with program().running() as app:
+        late_job = await stored(app, "backup")
+
         assert app.report.retired == ("early",)
-        assert (await stored(app)).enabled
+        assert late_job.enabled
 
 
-async def test_its_wait_counts_from_the_first_start_without_it(program):
-    await add_late(program)
-    async with program().running() as app:
-        first = await late_jobs.read(app.services.store, (await stored(app)).project_id, "shop")
+async def test_a_second_start_without_a_late_job_does_not_restart_the_wait(program):
+    await add_backup_late_and_stop(program)
 
-    async with program().running() as app:
-        second = await late_jobs.read(app.services.store, (await stored(app)).project_id, "shop")
+    after_first_start = await missing_since_after_a_start(program)
+    after_second_start = await missing_since_after_a_start(program)
 
-    assert first == second
-    assert second != {"backup": late_jobs.PRESENT}
+    not_missing = {"backup": late_jobs.PRESENT}
+    assert after_second_start == after_first_start
+    assert after_second_start != not_missing
 
 
-async def test_it_is_retired_if_it_is_really_gone(program, monkeypatch):
-    await add_late(program)
-    monkeypatch.setattr(record, "AWAITED_US", US)
-    monkeypatch.setattr(record, "ADDING_US", US)
+async def test_a_late_job_is_retired_when_the_wait_is_over(program, monkeypatch):
+    await add_backup_late_and_stop(program)
+    monkeypatch.setattr(record, "AWAITED_US", 1 * US)
+    monkeypatch.setattr(record, "ADDING_US", 1 * US)  # the least wait after each start
 
     async with program(settings={"node.lease": 1}).running() as app:
 
@@ -87,25 +107,28 @@ async def test_it_is_retired_if_it_is_really_gone(program, monkeypatch):
         await eventually(is_retired, within_s=30, poll_s=0.05)
 
 
-async def test_its_overdue_run_is_no_stall_while_it_is_awaited(program):
+async def test_an_overdue_run_is_a_problem_only_after_the_wait_for_its_late_job(program):
     # No worker: it would try the run, and an hour later seem to have fallen silent with it.
-    api_only = {"node.roles": ["api"]}
-    async with program(settings=api_only).running() as app:
+    async with program(settings=API_ONLY).running() as app:
         await app.add(backup).run_now()
 
-    async with program(settings=api_only).running() as app:
+    async with program(settings=API_ONLY).running() as app:
         job = await stored(app)
         now_us = app.services.clock.now_us()
-        examiner = Examiner(app.services.store, now_us)
         an_hour_later_us = now_us + 3600 * US
-        assert problems(await examiner.facts(job), an_hour_later_us) == []
+        facts_during_wait = await Examiner(app.services.store, now_us).facts(job)
+        facts_after_wait = await Examiner(app.services.store, an_hour_later_us).facts(job)
 
-        later_examiner = Examiner(app.services.store, an_hour_later_us)
-        assert problems(await later_examiner.facts(job), an_hour_later_us)
+    # Both are judged when the run is an hour overdue, so only the wait makes the difference.
+    assert problems(facts_during_wait, an_hour_later_us) == []
+    assert problems(facts_after_wait, an_hour_later_us)
 
+
+# --- a late job whose function every process has --------------------------------------------------
+# The late job `ann` bills a customer each second. The ordinary job `house` calls the same function,
+# so any worker could run `ann`, even after the customer was removed.
 
 BILLS = []
-API_ONLY = {"node.roles": ["api"]}
 
 
 async def bill(customer):
@@ -126,6 +149,7 @@ def shop(program):
 
 
 async def add_customer(app, argument="ann", **options):
+    """Add the late job `ann` to a running program, and wait until it is stored."""
     job = app.add(bill, every.second, name="ann", args=(argument,), **options)
     await job.stored()
     return job
@@ -138,14 +162,17 @@ async def billed_customers():
     return set(BILLS) - {"house"}
 
 
-async def test_it_waits_until_any_process_adds_it_with_new_arguments(shop):
+async def test_a_late_job_waits_until_any_process_adds_it_and_gets_the_new_arguments(shop):
+    # A process adds the job, requests a run, and stops.
     async with shop(API_ONLY).running() as api:
         job = await add_customer(api, "old", overlap="allow")
         requested = await job.run_now()
 
     async with shop().running():
+        # A worker doesn't run the missing job.
         assert await billed_customers() == set()
 
+        # Another process adds the job with a new argument, which even the requested run gets.
         async with shop(API_ONLY).running() as api:
             job = await add_customer(api, "new", overlap="allow")
 
@@ -157,29 +184,36 @@ async def test_it_waits_until_any_process_adds_it_with_new_arguments(shop):
             assert set(BILLS) == {"house", "new"}
 
 
-@pytest.mark.parametrize("options", [{}, {"run_on": "each"}], ids=["one", "each"])
-async def test_a_worker_runs_it_only_while_the_process_that_added_it_lives(shop, options):
+async def mark_as_missing_like_release_1_10(app, job):
+    """A starting worker of 1.10 writes this mark, even while another process has the job."""
+    key = meta_keys.late_jobs(job.project_id, "shop")
+    await app.services.store.overwrite_meta(key, f'{{"ann": {job.updated_us}}}')
+
+
+@pytest.mark.parametrize("options", [{}, {"run_on": "each"}], ids=["one machine", "each machine"])
+async def test_a_worker_runs_a_late_job_only_while_the_process_that_added_it_lives(shop, options):
+    async def bills_no_customer():
+        return not await billed_customers()
+
     worker = shop()
     async with contextlib.AsyncExitStack() as api_process:
+        # The API process adds the job.
         api = await api_process.enter_async_context(shop(API_ONLY).running())
-        job = await (await add_customer(api, **options)).stored()
-        # A starting worker of 1.10 writes this.
-        key = meta_keys.late_jobs(job.project_id, "shop")
-        await api.services.store.overwrite_meta(key, f'{{"ann": {job.updated_us}}}')
+        late_job = await add_customer(api, **options)
+        await mark_as_missing_like_release_1_10(api, await late_job.stored())
 
         async with worker.running():
+            # The worker runs the job, despite that mark.
             await eventually(lambda: BILLS.count("ann") >= 4, within_s=30, poll_s=0.05)
 
+            # When the API process stops, so do the bills, but the job isn't retired yet.
             await api_process.aclose()
-
-            async def has_stopped():
-                return not await billed_customers()
-
-            await eventually(has_stopped, within_s=30, poll_s=0.05)
-            assert (await stored(worker, "ann")).enabled
+            await eventually(bills_no_customer, within_s=30, poll_s=0.05)
+            job = await stored(worker, "ann")
+            assert job.enabled
 
 
-async def test_a_program_that_retires_nothing_keeps_running_it(shop):
+async def test_a_program_that_retires_nothing_keeps_running_a_late_job(shop):
     async with shop(API_ONLY).running() as api:
         await add_customer(api)
 

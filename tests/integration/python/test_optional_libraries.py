@@ -1,5 +1,11 @@
-"""A node works while the application is still importing a library that Everbell looks for."""
+"""A node works while the application is still importing a library that Everbell looks for.
 
+Everbell uses libraries such as loguru and Sentry only if the application has imported them. During
+an import, the module is already in `sys.modules`, but is still empty. The test runs a program in
+which the imports of all those libraries hang. Only that of loguru ends later, during a run.
+"""
+
+import json
 import re
 import subprocess
 import sys
@@ -13,13 +19,12 @@ pytestmark = pytest.mark.slow
 
 LOOKUP = re.compile(r'(?:loaded_module|sys\.modules\.get)\("([a-z][\w.]+)"\)')
 
-PROGRAM = """
+SLOW_IMPORTS = """
 import importlib, importlib.util, sys, threading
-from everbell import Everbell
 
 LIBRARIES = sys.argv[1:]
 PACKAGES = {name.rpartition(".")[0] for name in LIBRARIES}
-begun, may_end = threading.Semaphore(0), threading.Event()
+begun, loguru_may_load = threading.Semaphore(0), threading.Event()
 real_loguru = importlib.util.find_spec("loguru")
 
 class SlowImports:
@@ -31,17 +36,29 @@ class SlowImports:
         return None
 
     def exec_module(self, module):
-        if module.__name__ in LIBRARIES:
+        if module.__name__ == "loguru":
             begun.release()
-            (may_end if module.__name__ == "loguru" else threading.Event()).wait()
+            loguru_may_load.wait()
             module.__path__ = real_loguru.submodule_search_locations
             real_loguru.loader.exec_module(module)
+        elif module.__name__ in LIBRARIES:
+            begun.release()
+            threading.Event().wait()  # forever
 
-sys.meta_path.insert(0, SlowImports())
-for name in LIBRARIES:
-    threading.Thread(target=importlib.import_module, args=[name], daemon=True).start()
-    assert begun.acquire(timeout=60), name
+def begin():
+    sys.meta_path.insert(0, SlowImports())
+    for name in LIBRARIES:
+        threading.Thread(target=importlib.import_module, args=[name], daemon=True).start()
+        assert begun.acquire(timeout=60), name
+"""
+"""A module whose `begin` starts a hanging import of each library on the command line."""
 
+PROGRAM = """
+import json, pathlib, sys
+from everbell import Everbell
+import slow_imports
+
+slow_imports.begin()
 app = Everbell("shop", settings={"engine.poll": 0.1})
 
 @app.job
@@ -50,7 +67,7 @@ def fails():
 
 @app.job
 def logs():
-    may_end.set()
+    slow_imports.loguru_may_load.set()
     import loguru
     loguru.logger.info("from loguru")
 
@@ -61,27 +78,52 @@ def output_of(job):
 
 app.start_background(delay_s=0)
 assert app.wait_background(60)
-assert "no such invoice" in output_of(fails)
-assert output_of(logs).count("from loguru") == 1, "the run that imports it"
-assert output_of(logs).count("from loguru") == 1, "a later run"
-sys.modules["loguru"].logger.remove(0)
-assert output_of(logs).count("from loguru") == 1, "without a handler that prints"
-sys.modules["loguru"].logger.remove()
-assert output_of(logs).count("from loguru") == 1, "after all handlers were removed"
-sys.modules["loguru"].logger.configure(handlers=[{"sink": sys.stderr}])
-assert output_of(logs).count("from loguru") == 1, "after they were replaced"
-assert len(app.call(app.services.store.list_nodes())) == 1
+failure = output_of(fails)
+
+outputs = {}
+outputs["the run that imports loguru"] = output_of(logs)
+outputs["a later run"] = output_of(logs)
+logger = sys.modules["loguru"].logger
+logger.remove(0)
+outputs["without a handler that prints"] = output_of(logs)
+logger.remove()
+outputs["after all handlers were removed"] = output_of(logs)
+logger.configure(handlers=[{"sink": sys.stderr}])
+outputs["after they were replaced"] = output_of(logs)
+
+nodes = app.call(app.services.store.list_nodes())
+observed = {"failure": failure, "loguru outputs": outputs, "nodes": len(nodes)}
+pathlib.Path("observed.json").write_text(json.dumps(observed))
 """
 
 
-def test_libraries_are_used_only_once_their_import_has_ended(tmp_path):
+def libraries_that_everbell_looks_for():
+    """Search the source for its lookups of modules, so that a new library is tested too."""
     sources = Path(everbell.__file__).parent.rglob("*.py")
     libraries = {name for source in sources for name in LOOKUP.findall(source.read_text())}
-    assert libraries >= {"gevent.monkey", "loguru", "sentry_sdk"}
+    assert libraries >= {"gevent.monkey", "loguru", "sentry_sdk"}, "the search is broken"
+
     # Since Python 3.15, the import of a module waits until that of its package has ended.
-    libraries -= {name.rpartition(".")[0] for name in libraries}
+    packages = {name.rpartition(".")[0] for name in libraries}
+    return sorted(libraries - packages)
+
+
+def test_libraries_are_used_only_once_their_import_has_ended(tmp_path):
+    (tmp_path / "slow_imports.py").write_text(SLOW_IMPORTS)
     (tmp_path / "shop.py").write_text(PROGRAM)
-    command = [sys.executable, "shop.py", *sorted(libraries)]
+    command = [sys.executable, "shop.py", *libraries_that_everbell_looks_for()]
+
     ended = subprocess.run(command, cwd=tmp_path, text=True, capture_output=True)
+
+    # The node has worked, and hasn't tried to use an empty module.
     assert ended.returncode == 0, ended.stderr
     assert "AttributeError" not in ended.stderr
+    observed = json.loads((tmp_path / "observed.json").read_text())
+    assert observed["nodes"] == 1
+
+    # While all imports hang, a failed run still has its error in its output.
+    assert "no such invoice" in observed["failure"]
+
+    # Once loguru is imported, each run's output has its message once, whatever its handlers are.
+    for situation, output in observed["loguru outputs"].items():
+        assert output.count("from loguru") == 1, situation

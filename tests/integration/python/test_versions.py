@@ -1,4 +1,9 @@
-"""Several versions of a program, and other programs, share one database."""
+"""Several versions of a program, and other programs, share one database.
+
+Each `program()` is a process of the program `shop`, on the real clock. Its *version* is the set of
+jobs that it declares. A process stores its jobs when it starts. A job that has left the code is
+*retired* (disabled), but only when no live node declares it.
+"""
 
 from functools import partial
 
@@ -18,70 +23,107 @@ pytestmark = pytest.mark.slow
 
 
 def where(*words):
+    """A job's function. It returns its arguments, and the id of the node that runs it."""
     return [*words, context().node]
-
-
-async def stored(app, name):
-    return await jobs.find(app.services, app.actor, name)
-
-
-async def becomes(app, name, is_right):
-    async def check():
-        return is_right(await stored(app, name))
-
-    await eventually(check, within_s=60, poll_s=0.05)
-
-
-async def test_a_run_waits_for_a_node_that_has_its_function(program):
-    """The old version has other functions with the same names: partials, and no check."""
-    old, other = program(), program("other")
-    old.add(partial(where, "old"), name="tick")
-    old.add(where, name="shared")
-
-    def new_version(**settings):
-        new = program(settings=settings)
-        new.add(partial(where, "new"), every.second, name="invoices", overlap="allow")
-        new.add(where, name="checked", args=("new",), check=lambda: True)
-        return new
-
-    async def queued():
-        return [run for run in await web.jobs["invoices"].runs() if run.trigger != "manual"]
-
-    web = new_version(**{"node.roles": ["api"]})
-    async with old.running(), other.running(), web.running():
-        handles = [await job.run_now() for job in web.jobs.values()]
-        handles.append(RunHandle(web, (await eventually(queued, within_s=60, poll_s=0.05))[-1].key))
-        assert await (await old.jobs["tick"].run_now()).result(60) == ["old", node_of(old)]
-
-        async def needs_attention():
-            now_us = web.services.clock.now_us()
-            facts = await Examiner(web.services.store, now_us).facts(await stored(web, "checked"))
-            overdue = problems(facts, now_us + 900 * US)
-            return any("the code for" in problem.cause for problem in overdue)
-
-        await eventually(needs_attention, within_s=60, poll_s=0.05)
-        async with new_version().running() as new:
-            for handle in handles:
-                assert await handle.result(60) == ["new", node_of(new)]
-                assert (await handle.run()).attempt == 1
 
 
 def node_of(app):
     return app.node.engine.node_id
 
 
-async def test_a_restarted_old_process_wins_only_while_its_version_lives(program):
-    old, new = program(), program(settings={"node.lease": 2})
-    for app, own, retry in ((old, "removed", 1), (new, "added", 2)):
-        app.add(where, every.hour, name="both", retry=retry)
-        app.add(where, every.hour, name=own)
+async def stored(app, name):
+    return await jobs.find(app.services, app.actor, name)
+
+
+async def wait_until_job(app, name, condition):
+    async def check():
+        return condition(await stored(app, name))
+
+    await eventually(check, within_s=60, poll_s=0.05)
+
+
+def old_version(program):
+    app = program()
+    app.add(partial(where, "old"), name="tick")
+    app.add(where, name="shared")
+    return app
+
+
+def new_version(program, settings=()):
+    """The old version has functions of the same names, but another partial, and no check."""
+    app = program(settings=settings)
+    app.add(partial(where, "new"), every.second, name="invoices", overlap="allow")
+    app.add(where, name="checked", args=("new",), check=lambda: True)
+    return app
+
+
+async def first_scheduled_run(job):
+    """Wait until the job's schedule has made a run, and return the handle of that run."""
+
+    async def scheduled_runs():
+        return [run for run in await job.runs() if run.trigger != "manual"]
+
+    *_, oldest = await eventually(scheduled_runs, within_s=60, poll_s=0.05)
+    return RunHandle(job.app, oldest.key)
+
+
+async def is_missing_code_reported(app, name):
+    """Return whether the job's health would blame missing code after 15 more minutes."""
+    now_us = app.services.clock.now_us()
+    facts = await Examiner(app.services.store, now_us).facts(await stored(app, name))
+    causes = [problem.cause for problem in problems(facts, now_us + 900 * US)]
+    return any("the code for" in cause for cause in causes)
+
+
+async def test_a_run_waits_for_a_node_that_has_its_function(program):
+    # The only workers are the old version and an unrelated program. The new version is only an API.
+    old_worker = old_version(program)
+    unrelated_worker = program("other")
+    api = new_version(program, {"node.roles": ["api"]})
+    async with old_worker.running(), unrelated_worker.running(), api.running():
+        # Three runs of the new jobs wait: two manual ones, and a scheduled one.
+        waiting_runs = [
+            await api.jobs["invoices"].run_now(),
+            await api.jobs["checked"].run_now(),
+            await first_scheduled_run(api.jobs["invoices"]),
+        ]
+
+        # The old worker still runs its own job.
+        tick = await old_worker.jobs["tick"].run_now()
+        assert await tick.result(60) == ["old", node_of(old_worker)]
+
+        # The health check says why the new job waits.
+        await eventually(lambda: is_missing_code_reported(api, "checked"), within_s=60, poll_s=0.05)
+
+        # A worker of the new version starts, and makes the first attempt of each waiting run.
+        async with new_version(program).running() as new_worker:
+            for handle in waiting_runs:
+                assert await handle.result(60) == ["new", node_of(new_worker)]
+                run = await handle.run()
+                assert run.attempt == 1
+
+
+async def test_the_new_version_undoes_what_an_old_process_stored_once_that_has_stopped(program):
+    old = program()
+    old.add(where, every.hour, name="both", retry=1)
+    old.add(where, every.hour, name="only old")
+    new = program(settings={"node.lease": 2})
+    new.add(where, every.hour, name="both", retry=2)
+    new.add(where, every.hour, name="only new")
+
     async with new.running():
+        # An old process restarts. It overwrites the common job, but retires nothing.
         async with old.running():
             assert old.report.changed == ("both",)
             assert old.report.retired == ()
-        await becomes(new, "removed", lambda job: not job.enabled)
-        await becomes(new, "both", lambda job: job.definition.retry.max == 2)
-        assert (await stored(new, "added")).version == 1
+
+        # When it has stopped, the new process retires the old job, and restores the common one.
+        await wait_until_job(new, "only old", lambda job: not job.enabled)
+        await wait_until_job(new, "both", lambda job: job.definition.retry.max == 2)
+
+        # The new version's own job was never changed.
+        only_new = await stored(new, "only new")
+        assert only_new.version == 1
 
 
 async def test_a_job_that_a_starting_node_has_just_stored_is_not_retired(program):
@@ -90,26 +132,33 @@ async def test_a_job_that_a_starting_node_has_just_stored_is_not_retired(program
     restarted = program(settings=long_lease)
     new = program()
     new.add(where, every.hour, name="added")
+
     async with old.running():
         # This leaves the job without a node that declares it, as before a node's first heartbeat.
         async with new.running():
             assert (await stored(new, "added")).enabled
+
         async with restarted.running():
             assert restarted.report.retired == ()
             assert (await stored(restarted, "added")).enabled
 
 
-async def test_after_its_start_a_program_reads_only_its_schedules_and_retired_jobs(program):
+async def test_the_searches_for_schedules_and_retired_jobs_return_no_other_jobs(program):
     app = program()
     declared = [app.add(print, "@yearly", name=f"job{number}") for number in range(20)]
     async with app.running():
+        # Of 20 jobs, job0 gets an added schedule. That is a stored job whose parent is job0.
         await declared[0].schedules.set("own", "@yearly")
-        stored = StoredJobs(app.services, app.name, app.project)
-        listed = await app.services.store.list_jobs(JobFilter(with_parent=True), Page(limit=50))
-        assert listed[0] == await stored.schedules()
-        assert [job.definition.action.of for job in listed[0]] == ["job0"]
-        assert await stored.retired_names() == []
-        retired = await declared[1].stored()
-        await stored.retire(retired)
-        await jobs.set_enabled(app.services, app.actor, retired.id, enabled=True)
-        assert await stored.retired_names() == ["job1"]
+        stored_jobs = StoredJobs(app.services, app.name, app.project)
+        has_parent = JobFilter(with_parent=True)
+        with_parent, _ = await app.services.store.list_jobs(has_parent, Page(limit=50))
+        parents = [job.definition.action.of for job in with_parent]
+        assert await stored_jobs.schedules() == with_parent
+        assert parents == ["job0"]
+        assert await stored_jobs.retired_names() == []
+
+        # job1 is retired. It is found even after an operator has enabled it again.
+        job1 = await declared[1].stored()
+        await stored_jobs.retire(job1)
+        await jobs.set_enabled(app.services, app.actor, job1.id, enabled=True)
+        assert await stored_jobs.retired_names() == ["job1"]

@@ -1,4 +1,9 @@
-"""Moved slots in virtual time: outages, changed calendars, `verify` and `needs`."""
+"""Moved slots in virtual time: outages, changed calendars, `verify` and `needs`.
+
+The job `pay` is due on the 25th of each month at 09:00 UTC. With `PAYDAY`, a slot (planned time) on
+a weekend or an excluded day moves to the previous working day. "--12-25" is 25 December of every
+year. In 2026 that is a Friday, so the slot moves to Thursday the 24th.
+"""
 
 import dataclasses
 import re
@@ -25,7 +30,8 @@ def us(text):
     return to_us(datetime.fromisoformat(text))
 
 
-def days(time, name="pay"):
+def days_run(time, name="pay"):
+    """Return the month and day of each slot that has run, such as "12-24"."""
     return [slot[5:10] for slot in time.ran(name)]
 
 
@@ -52,7 +58,21 @@ def edit(time, app, **fields):
     return [text for text in notes if not any(other in text for other in others)]
 
 
+def stored_pay(time, app):
+    return time.perform(app.jobs["pay"].stored())
+
+
+def why(time, job, at):
+    return time.perform(explain_run.why(time.services, job, us(at)))
+
+
+def backfill_since(time, job, start):
+    request = backfill.BackfillRequest(from_us=us(start), to_us=to_us(time.now))
+    return time.perform(backfill.backfill(time.services, LOCAL, job, request))
+
+
 def assert_verified(time):
+    """Check that `verify` can account for every slot so far."""
     found = time.perform(verify.verify(time.services, LOCAL, verify.VerifyRequest()))
     assert found.slots
     assert not found.unexplained, found.findings
@@ -62,39 +82,78 @@ def assert_verified(time):
 def test_a_year_with_an_outage_and_a_new_calendar_has_twelve_runs():
     app = program(**PAYDAY, misfire={"policy": "latest", "window": "7d"})
     with freeze(app, "2027-01-01T00:00:00Z") as time:
+        # An outage covers April's moved slot.
         time.advance_to("2027-04-22T00:00:00Z")
         time.outage(days=4)
         assert_verified(time)
+
+        # In June, the calendar gets more holidays, of which one has already passed.
         time.advance_to("2027-06-01T00:00:00Z")
-        assert edit(time, app, exclude=("--12-24..--12-26", "2027-05-25", "2027-06-25")) == []
+        warnings = edit(time, app, exclude=("--12-24..--12-26", "2027-05-25", "2027-06-25"))
+        assert warnings == []
         assert_verified(time)
+
         time.advance_to("2028-01-01T00:00:00Z")
         assert_verified(time)
-        assert [day[3:] for day in days(time)] == "25 25 25 23 25 24 23 25 24 25 25 23".split()
+        assert days_run(time) == [
+            "01-25",
+            "02-25",
+            "03-25",
+            "04-23",  # the 25th is a Sunday; caught up after the outage
+            "05-25",  # excluded only after it had run
+            "06-24",  # the 25th is excluded
+            "07-23",  # the 25th is a Sunday
+            "08-25",
+            "09-24",  # the 25th is a Saturday
+            "10-25",
+            "11-25",
+            "12-23",  # the 24th to the 26th are excluded
+        ]
+
+
+def program_with_a_report_that_needs_pay():
+    app = program(**PAYDAY, misfire="skip")
+    app.add(lambda: None, "0 9 25 * *", name="report", needs="pay", **PAYDAY)
+    return app
 
 
 @pytest.mark.system
-def test_backfill_needs_and_why_use_the_moved_slot():
-    app = program(**PAYDAY, misfire="skip")
-    app.add(lambda: None, "0 9 25 * *", name="report", needs="pay", **PAYDAY)
-    with freeze(app, "2026-12-20T00:00:00Z") as time:
-        job = time.perform(app.jobs["pay"].stored())
+def test_a_job_that_needs_a_moved_slot_runs_on_the_same_day():
+    with freeze(program_with_a_report_that_needs_pay(), "2026-12-20T00:00:00Z") as time:
         time.advance_to("2026-12-26T00:00:00Z")
-        assert days(time) == ["12-24"]
-        assert days(time, "report") == ["12-24"]
-        moved, planned = (
-            time.perform(explain_run.why(time.services, job, us(f"2026-12-{day}T09:00Z")))
-            for day in (24, 25)
-        )
-        assert "this slot moved from Fri 25 Dec, which is excluded" in moved.facts
-        assert planned.verdict.text.endswith("is excluded, so its run moves to Thu 24 Dec")
+
+        assert days_run(time, "pay") == ["12-24"]
+        assert days_run(time, "report") == ["12-24"]
+
+
+@pytest.mark.system
+def test_why_explains_a_move_on_both_of_its_days():
+    app = program_with_a_report_that_needs_pay()
+    with freeze(app, "2026-12-20T00:00:00Z") as time:
+        job = stored_pay(time, app)
+        time.advance_to("2026-12-26T00:00:00Z")
+
+        on_thursday = why(time, job, "2026-12-24T09:00Z")
+        on_friday = why(time, job, "2026-12-25T09:00Z")
+
+    assert "this slot moved from Fri 25 Dec, which is excluded" in on_thursday.facts
+    assert on_friday.verdict.text.endswith("is excluded, so its run moves to Thu 24 Dec")
+
+
+@pytest.mark.system
+def test_a_backfill_runs_a_missed_slot_on_the_day_to_which_it_moved():
+    app = program_with_a_report_that_needs_pay()
+    with freeze(app, "2026-12-20T00:00:00Z") as time:
+        # 25 April 2027 is a Sunday. An outage covers Friday the 23rd, and the slot is missed.
+        job = stored_pay(time, app)
         time.advance_to("2027-04-22T00:00:00Z")
         time.outage(days=4)
-        assert "04-23" not in days(time)
-        wanted = backfill.BackfillRequest(from_us=us("2027-04-01T00:00Z"), to_us=to_us(time.now))
-        time.perform(backfill.backfill(time.services, LOCAL, job, wanted))
+        assert "04-23" not in days_run(time)
+
+        backfill_since(time, job, "2027-04-01T00:00Z")
         time.advance(minutes=1)
-        assert days(time)[-1] == "04-23"
+
+        assert days_run(time)[-1] == "04-23"
 
 
 @pytest.mark.parametrize(
@@ -103,58 +162,77 @@ def test_backfill_needs_and_why_use_the_moved_slot():
         ("0 9 25 * *", PAYDAY, {"exclude": ("--12-24..--12-25",), "on_day_off": "next"}),
         ("the 18th working day of the month at 09:00", {}, {"exclude": ("--12-08", "--12-25")}),
     ],
+    ids=["moved slot", "counted working day"],
 )
 def test_a_slot_that_has_run_stays_where_it_ran(schedule, options, change):
     app = program(schedule, **options)
     with freeze(app, "2026-12-20T00:00:00Z") as time:
+        # The slot runs on the 24th. Then a change would move it to Monday the 28th.
         time.advance_to("2026-12-24T12:00:00Z")
         [warning] = edit(time, app, **change)
         assert "that run was already decided on 2026-12-24 09:00:00 UTC" in warning
-        [again] = edit(time, app, exclude=(*change["exclude"], "--12-28"))
-        assert "doesn't run on 2026-12-29" in again
+
+        # A second change would move it to the 29th.
+        [warning] = edit(time, app, exclude=(*change["exclude"], "--12-28"))
+        assert "doesn't run on 2026-12-29" in warning
+
+        # It runs on neither day, and `why` gives the reason.
         time.advance_to("2027-01-10T00:00:00Z")
-        assert days(time) == ["12-24"]
+        assert days_run(time) == ["12-24"]
         assert_verified(time)
-        job = time.perform(app.jobs["pay"].stored())
-        why = time.perform(explain_run.why(time.services, job, us("2026-12-29T09:00Z")))
-        assert "stayed on 2026-12-24 09:00:00 UTC when the job was changed" in why.verdict.text
+        answer = why(time, stored_pay(time, app), "2026-12-29T09:00Z")
+        assert "stayed on 2026-12-24 09:00:00 UTC when the job was changed" in answer.verdict.text
 
 
 @pytest.mark.system
-def test_a_slot_does_not_move_into_the_past_and_the_command_runs_it_once():
+def test_a_slot_does_not_move_into_the_past_and_run_instead_runs_it_once():
     app = program(**PAYDAY)
     with freeze(app, "2026-11-20T00:00:00Z") as time:
+        # At noon on the 23rd, a change would move the slot of the 24th to 09:00 that same morning.
         time.advance_to("2026-12-23T12:00:00Z")
         [warning] = edit(time, app, exclude=("--12-24..--12-25",))
-        [slot] = re.findall(r"`everbell job run-instead pay --slot (\S+)`", warning)
-        job = time.perform(app.jobs["pay"].stored())
-        _, [coming] = time.perform(preview.job_slots(time.services, job, 1))
-        assert us(slot) == us("2026-12-24T09:00Z")
-        assert coming.at_us == us("2026-12-24T09:00Z")
-        assert "kept this time when the job was changed" in coming.note
-        why = time.perform(explain_run.why(time.services, job, us("2026-12-24T12:00Z")))
-        assert "stayed on 2026-12-24 09:00:00 UTC" in why.verdict.text
-        wanted = backfill.BackfillRequest(us("2026-12-01T00:00Z"), to_us(time.now))
-        assert not time.perform(backfill.backfill(time.services, LOCAL, job, wanted)).slots
-        instead = skipping.SkipRequest(us(slot), instead=True)
-        time.perform(skipping.skip(time.services, LOCAL, job, instead))
-        [warning] = edit(time, app, on_day_off="next")
+
+        # The warning offers a command to run the slot now.
+        [offered_slot] = re.findall(r"`everbell job run-instead pay --slot (\S+)`", warning)
+        assert us(offered_slot) == us("2026-12-24T09:00Z")
+
+        # The preview and `why` show that the slot stays on the 24th.
+        job = stored_pay(time, app)
+        _, [next_slot] = time.perform(preview.job_slots(time.services, job, 1))
+        assert next_slot.at_us == us("2026-12-24T09:00Z")
+        assert "kept this time when the job was changed" in next_slot.note
+        answer = why(time, job, "2026-12-24T12:00Z")
+        assert "stayed on 2026-12-24 09:00:00 UTC" in answer.verdict.text
+
+        # So a backfill finds no missed slot on the 23rd.
+        assert not backfill_since(time, job, "2026-12-01T00:00Z").slots
+
+        # The offered command runs the slot now. Another change then only gets a warning.
+        run_instead = skipping.SkipRequest(us(offered_slot), instead=True)
+        time.perform(skipping.skip(time.services, LOCAL, job, run_instead))
+        warnings = edit(time, app, on_day_off="next")
+        assert len(warnings) == 1
+
+        # December has had exactly one run.
         time.advance_to("2027-01-10T00:00:00Z")
-        assert days(time) == ["11-25", "12-23"]
+        assert days_run(time) == ["11-25", "12-23"]
         assert_verified(time)
 
 
 def test_why_does_not_advise_to_run_a_due_slot_that_has_moved():
     app = program("0 9 24 * *", on_day_off="next")
     with freeze(app, "2027-03-20T00:00:00Z") as time:
-        job = time.perform(app.jobs["pay"].stored())
+        # A hold keeps the slot of the 24th from running. Then that day is excluded.
+        job = stored_pay(time, app)
         time.perform(holds.add(time.services, LOCAL, "job", job.id))
         time.advance_to("2027-03-24T12:00:00Z")
-        assert "moves to 2027-03-25" in edit(time, app, exclude=("2027-03-24",))[0]
-        job = time.perform(app.jobs["pay"].stored())
-        why = time.perform(explain_run.why(time.services, job))
-        assert why.slot.run.reason == "rescheduled"
-        assert why.hint == "see what is planned: everbell job next pay"
+        first_warning, *_ = edit(time, app, exclude=("2027-03-24",))
+        assert "moves to 2027-03-25" in first_warning
+
+        answer = time.perform(explain_run.why(time.services, stored_pay(time, app)))
+
+    assert answer.slot.run.reason == "rescheduled"
+    assert answer.hint == "see what is planned: everbell job next pay"
 
 
 @pytest.mark.parametrize(
@@ -168,24 +246,33 @@ def test_a_slot_that_moves_out_of_the_jobs_period_warns(options, bound):
     app = program("0 9 21,25 * *", **PAYDAY)
     with freeze(app, "2026-12-20T00:00:00Z") as time:
         edit(time, app, **options)
-        job = time.perform(app.jobs["pay"].stored())
+        job = stored_pay(time, app)
+
         [warning] = time.perform(job_warnings.of_jobs(time.services, LOCAL, [job]))
-        assert "the run of Fri 25 Dec 2026 is dropped" in warning
-        assert bound in warning
-        why = time.perform(explain_run.why(time.services, job, us("2026-12-25T09:00Z")))
-        assert "outside the job's start and end" in why.verdict.detail
+        answer = why(time, job, "2026-12-25T09:00Z")
+
+    assert "the run of Fri 25 Dec 2026 is dropped" in warning
+    assert bound in warning
+    assert "outside the job's start and end" in answer.verdict.detail
 
 
 def test_a_change_that_is_undone_does_not_ask_for_another_run():
     app = program(**PAYDAY)
     with freeze(app, "2026-12-20T00:00:00Z") as time:
         time.advance_to("2026-12-24T12:00:00Z")
-        assert edit(time, app, on_day_off="next")
-        assert edit(time, app, on_day_off="previous") == []
+
+        warnings_of_change = edit(time, app, on_day_off="next")
+        warnings_of_undo = edit(time, app, on_day_off="previous")
+
+    assert warnings_of_change
+    assert warnings_of_undo == []
 
 
 def test_holidays_of_a_daily_job_are_not_taken_for_a_move():
     app = program("every working day at 09:00", exclude=["2026-12-21"])
     with freeze(app, "2026-12-20T00:00:00Z") as time:
         time.advance_to("2026-12-22T12:00:00Z")
-        assert edit(time, app, exclude=("2026-12-23",)) == []
+
+        warnings = edit(time, app, exclude=("2026-12-23",))
+
+    assert warnings == []

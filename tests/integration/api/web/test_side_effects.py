@@ -1,10 +1,16 @@
 """An edit changes what it names, or warns: for every field of a job, through each way to edit it.
 
 The command line sends PATCH; ``test_same_jobs.py`` repeats each of its options.
+
+The clock starts at Monday 2026-02-02 02:40 UTC, and the edited job is `j`. A holiday is an excluded
+date. `on_day_off` moves a run from a holiday to the previous or the next day. The run *stays* on
+the holiday if it is over, or if the move would put it into the past.
 """
 
 import itertools
 import shlex
+from collections.abc import Callable, Collection
+from typing import NamedTuple
 
 import msgspec
 import pytest
@@ -19,13 +25,14 @@ from support.callers.visitor import Visitor
 from support.contracts import making
 from support.effort import deep_except
 
-HOUR_US = 3_600_000_000
+MINUTE_US = 60_000_000
+HOUR_US = 60 * MINUTE_US
 DAY_US = 24 * HOUR_US
 ACTION = {"kind": "command", "argv": ["true"]}
 EDITS = optional_settings() | {
     "name": "renamed",
     "action": ACTION | {"argv": ["false"]},
-    # These values must fit the jobs and dates of `prepare`.
+    # These values must fit the jobs and dates of the stories.
     "schedule": "0 15 4 * *",
     "override": "0 15 4 * *",
     "exclude": ["2026-02-02", "--12-24"],
@@ -38,50 +45,76 @@ EDITS = optional_settings() | {
     "needs": {"jobs": ["other"]},
 }
 """A new value for each field."""
-WAYS = ("PATCH", "PUT", "apply", "form")
 
 
 def test_every_field_has_an_edit():
-    assert {field.encode_name for field in msgspec.structs.fields(JobIn)} == {*EDITS, "project"}
+    fields = {field.encode_name for field in msgspec.structs.fields(JobIn)}
+
+    assert fields == {*EDITS, "project"}
 
 
-async def decide_next_slot(world, job_id, then_us=None):
-    """Let the job's next slot pass. The job then has its cursor at ``then_us``."""
+async def decide_next_slot(world, job_id, following_slot_us=None):
+    """Let the job's next slot pass. Without a following slot, the job is then finished."""
     job = await world.store.get_job(job_id)
     world.clock.us = max(world.clock.us, job.next_slot_us + HOUR_US)
-    unclaimed_slots = (
-        UnclaimedSlot(slot_us=job.next_slot_us, state="skipped", reason="nothing_to_do"),
-    )
-    decision = msgspec.structs.replace(
-        making.decision(job, unclaimed_slots=unclaimed_slots), next_slot_us=then_us
-    )
+    skipped = UnclaimedSlot(slot_us=job.next_slot_us, state="skipped", reason="nothing_to_do")
+    decision = making.decision(job, unclaimed_slots=(skipped,))
+    decision = msgspec.structs.replace(decision, next_slot_us=following_slot_us)
     await world.store.decide("n1", [decision], world.clock.us)
 
 
-async def prepare(world, story):
-    """Store a job with a past. Return its id, its author's definition, and what it must warn of."""
-    body = {"name": "j", "action": ACTION}
-    if story == "finished":  # its start is one that the server wrote
-        job = await world.job(**body, schedule="0 0 1 1 *", repeat=False)
-        body |= {"schedule": "0 3 * * *", "repeat": False}
-        await world.local.put("/jobs/j", body)
-        await decide_next_slot(world, job["id"])
-        return job["id"], body, "runs again on"
-    if story == "skipped":
-        body |= {"schedule": "0 9 4 * *"}
-        job = await world.job(**body)
-        await world.local.post("/jobs/j/skip-next")
-        return job["id"], body, "was skipped or moved"
-    body |= {"schedule": None, "tags": ["@reboot"]}
-    return (await world.job(**body))["id"], body, "no longer runs when its machine starts"
+# --- three stories: each adds a job, and returns its id and the body that its author wrote --------
 
 
-async def behaviour(world, job_id):
-    """Return whether a job runs this week, and whether it would at a boot."""
-    job = await world.store.get_job(job_id)
-    if job.definition.schedule is None:
-        return False, "@reboot" in job.definition.tags
-    return (job.next_slot_us or 2**62) < world.clock.us + 7 * DAY_US, False
+async def add_finished_job(world):
+    """A one-time job that is over. The server wrote its `start_at`, so the body lacks it."""
+    job = await world.job(name="j", action=ACTION, schedule="0 0 1 1 *", repeat=False)
+    body = {"name": "j", "action": ACTION, "schedule": "0 3 * * *", "repeat": False}
+    await world.local.put("/jobs/j", body)
+    await decide_next_slot(world, job["id"])
+    return job["id"], body
+
+
+async def add_job_with_a_skipped_run(world):
+    body = {"name": "j", "action": ACTION, "schedule": "0 9 4 * *"}
+    job = await world.job(**body)
+    await world.local.post("/jobs/j/skip-next")
+    return job["id"], body
+
+
+async def add_job_that_runs_at_boot(world):
+    body = {"name": "j", "action": ACTION, "schedule": None, "tags": ["@reboot"]}
+    job = await world.job(**body)
+    return job["id"], body
+
+
+class Story(NamedTuple):
+    add_job: Callable
+    warning: str
+    """The words that must announce a side effect."""
+    may_have_side_effect: Collection[str] = EDITS.keys()
+    may_be_refused: Collection[str] = ()
+
+
+FINISHED = Story(
+    add_finished_job,
+    warning="runs again on",
+    may_have_side_effect={"schedule", "override", "start_at", "repeat"},
+)
+SKIPPED = Story(add_job_with_a_skipped_run, warning="was skipped or moved")
+AT_BOOT = Story(
+    add_job_that_runs_at_boot,
+    warning="no longer runs when its machine starts",
+    may_be_refused=EDITS.keys(),  # some fields need a schedule
+)
+
+
+# --- four ways: each gives one field its value from EDITS, and returns the response ---------------
+
+
+def whole_job(body, field):
+    edited = body | {field: EDITS[field]}
+    return {name: value for name, value in edited.items() if value is not None}
 
 
 def typed_in_form(field, value):
@@ -96,139 +129,243 @@ def typed_in_form(field, value):
     return {name: texts[name] for name in names}
 
 
-async def send(world, site, way, job_id, body, field):
-    """Change one field. Return all that the interface has said; None = it has refused."""
-    value = EDITS[field]
-    typed = typed_in_form(field, value)
-    whole = {name: it for name, it in (body | {field: value}).items() if it is not None}
-    if way == "form" and typed:
-        admin = await Visitor(site).sign_in(world.services)
-        await admin.open(f"jobs/{job_id}/edit")
-        answer = await admin.press("Save", **typed)
-    elif way == "apply":
-        whole |= {"renamed_from": "j"} if field == "name" else {}
-        file = {"owner": whole.pop("owner", ""), "jobs": [whole]}
-        plan = await world.local.post("/apply", file | {"plan": True})
-        answer = await world.local.post("/apply", file)
-        assert plan.json().get("notes") == answer.json().get("notes"), field
-    elif way == "PUT":
-        answer = await world.local.put(f"/jobs/{job_id}", whole)
-    else:
-        answer = await world.local.patch(f"/jobs/{job_id}", {field: value})
-    return answer.text if answer.status == 200 else None
+async def with_patch(world, site, job_id, body, field):
+    return await world.local.patch(f"/jobs/{job_id}", {field: EDITS[field]})
+
+
+async def with_put(world, site, job_id, body, field):
+    return await world.local.put(f"/jobs/{job_id}", whole_job(body, field))
+
+
+async def with_apply(world, site, job_id, body, field):
+    """Also checks that the plan has the same warnings as the change."""
+    job = whole_job(body, field)
+    if field == "name":
+        job["renamed_from"] = "j"
+    file = {"owner": job.pop("owner", ""), "jobs": [job]}
+    plan = await world.local.post("/apply", file | {"plan": True})
+    response = await world.local.post("/apply", file)
+    assert plan.json().get("notes") == response.json().get("notes"), field
+    return response
+
+
+async def with_form(world, site, job_id, body, field):
+    typed = typed_in_form(field, EDITS[field])
+    if not typed:
+        return await with_patch(world, site, job_id, body, field)
+    admin = await Visitor(site).sign_in(world.services)
+    await admin.open(f"jobs/{job_id}/edit")
+    return await admin.press("Save", **typed)
+
+
+WAYS = (with_patch, with_put, with_apply, with_form)
+
+
+def coming_runs(world, job):
+    """Return what will start the job. An edit that changes this has a *side effect*."""
+    if job.definition.schedule is None:
+        return {"this week": False, "at boot": "@reboot" in job.definition.tags}
+    is_soon = job.next_slot_us is not None and job.next_slot_us < world.clock.us + 7 * DAY_US
+    return {"this week": is_soon, "at boot": False}
+
+
+def changed_fields(before, after):
+    old_body = as_body(before)
+    return {name for name, value in as_body(after).items() if value != old_body.get(name)}
+
+
+def fields_that_may_change(field, *, is_revived):
+    """Besides the edited field, the server numbers a new URL, and gives a revived job a start."""
+    fields = {field}
+    if field == "start_by_url":
+        fields.add("start_url_number")
+    if is_revived:
+        fields.add("start_at")
+    return fields
 
 
 @pytest.mark.parametrize("turn", deep_except([0], among=range(len(WAYS))))
-@pytest.mark.parametrize(("first", "story"), list(enumerate(("finished", "skipped", "at boot"))))
+@pytest.mark.parametrize(
+    ("story", "first_way"),
+    [(FINISHED, 0), (SKIPPED, 1), (AT_BOOT, 2)],
+    ids=["finished", "skipped", "at boot"],
+)
 @pytest.mark.system
 async def test_an_edit_warns_of_its_side_effects_and_its_repetition_has_none(
-    world, site, first, story, turn
+    world, site, story, first_way, turn
 ):
+    """To save time, each field is edited in one way. The four turns together try all pairs."""
     await world.job(name="other")
     begin_us = world.clock.us
     world.clock.monotonic = itertools.count(begin_us // 10**6).__next__  # only the date goes back
-    for number, field in enumerate(EDITS, first + turn):
-        world.clock.us, way = begin_us, WAYS[number % len(WAYS)]
-        job_id, body, warning = await prepare(world, story)
-        before, old = await behaviour(world, job_id), as_body(await world.store.get_job(job_id))
-        said = await send(world, site, way, job_id, body, field)
-        assert said is not None or story == "at boot", (field, way)  # some need a schedule
-        job = await world.store.get_job(job_id)
-        has_changed = await behaviour(world, job_id) != before
-        assert has_changed == (warning in (said or "")), (field, way, said)
-        is_revived = has_changed and story == "finished"
-        assert not is_revived or field in {"schedule", "override", "start_at", "repeat"}
-        changed = {name for name, value in as_body(job).items() if value != old.get(name)}
-        changed -= {"start_url_number"} if field == "start_by_url" else set()  # a URL is always new
-        assert changed <= {field, "start_at" if is_revived else field}, (field, way)
+    refused = set()
+    with_side_effect = set()
 
+    for number, field in enumerate(EDITS, first_way + turn):
+        edit = WAYS[number % len(WAYS)]
+        case = f"{field} {edit.__name__}"
+
+        # Edit one field of a new job.
+        world.clock.us = begin_us
+        job_id, body = await story.add_job(world)
+        original = await world.store.get_job(job_id)
+        runs_before = coming_runs(world, original)
+        response = await edit(world, site, job_id, body, field)
+        edited = await world.store.get_job(job_id)
+
+        # The response warns if, and only if, the edit has a side effect.
+        has_side_effect = coming_runs(world, edited) != runs_before
+        has_warned = response.status == 200 and story.warning in response.text
+        assert has_warned == has_side_effect, f"{case}: {response.text}"
+        if has_side_effect:
+            with_side_effect.add(field)
+        if response.status != 200:
+            refused.add(field)
+
+        # No unrelated field changes. A finished job that will run again is *revived*.
+        is_revived = story is FINISHED and has_side_effect
+        allowed = fields_that_may_change(field, is_revived=is_revived)
+        assert changed_fields(original, edited) <= allowed, case
+
+        # Repeating the edit changes nothing, even after a revived one-time job has finished again.
         if is_revived and field != "repeat":
             await decide_next_slot(world, job_id)
-        job = await world.store.get_job(job_id)
-        world.clock.us += 60_000_000
-        await send(world, site, way, job_id, body, field)
-        again = await world.store.get_job(job_id)
-        assert again.definition == job.definition, field
-        assert again.next_slot_us == job.next_slot_us, field
+        before_repetition = await world.store.get_job(job_id)
+        world.clock.us += MINUTE_US
+        await edit(world, site, job_id, body, field)
+        after_repetition = await world.store.get_job(job_id)
+        assert after_repetition.definition == before_repetition.definition, case
+        assert after_repetition.next_slot_us == before_repetition.next_slot_us, case
+
         await world.store.delete_job(job_id)
+
+    assert refused <= set(story.may_be_refused)
+    assert with_side_effect <= set(story.may_have_side_effect)
+
+
+# --- particular edits -----------------------------------------------------------------------------
+
+
+async def patch(world, **fields):
+    return await world.local.patch("/jobs/j", fields)
+
+
+async def add_machine(world):
+    """Add a machine, on which `update_copies` gives a job with `run_on=each` the copy `j@host`."""
+    await world.store.heartbeat(making.node(lease=2**60, format=99, labels=("host=host",)))
 
 
 @pytest.mark.parametrize("tag", [*LOSSES, "watched"])
 async def test_removing_a_tag_with_an_effect_warns(world, tag):
     world.services.checks["notify"] = lambda _: None
-    action = {"kind": "notify", "to": ["ops@example.com"], "tags": ["watched"]}
-    await world.job(name="ops", schedule=None, action=action)
+    alert = {"kind": "notify", "to": ["ops@example.com"], "tags": ["watched"]}
+    await world.job(name="ops", schedule=None, action=alert)
     await world.job(name="j", schedule=None, tags=[tag, "plain"], enabled=False)
-    assert "notes" not in (await world.local.patch("/jobs/j", {"tags": [tag]})).json()
-    [note] = (await world.local.patch("/jobs/j", {"tags": ["prod"]})).json()["notes"]
+
+    plain_removed = await patch(world, tags=[tag])
+    tag_removed = await patch(world, tags=["prod"])
+
+    assert "notes" not in plain_removed.json()
+    [note] = tag_removed.json()["notes"]
     assert f"--add-tag {tag}" in note
 
 
 @pytest.mark.parametrize(
-    ("schedule", "way", "stays", "moved"),
+    ("schedule", "on_day_off", "day", "day_before"),
     [
-        ("0 9 3 2 *", "previous", "2026-02-03T09:00:00Z", "2026-02-02T09:00:00Z"),
-        (
-            "the last working day of the month at 9:00",
-            None,
-            "2026-02-27T09:00:00Z",
-            "2026-02-26T09:00:00Z",
-        ),
+        ("0 9 3 2 *", "previous", "2026-02-03", "2026-02-02"),
+        ("the last working day of the month at 9:00", None, "2026-02-27", "2026-02-26"),
     ],
 )
-async def test_a_one_time_job_keeps_its_occurrence(world, schedule, way, stays, moved):
-    job = await world.job(name="j", schedule=schedule, on_day_off=way, repeat=False)
-    holiday = {"exclude": [stays[:10]]}
-    assert (await world.local.patch("/jobs/j", holiday)).data["next_run"] == moved
-    noon_us = (await world.store.get_job(job["id"])).next_slot_us + 3 * HOUR_US
-    await world.local.patch("/jobs/j", {"exclude": []})
-    world.clock.us = noon_us
-    late = await world.local.patch("/jobs/j", holiday)
-    assert late.data["next_run"] == stays
+async def test_a_one_time_job_keeps_its_occurrence(world, schedule, on_day_off, day, day_before):
+    job = await world.job(name="j", schedule=schedule, on_day_off=on_day_off, repeat=False)
+
+    # A holiday that is added in time moves the run to the day before.
+    early = await patch(world, exclude=[day])
+    assert early.data["next_run"] == f"{day_before}T09:00:00Z"
+    moved_us = (await world.store.get_job(job["id"])).next_slot_us
+    await patch(world, exclude=[])
+
+    # At noon of the day before, it is too late for that. The run stays, with a warning.
+    world.clock.us = moved_us + 3 * HOUR_US
+    late = await patch(world, exclude=[day])
+    assert late.data["next_run"] == f"{day}T09:00:00Z"
     assert "stays on" in late.json()["notes"][0]
+
+    # Disabling and enabling the job keeps the run.
     await world.local.post("/jobs/j/disable")
-    assert (await world.local.post("/jobs/j/enable")).data["next_run"] == stays
+    enabled = await world.local.post("/jobs/j/enable")
+    assert enabled.data["next_run"] == f"{day}T09:00:00Z"
+
+    # Once the run is over, a zone in which 09:00 is still to come doesn't repeat it.
     await decide_next_slot(world, job["id"])
-    assert (await world.local.patch("/jobs/j", {"timezone": "Pacific/Honolulu"})).data[
-        "next_run"
-    ] is None
+    in_another_zone = await patch(world, timezone="Pacific/Honolulu")
+    assert in_another_zone.data["next_run"] is None
 
 
 async def test_the_copy_of_a_one_time_job_runs_once_for_a_new_schedule(world):
-    await world.store.heartbeat(making.node(lease=2**60, format=99, labels=("host=host",)))
-    await world.job(name="j", action=ACTION, schedule="0 0 1 1 *", repeat=False, run_on="each")
-    for change in ({}, {"schedule": "0 3 * * *"}, {"exclude": ["2026-02-02"]}, {"data": 1}):
-        assert (await world.local.patch("/jobs/j", change)).status == 200
+    async def edit_and_get_copy(**fields):
+        assert (await patch(world, **fields)).status == 200
         assert await machines.update_copies(world.services) == []
-        copy = (await world.local.get("/jobs/j@host")).data
-        if "schedule" in change:
-            await decide_next_slot(world, copy["id"])
+        return (await world.local.get("/jobs/j@host")).data
+
+    await add_machine(world)
+    await world.job(name="j", action=ACTION, schedule="0 0 1 1 *", repeat=False, run_on="each")
+    await edit_and_get_copy()
+    copy = await edit_and_get_copy(schedule="0 3 * * *")
+    await decide_next_slot(world, copy["id"])
+
+    await edit_and_get_copy(exclude=["2026-02-02"])
+    copy = await edit_and_get_copy(data=1)
     await machines.update_copies(world.services)
-    assert (await world.local.get("/jobs/j@host")).data["version"] == copy["version"]
+
     assert copy["next_run"] is None
+    after_another_update = (await world.local.get("/jobs/j@host")).data
+    assert after_another_update["version"] == copy["version"]
+
+
+async def add_job_for_the_third(world, **fields):
+    """Add a job whose next run is on 3 February at 09:00, and go to 2 February, 12:40."""
+    await add_machine(world)
+    await world.job(name="j", action=ACTION, schedule="0 9 3 * *", **fields)
+    await machines.update_copies(world.services)
+    world.clock.us += 10 * HOUR_US
+
+
+async def run_is_over(world, run_on):
+    """A holiday can't move the run to 4 February, because it has already taken place."""
+    await add_job_for_the_third(world, on_day_off="next", run_on=run_on)
+    runner = (await world.local.get("/jobs/j@host" if run_on else "/jobs/j")).data
+    await decide_next_slot(world, runner["id"], following_slot_us=world.clock.us + 20 * DAY_US)
+
+
+async def move_is_too_late(world, run_on):
+    """A holiday can't move the run to 2 February at 09:00, because that time has passed."""
+    await add_job_for_the_third(world, on_day_off="previous", run_on=run_on)
 
 
 @pytest.mark.parametrize(
-    ("way", "run_on", "change", "warning"),
+    ("prepare", "run_on", "change", "warning"),
     [
-        ("next", "", {"run_on": "each"}, "repeats the run of"),
-        ("next", "each", {"run_on": ""}, "repeats the run of"),
-        ("previous", "", {"run_on": "each"}, "loses the run that had stayed"),
-        ("previous", "each", {"run_on": ""}, "loses the run that had stayed"),
-        ("previous", "", {"schedule": "0 9 13 * *"}, "loses the run that had stayed"),
+        (run_is_over, "", {"run_on": "each"}, "repeats the run of"),
+        (run_is_over, "each", {"run_on": ""}, "repeats the run of"),
+        (move_is_too_late, "", {"run_on": "each"}, "loses the run that had stayed"),
+        (move_is_too_late, "each", {"run_on": ""}, "loses the run that had stayed"),
+        (move_is_too_late, "", {"schedule": "0 9 13 * *"}, "loses the run that had stayed"),
     ],
 )
-async def test_an_edit_that_forgets_where_a_run_stayed_warns(world, way, run_on, change, warning):
-    await world.store.heartbeat(making.node(lease=2**60, format=99, labels=("host=host",)))
-    await world.job(name="j", action=ACTION, schedule="0 9 3 * *", on_day_off=way, run_on=run_on)
+async def test_an_edit_that_forgets_where_a_run_stayed_warns(
+    world, prepare, run_on, change, warning
+):
+    await prepare(world, run_on)
+    await patch(world, exclude=["2026-02-03"])  # the run stays on this holiday
     await machines.update_copies(world.services)
-    world.clock.us += 10 * HOUR_US
-    if way == "next":
-        await decide_next_slot(world, 2 if run_on else 1, world.clock.us + 20 * DAY_US)
-    await world.local.patch("/jobs/j", {"exclude": ["2026-02-03"]})
-    await machines.update_copies(world.services)
-    assert warning not in (await world.local.patch("/jobs/j", {"week_start": "sunday"})).text
-    assert warning in (await world.local.patch("/jobs/j", change)).text
+
+    harmless_edit = await patch(world, week_start="sunday")
+    forgetful_edit = await patch(world, **change)
+
+    assert warning not in harmless_edit.text
+    assert warning in forgetful_edit.text
 
 
 async def test_a_late_holiday_that_reverses_a_pipeline_names_the_remedy(world):
@@ -236,8 +373,11 @@ async def test_a_late_holiday_that_reverses_a_pipeline_names_the_remedy(world):
     await world.job(
         name="pay", schedule="0 15 3 * *", on_day_off="previous", needs={"jobs": ["calc"]}
     )
+    # At 12:40 on 2 February, `pay` can still move to that day. `calc` (job 1) stays on the 3rd.
     world.clock.us += 10 * HOUR_US
-    for name in ("calc", "pay"):
-        said = (await world.local.patch(f"/jobs/{name}", {"exclude": ["2026-02-03"]})).text
-    assert "run-instead 1 --slot 2026-02-03T09:00:00Z" in said
-    assert "at or after that time" not in said
+
+    await world.local.patch("/jobs/calc", {"exclude": ["2026-02-03"]})
+    response = await world.local.patch("/jobs/pay", {"exclude": ["2026-02-03"]})
+
+    assert "run-instead 1 --slot 2026-02-03T09:00:00Z" in response.text
+    assert "at or after that time" not in response.text

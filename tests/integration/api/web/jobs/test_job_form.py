@@ -1,4 +1,8 @@
-"""The form of a job changes what was edited, and nothing else."""
+"""The form of a job changes what was edited, and nothing else.
+
+`admin.press` sends the form on the current page, with the given inputs changed. `world.local` calls
+the API as another user would. Job ids start at 1, and the clock at Monday 2026-02-02 02:40 UTC.
+"""
 
 import re
 from typing import get_args
@@ -11,6 +15,7 @@ from everbell.shapes.job import Fallbacks, JobIn, as_body, patched, to_draft
 from everbell.web.jobs.job_fields import FIELDS, patch_of, texts_of
 from support.schedules.schedule_texts import ADDED
 
+MINUTE = 60_000_000
 COMMAND = {"kind": "command", "argv": ["true"]}
 HTTP = {"kind": "http", "url": "https://a.example/"}
 
@@ -24,10 +29,12 @@ async def test_two_forms_keep_each_others_edits(world, admin):
     await admin.open("jobs/1/edit")
     theirs = {"action": {"argv": ["fixed"]}, "schedule": "@daily", "tags": ["a"]}
     await world.local.patch("/jobs/1", theirs)
-    page = await admin.press("Save", description="mine", tags="b")
-    assert page.invalid == ["tags"]
-    assert "It is now a." in page.text
+
+    conflict = await admin.press("Save", description="mine", tags="b")
     await admin.press("Save")
+
+    assert conflict.invalid == ["tags"]
+    assert "It is now a." in conflict.text
     job = await stored(world)
     assert job["action"]["argv"] == ["fixed"]
     assert job["schedule"] == "@daily"
@@ -39,19 +46,27 @@ async def test_an_edit_of_a_replaced_action_is_not_dropped(world, admin):
     await world.job(action=COMMAND)
     await admin.open("jobs/1/edit")
     await world.local.patch("/jobs/1", {"action": HTTP})
-    assert "The way the job runs was changed" in (await admin.press("Save", argv="mine")).text
+
+    conflict = await admin.press("Save", argv="mine")
     await admin.press("Save")
+
+    assert "The way the job runs was changed" in conflict.text
     assert (await stored(world))["action"]["argv"] == ["mine"]
 
 
 @pytest.mark.parametrize(
     ("body", "typed", "expected"),
-    [("a\r\nb\rc\n", "a\r\nb\r\nc\r\n", "a\r\nb\rc\n"), ("a\r\nb", "a\r\nc", "a\r\nc")],
+    [
+        pytest.param("a\r\nb\rc\n", "a\r\nb\r\nc\r\n", "a\r\nb\rc\n", id="the browser sends CRLF"),
+        pytest.param("a\r\nb", "a\r\nc", "a\r\nc", id="a line is edited"),
+    ],
 )
 async def test_a_body_keeps_its_line_ends(world, admin, body, typed, expected):
     await world.job(action=HTTP | {"body": body})
     await admin.open("jobs/1/edit")
+
     await admin.press("Save", description="new", body=typed)
+
     assert (await stored(world))["action"]["body"] == expected
 
 
@@ -67,7 +82,9 @@ async def test_a_body_keeps_its_line_ends(world, admin, body, typed, expected):
 )
 async def test_quoted_characters_need_no_shell(world, admin, typed, argv):
     await admin.open("jobs/new")
+
     await admin.press("Create job", name="a", argv=typed)
+
     assert (await stored(world))["action"]["argv"] == argv
 
 
@@ -75,12 +92,16 @@ async def test_a_form_sent_without_a_session_says_so_and_is_returned_to(world, a
     await world.job()
     await admin.open("jobs/1/edit")
     admin.cookies.clear()
+
     page = await admin.press("Save", name="mine")
+
     assert "nothing was saved" in page.text
     assert page.url == "/ui/sign-in?back=jobs%2F1%2Fedit"
 
 
-RARE = {
+# --- the form covers the whole job ----------------------------------------------------------------
+
+RARE_SETTINGS = {
     "start_at": "2031-01-01T00:00:00Z",
     "end_at": "2032-01-01T00:00:00Z",
     "anchor_at": "2030-01-01T00:03:00Z",
@@ -93,63 +114,106 @@ RARE = {
     "retry": {"max": 2, "multiplier": 1.5, "cap": 90, "jitter": 0.25, "on": ["timed_out"]},
     "check": HTTP | {"headers": {"A": "b"}},
 }
-ACTIONS = [
-    HTTP | {"success": ["2xx", "404"], "batch": True, "format": "scheduler0"},
-    {"kind": "script", "text": "echo", "interpreter": "bash", "args": ["a b", "$c"]},
-    {"kind": "python", "function": "a:b", "args": [1], "kwargs": {"a": None}, "mode": "thread"},
-    {"kind": "queue", "driver": "a", "data": {"a": 1}, "max_length": 0},
+CALLBACK = HTTP | {"success": ["2xx", "404"], "batch": True, "format": "scheduler0"}
+SCRIPT = {"kind": "script", "text": "echo", "interpreter": "bash", "args": ["a b", "$c"]}
+PYTHON = {"kind": "python", "function": "a:b", "args": [1], "kwargs": {"a": None}, "mode": "thread"}
+QUEUE = {"kind": "queue", "driver": "a", "data": {"a": 1}, "max_length": 0}
+NESTED_RECORDS = [
+    ("retry", Retry),
+    ("misfire", Misfire),
+    ("dst", Dst),
+    ("on_failure", OnFailure),
+    ("needs", Needs),
+    ("expect", Expect),
+    *(("action", kind) for kind in get_args(Action) if kind is not NotifyAction),
 ]
+HAS_ITS_OWN_CONTROLS = {"schedule", "project", "override", "start_by_url"}
+SET_BY_PROGRAMS = {
+    "start_url_number",
+    "owner",
+    "action/url_number",
+    "action/app",
+    "action/retired",
+    "action/of",
+    "action/own_kwargs",
+}
 
 
-@pytest.mark.parametrize("action", ACTIONS, ids=lambda it: it["kind"])
-def test_the_fields_of_a_job_create_the_same_job(action):
-    draft, _ = to_draft({"name": "a", "action": action, **RARE})
-    texts = texts_of(as_body(draft))
-    other, _ = to_draft({"name": "b", "action": COMMAND})
-    patch = patch_of(as_body(other), texts, edited=texts)
-    assert to_draft(patched(other, patch, Fallbacks(zone="UTC", retry_max=0)))[0] == draft
+def field_names(record):
+    return {field.encode_name for field in msgspec.structs.fields(record)}
 
 
-async def test_the_form_has_every_field_of_a_job(admin):
-    elsewhere = {"schedule", "project", "override", "start_by_url", "start_url_number"}
-    elsewhere |= {"action/url_number", "owner", "action/app", "action/retired"}  # set by programs
-    elsewhere |= {"action/of", "action/own_kwargs"}
-    paths = {it.encode_name for it in msgspec.structs.fields(JobIn)} - {"action"}
-    parts = {
-        "retry": Retry,
-        "misfire": Misfire,
-        "dst": Dst,
-        "on_failure": OnFailure,
-        "needs": Needs,
-        "expect": Expect,
-    }
-    actions = [("action", it) for it in get_args(Action) if it is not NotifyAction]
-    for name, kind in (*parts.items(), *actions):
-        inner = (it.encode_name.removesuffix("_s") for it in msgspec.structs.fields(kind))
-        paths = paths - {name} | {f"{name}/{it}" for it in inner}
-    paths = paths - {"action/tls"} | {"action/tls/ca", "action/tls/client"}
-    assert paths - elsewhere == {it.path for it in FIELDS.values()}
+def paths_of_a_job():
+    """Return the path of each value in a job, such as `timeout` and `retry/max`."""
+    paths = field_names(JobIn)
+    for outer, record in NESTED_RECORDS:
+        paths.discard(outer)
+        paths.update(f"{outer}/{inner.removesuffix('_s')}" for inner in field_names(record))
+    paths.discard("action/tls")
+    paths.update(["action/tls/ca", "action/tls/client"])
+    return paths
+
+
+def test_every_field_of_a_job_has_an_input():
+    editable = paths_of_a_job() - HAS_ITS_OWN_CONTROLS - SET_BY_PROGRAMS
+
+    with_an_input = {field.path for field in FIELDS.values()}
+
+    assert with_an_input == editable
+
+
+async def test_the_form_shows_every_input(admin):
     page = await admin.open("jobs/new")
-    assert [name for name in FIELDS if f'name="{name}"' not in page.html] == []
+
+    missing = [name for name in FIELDS if f'name="{name}"' not in page.html]
+    assert missing == []
 
 
-@pytest.mark.parametrize("action", ACTIONS[:2], ids=lambda it: it["kind"])
+@pytest.mark.parametrize("action", [CALLBACK, SCRIPT, PYTHON, QUEUE], ids=lambda it: it["kind"])
+def test_typing_the_inputs_of_a_job_into_another_makes_both_equal(action):
+    original, _ = to_draft({"name": "a", "action": action, **RARE_SETTINGS})
+    other, _ = to_draft({"name": "b", "action": COMMAND})
+    inputs = texts_of(as_body(original))
+
+    patch = patch_of(as_body(other), inputs, edited=inputs)
+    edited_body = patched(other, patch, Fallbacks(zone="UTC", retry_max=0))
+
+    edited, _ = to_draft(edited_body)
+    assert edited == original
+
+
+@pytest.mark.parametrize("action", [CALLBACK, SCRIPT], ids=lambda it: it["kind"])
 async def test_saving_an_untouched_form_changes_nothing(world, admin, action):
-    await world.job(action=action, **RARE)
+    await world.job(action=action, **RARE_SETTINGS)
     before = await stored(world)
     await admin.open("jobs/1/edit")
-    assert "Saved nightly" in (await admin.press("Save")).text
-    assert await stored(world) | {"version": 1} == before
+
+    page = await admin.press("Save")
+
+    assert "Saved nightly" in page.text
+    after = await stored(world)
+    assert after | {"version": before["version"]} == before
+
+
+# --- new jobs and duplicates ----------------------------------------------------------------------
 
 
 async def test_only_those_who_control_a_job_read_its_variables(world, admin, with_key):
     await world.job(action=COMMAND | {"env": {"PATH": "/opt/mine"}})
-    person = await with_key(scopes=["read", "write"])
+    without_exec = await with_key(scopes=["read", "write"])
+
     for path in ("jobs/1/edit", "jobs/new?from=1"):
         assert "PATH=/opt/mine" in (await admin.open(path)).html
-        assert "/opt/mine" not in (await person.open(path)).html
-    await person.open("jobs/new")
-    page = await person.press("Create job", kind="command", name="copy", **{"from": "1"})
+        assert "/opt/mine" not in (await without_exec.open(path)).html
+
+
+async def test_a_refused_duplicate_does_not_reveal_the_variables(world, with_key):
+    await world.job(action=COMMAND | {"env": {"PATH": "/opt/mine"}})
+    without_exec = await with_key(scopes=["read", "write"])
+    await without_exec.open("jobs/new")
+
+    page = await without_exec.press("Create job", kind="command", name="copy", **{"from": "1"})
+
     assert page.status == 422
     assert "/opt/mine" not in page.html
 
@@ -157,15 +221,22 @@ async def test_only_those_who_control_a_job_read_its_variables(world, admin, wit
 async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world, admin):
     action = COMMAND | {"env": {"KEY": "two\nlines ", "B": "1"}}
     await world.local.post("/projects", {"name": "shop"})
-    await world.job(action=action, project="shop", start_by_url=True, owner="a.yaml", **RARE)
+    await world.job(
+        action=action, project="shop", start_by_url=True, owner="a.yaml", **RARE_SETTINGS
+    )
     await admin.open("jobs/1")
+
     await admin.click("Duplicate…")
-    assert "Created nightly-copy" in (await admin.press("Create job")).text
-    first, second = [await world.store.get_job(it) for it in (1, 2)]
-    own = {"name": "nightly-copy", "owner": "", "start_by_url": False}
-    assert second.definition == msgspec.structs.replace(first.definition, **own)
-    assert second.project_id == first.project_id
-    assert second.enabled is False
+    page = await admin.press("Create job")
+
+    assert "Created nightly-copy" in page.text
+    original = await world.store.get_job(1)
+    duplicate = await world.store.get_job(2)
+    assert duplicate.definition == msgspec.structs.replace(
+        original.definition, name="nightly-copy", owner="", start_by_url=False
+    )
+    assert duplicate.project_id == original.project_id
+    assert duplicate.enabled is False
 
 
 @pytest.mark.parametrize(
@@ -183,45 +254,63 @@ async def test_a_new_job_and_a_new_alert_get_the_same_project(
     world.services.checks["notify"] = lambda _: None
     for name in projects:
         await world.local.post("/projects", {"name": name})
+
     await admin.open(f"alerts/new{query}")
     await admin.press("Create", name="ops", to="https://a.example/")
     await admin.open(f"jobs/new{query}")
     page = await admin.press("Create job", name="backup", argv="true")
+
     assert (await stored(world, "backup"))["project"] == expected
     assert "No alert covers this job" not in page.text
 
 
-@pytest.mark.parametrize("fields", [{}, {"anchor_at": "2020-01-01T00:13:00Z"}, {"repeat": False}])
-async def test_the_preview_of_an_interval_has_the_real_times(world, admin, fields):
-    def times(page):
-        return re.findall(r"<b>(\d\d:[\d:]+)</b>", page.html)
-
-    await world.job(schedule="@every 7h", **fields)
-    world.clock.us += 600_000_000
-    planned = times(await admin.open("jobs/1"))
-    assert planned
-    assert times(await admin.open("jobs/1/edit")) == planned
-
-
 async def test_create_and_run_says_if_nothing_starts(admin):
     await admin.open("jobs/new")
+
     page = await admin.press("Create and run now", name="a", argv="true", run_on="each")
+
     assert "not started, because it runs on each machine" in page.text
+
+
+# --- schedules ------------------------------------------------------------------------------------
+
+
+def next_times(page):
+    return re.findall(r"<b>(\d\d:[\d:]+)</b>", page.html)
+
+
+def shown_values(page, name):
+    [form] = [form for form in page.forms if "Save" in form["buttons"]]
+    return [text for field, text in form["fields"] if field == name]
+
+
+async def edit(admin, **typed):
+    await admin.open("jobs/1/edit")
+    return await admin.press("Save", **typed)
+
+
+@pytest.mark.parametrize("fields", [{}, {"anchor_at": "2020-01-01T00:13:00Z"}, {"repeat": False}])
+async def test_the_preview_of_an_interval_has_the_real_times(world, admin, fields):
+    await world.job(schedule="@every 7h", **fields)
+    world.clock.us += 10 * MINUTE
+
+    planned = next_times(await admin.open("jobs/1"))
+    previewed = next_times(await admin.open("jobs/1/edit"))
+
+    assert planned
+    assert previewed == planned
 
 
 async def test_the_page_of_a_job_shows_the_settings_that_decide_when_it_runs(world, admin):
     await world.job(name="mail")
     then = [{"job": "mail", "delay": "5m"}]
     await world.job(end_at="2090-01-01T00:00:00Z", jitter="1m", max_running=3, then=then)
-    text = (await admin.open("jobs/2")).text
-    assert "Not after 2090-01-01 00:00:00 UTC Starts later by up to 1 min" in text
-    assert "Runs that may be active 3" in text
-    assert "mail if it succeeded, after 5 min" in text
 
+    page = await admin.open("jobs/2")
 
-def shown_values(page, name):
-    [form] = [form for form in page.forms if "Save" in form["buttons"]]
-    return [text for field, text in form["fields"] if field == name]
+    assert "Not after 2090-01-01 00:00:00 UTC Starts later by up to 1 min" in page.text
+    assert "Runs that may be active 3" in page.text
+    assert "mail if it succeeded, after 5 min" in page.text
 
 
 @pytest.mark.parametrize(
@@ -235,38 +324,51 @@ def shown_values(page, name):
 )
 async def test_times_of_day_reopen_with_the_same_controls(world, admin, times, days):
     await world.job(action=COMMAND)
-    typed = {"when": ["times"], "times": [times], "day": days.split()}
-    await admin.open("jobs/1/edit")
-    await admin.press("Save", **typed)
+    await edit(admin, when="times", times=times, day=days.split())
+
     page = await admin.open("jobs/1/edit")
-    assert {name: shown_values(page, name) for name in typed} == typed
+
+    assert shown_values(page, "when") == ["times"]
+    assert shown_values(page, "times") == [times]
+    assert shown_values(page, "day") == days.split()
+
+    # Saving these controls again creates no third version.
     await admin.press("Save")
     assert (await stored(world))["version"] == 2
-    for edit in ({"times": "05:00"}, {"day": "tue"}):
-        await admin.open("jobs/1/edit")
-        await admin.press("Save", **edit)
+
+    # The times and the days can each be edited alone.
+    await edit(admin, times="05:00")
+    await edit(admin, day="tue")
     assert (await stored(world))["schedule"] == "0 5 * * tue"
 
 
 @pytest.mark.parametrize("schedule", ["* 3 * * *", "0 4 * * 1-5", "0 4 1 * *", "times 04:00:30"])
 async def test_other_schedules_reopen_as_text(world, admin, schedule):
     await world.job(action=COMMAND, schedule=schedule)
-    assert shown_values(await admin.open("jobs/1/edit"), "when") == ["cron"]
+
+    page = await admin.open("jobs/1/edit")
+
+    assert shown_values(page, "when") == ["cron"]
 
 
 async def test_edited_times_do_not_replace_a_newer_schedule_in_silence(world, admin):
     await world.job(action=COMMAND, schedule="0 4 * * *")
     await admin.open("jobs/1/edit")
     await world.local.patch("/jobs/1", {"schedule": "@hourly"})
-    assert "scheduled was changed too" in (await admin.press("Save", times="05:00")).text
+
+    conflict = await admin.press("Save", times="05:00")
     await admin.press("Save")
+
+    assert "scheduled was changed too" in conflict.text
     assert (await stored(world))["schedule"] == "0 5 * * *"
 
 
 async def test_the_next_run_names_the_readers_zone_if_the_job_has_another(world, admin):
     await world.job(action=COMMAND, schedule="0 12 * * *", timezone="Asia/Tokyo")
-    text = (await admin.open("jobs/1")).text
-    assert "12:00, Asia/Tokyo. Next: Mon 2 Feb 03:00 UTC," in text
+
+    page = await admin.open("jobs/1")
+
+    assert "12:00, Asia/Tokyo. Next: Mon 2 Feb 03:00 UTC," in page.text
 
 
 @pytest.mark.parametrize("schedule", ADDED)
@@ -277,7 +379,8 @@ async def test_added_syntax_has_a_preview_and_survives_an_edit(world, admin, sch
     page = await admin.open("jobs/1/edit")
     await admin.press("Save", description="new")
 
-    assert re.search(r"<b>(\d\d:\d\d)", page.html)[1] == before["next_run"][11:16]
+    first_previewed_time = re.search(r"<b>(\d\d:\d\d)", page.html)[1]
+    assert f"T{first_previewed_time}:" in before["next_run"]
     after = await stored(world)
     assert after["description"] == "new"
     assert after["schedule"] == schedule
@@ -302,9 +405,8 @@ async def test_the_preview_keeps_counted_days_in_a_new_zone(world, admin):
 @pytest.mark.parametrize("times", ["7am, 7pm", "7 AM 7:00 pm", "07:00 19:00"])
 async def test_times_of_day_are_read_as_in_a_schedule(world, admin, times):
     await world.job(action=COMMAND, schedule="0 4 * * *")
-    await admin.open("jobs/1/edit")
 
-    await admin.press("Save", times=times)
+    await edit(admin, times=times)
 
     assert (await stored(world))["schedule"] == "0 7,19 * * *"
 
@@ -312,8 +414,7 @@ async def test_times_of_day_are_read_as_in_a_schedule(world, admin, times):
 @pytest.mark.parametrize("times", ["7", "13pm", "07:00:30", "7am, soon"])
 async def test_unclear_times_of_day_are_refused(world, admin, times):
     await world.job(action=COMMAND, schedule="0 4 * * *")
-    await admin.open("jobs/1/edit")
 
-    page = await admin.press("Save", times=times)
+    page = await edit(admin, times=times)
 
     assert "This field is not a list of times. Write 7am" in page.text

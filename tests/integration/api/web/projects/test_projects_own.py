@@ -1,81 +1,155 @@
-"""What the team of one project can do, and can't learn, in the API and the dashboard."""
+"""What the team of one project can do, and can't learn, in the API and the dashboard.
+
+Each test has the projects `mine` and `yours`. The clock starts at 2026-02-02 02:40 UTC.
+"""
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.ports.store import Page
 
+DAY = 86_400_000_000
 
-@pytest.fixture
-async def projects(world):
+
+@pytest.fixture(autouse=True)
+async def _projects(world):
     for name in ("mine", "yours"):
         await world.local.post("/projects", {"name": name})
 
 
-@pytest.mark.usefixtures("projects")
-@pytest.mark.parametrize("interface", ["api", "dashboard"])
-async def test_finished_jobs_are_deleted_together(world, with_key, monkeypatch, interface):
+async def add_finished_job(world, name, project):
+    """Add a one-time job that has no slot left."""
+    made = await world.job(name=name, project=project, repeat=False)
+    job = await world.store.get_job(made["id"])
+    await world.store.change_job(replace(job, next_slot_us=None), job.version, world.clock.us)
+
+
+@pytest.fixture
+async def finished_jobs(world, monkeypatch):
+    """Only `a`, `b` and `c` can be deleted. That takes two requests, because one handles 3 jobs.
+
+    `follower` (job 1) must stay, because the unfinished job `later` (job 6) starts it.
+    """
     monkeypatch.setattr("everbell.usecases.jobs.finished.PAGE", Page(limit=3))
-    for name, project in (*((name, "mine") for name in ("follower", *"abc")), ("theirs", "yours")):
-        made = await world.job(name=name, project=project, repeat=False)
-        job = await world.store.get_job(made["id"])
-        await world.store.change_job(replace(job, next_slot_us=None), 1, world.clock.us)
+    for name in ("follower", "a", "b", "c"):
+        await add_finished_job(world, name, "mine")
+    await add_finished_job(world, "theirs", "yours")
     await world.job(name="later", project="mine", repeat=False, then=[{"job": "follower"}])
-    rights = {"project": "mine", "scopes": ["read", "write"]}
-    if interface == "api":
-        client = await world.client(**rights)
-        assert (await client.delete("/finished-jobs?search=")).status == 400
-        first = (await client.delete("/finished-jobs")).data
-        assert first["kept"] == ["job 1 stays: job 6 starts or needs it"]
-        rest = (await client.delete(f"/finished-jobs?cursor={first['next']}")).data
-        assert rest == {"deleted": 1, "kept": [], "next": None}
-    else:
-        person = await with_key(**rights)
-        assert "Delete all 4" in (await person.open("jobs?show=finished")).text
-        assert "This deletes a, b, c, follower," in (await person.open("finished/delete")).text
-        monkeypatch.setattr("everbell.usecases.jobs.job_pages.FINISHED_COUNTED", 2)
-        cut = (await world.local.get("/jobs?finished=true&limit=1")).json()
-        assert cut["page"]["total"] == 2
-        assert len(cut["notes"]) == 1
-        await person.press("Delete")
-        assert "3 jobs deleted, 1 kept" in (await person.press("Continue")).text
-    left = (await world.local.get("/jobs")).data
-    assert [job["name"] for job in left] == ["follower", "theirs", "later"]
 
 
-@pytest.mark.usefixtures("projects")
-async def test_an_administrator_replaces_the_signing_secret(world, with_key):
-    async def secret(project):
-        return (await world.local.get(f"/projects/{project}/signing-secret")).data
+async def job_names(world):
+    return [job["name"] for job in (await world.local.get("/jobs")).data]
 
-    old, theirs = await secret("mine"), await secret("yours")
-    person = await with_key(project="mine", scopes=["admin"])
-    await person.open("projects/mine/rotate")
-    page, new = await person.press("Replace"), await secret("mine")
-    assert old["webhook_secret"] != new["webhook_secret"] in page.text
-    assert new["old_until"] == "2026-02-03T02:40:00Z"
-    assert await secret("yours") == theirs
+
+async def test_the_api_deletes_the_finished_jobs_of_the_keys_project(world, finished_jobs):
+    client = await world.client(project="mine", scopes=["read", "write"])
+
+    first = (await client.delete("/finished-jobs")).data
+    rest = (await client.delete(f"/finished-jobs?cursor={first['next']}")).data
+
+    assert first["kept"] == ["job 1 stays: job 6 starts or needs it"]
+    assert rest == {"deleted": 1, "kept": [], "next": None}
+    assert await job_names(world) == ["follower", "theirs", "later"]
+
+
+async def test_a_deletion_with_an_empty_search_is_refused(world, finished_jobs):
+    client = await world.client(project="mine", scopes=["read", "write"])
+
+    response = await client.delete("/finished-jobs?search=")
+
+    assert response.status == 400
+    assert await job_names(world) == ["follower", "a", "b", "c", "theirs", "later"]
+
+
+async def test_the_dashboard_deletes_the_finished_jobs_of_the_keys_project(
+    world, finished_jobs, with_key
+):
+    person = await with_key(project="mine", scopes=["read", "write"])
+
+    listing = await person.open("jobs?show=finished")
+    question = await person.open("finished/delete")
+    await person.press("Delete")
+    result = await person.press("Continue")
+
+    assert "Delete all 4" in listing.text
+    assert "This deletes a, b, c, follower," in question.text
+    assert "3 jobs deleted, 1 kept" in result.text
+    assert await job_names(world) == ["follower", "theirs", "later"]
+
+
+async def test_a_count_of_finished_jobs_that_stops_early_has_a_note(
+    world, finished_jobs, monkeypatch
+):
+    monkeypatch.setattr("everbell.usecases.jobs.job_pages.FINISHED_COUNTED", 2)
+
+    listing = (await world.local.get("/jobs?finished=true&limit=1")).json()
+
+    assert listing["page"]["total"] == 2
+    assert len(listing["notes"]) == 1
+
+
+async def signing_secret(world, project):
+    return (await world.local.get(f"/projects/{project}/signing-secret")).data
+
+
+async def replace_my_secret(with_key):
+    administrator = await with_key(project="mine", scopes=["admin"])
+    await administrator.open("projects/mine/rotate")
+    return await administrator.press("Replace")
+
+
+async def test_an_administrator_replaces_the_signing_secret_of_one_project(world, with_key):
+    old = await signing_secret(world, "mine")
+    theirs = await signing_secret(world, "yours")
+
+    page = await replace_my_secret(with_key)
+
+    new = await signing_secret(world, "mine")
+    assert new["webhook_secret"] != old["webhook_secret"]
+    assert new["webhook_secret"] in page.text
+    assert await signing_secret(world, "yours") == theirs
+
+
+async def test_the_old_signing_secret_expires_after_a_day(world, with_key):
+    await replace_my_secret(with_key)
+    at_first = await signing_secret(world, "mine")
+
+    world.clock.us += DAY
+
+    assert at_first["old_until"] == "2026-02-03T02:40:00Z"
+    assert await signing_secret(world, "mine") == at_first | {"old_until": None}
+
+
+async def test_a_writer_does_not_see_the_signing_secret(with_key):
+    await replace_my_secret(with_key)
     writer = await with_key(project="mine", scopes=["read", "write"])
-    assert "whsec_" not in (await writer.open("projects/mine/secret")).text
-    world.clock.us += 86_400_000_000
-    assert await secret("mine") == new | {"old_until": None}
+
+    page = await writer.open("projects/mine/secret")
+
+    assert "whsec_" not in page.text  # the prefix of every signing secret
 
 
-@pytest.mark.usefixtures("projects")
 async def test_the_name_of_another_projects_deleted_job_stays_unknown(world, with_key):
     person = await with_key(project="mine", scopes=["admin"])
-    for name, status in (("mine", 200), ("yours", 422)):
+    for name in ("mine", "yours"):
         await world.job(name=name, project=name)
         await world.local.delete(f"/jobs/{name}")
-        assert (await person.open(f"audit?kind=job&target={name}")).status == status
+
+    own = await person.open("audit?kind=job&target=mine")
+    foreign = await person.open("audit?kind=job&target=yours")
+
+    assert own.status == 200
+    assert foreign.status == 422
 
 
-@pytest.mark.usefixtures("projects")
-async def test_a_project_beyond_a_menus_length_can_be_typed(world, admin, monkeypatch):
-    for module in ("jobs.jobs", "shared.lists"):
-        monkeypatch.setattr(f"everbell.web.{module}.PROJECTS", 1)
+async def test_a_project_that_does_not_fit_into_the_menu_can_be_typed(world, admin, monkeypatch):
+    monkeypatch.setattr("everbell.web.jobs.jobs.PROJECTS", 1)
+    monkeypatch.setattr("everbell.web.shared.lists.PROJECTS", 1)
+
     await admin.open("jobs/new?project=yours")
     await admin.press("Create job", name="a", kind="http", url="http://example.com/", when="none")
+    listing = await admin.open("jobs?project=yours")
+
     assert (await world.local.get("/jobs/a")).data["project"] == "yours"
-    forms = (await admin.open("jobs?project=yours")).forms
-    assert any(["project", "yours"] in form["fields"] for form in forms)
+    inputs = [field for form in listing.forms for field in form["fields"]]
+    assert ["project", "yours"] in inputs

@@ -1,111 +1,188 @@
-"""The slots that jobs owe, in the dashboard."""
+"""The slots that jobs owe, in the dashboard.
+
+A job *owes* a slot (a planned time) that failed or was missed, and still needs a run. A job with
+`OWES_EACH` owes every such slot. A job with `OWES_LATEST` does the same work each time, so it owes
+only the last one. Finding owed slots takes a search of the history.
+"""
 
 import pytest
 
 from everbell.usecases.runs import scheduled_work
 from everbell.usecases.runs.owed import pages
 from everbell.web.runs import failed_work, work_questions
-from support.contracts.making import claim, decision, end
+from support.contracts.making import SEC, claim, decision, end
 from support.databases.owing import OWES_EACH, OWES_LATEST, STEP_US, record_slots, run_queued
 
 
 async def add_job(world, name, *states, fields=OWES_EACH):
+    """Add a job whose slots ended in these states. Return the slots, oldest first."""
     job = await world.job(name=name, **fields)
-    world.clock.us += len(states) * STEP_US + 10_000_000
+    world.clock.us += len(states) * STEP_US + 10 * SEC
     return await record_slots(world.store, job["id"], world.clock.us, *states)
 
 
-async def sent(world):
-    world.clock.us += 1_000_000
-    return await run_queued(world.store, world.clock.us)
+async def run_retries(world):
+    """Let the queued runs succeed, and return their slots by the name of the job."""
+    world.clock.us += SEC
+    slots_by_id = await run_queued(world.store, world.clock.us)
+    return {(await world.store.get_job(id)).name: slots for id, slots in slots_by_id.items()}
+
+
+async def press_twice(admin, page, button):
+    """Press a button twice on a page that isn't reloaded."""
+    for _ in range(2):
+        admin.page = page
+        await admin.press(button)
+
+
+def record_searches(monkeypatch):
+    """Return a list that gets an entry for each search of the history."""
+    searches = []
+    read_page = scheduled_work.read_page
+
+    async def record(*arguments):
+        searches.append(arguments)
+        return await read_page(*arguments)
+
+    monkeypatch.setattr(scheduled_work, "read_page", record)
+    return searches
 
 
 async def test_one_button_repairs_an_outage(world, admin, monkeypatch):
-    monkeypatch.setattr(scheduled_work, "PAGE", 2)
-    export = await add_job(world, "export", "failed", "failed", "failed", "succeeded")
-    sync = await add_job(world, "sync", "missed", "missed", "failed", fields=OWES_LATEST)
-    with monkeypatch.context() as patch:
-        patch.delattr(scheduled_work, "read_page")
-        await admin.open()
-    assert "4 scheduled runs are not done" in (await admin.click("Failed work")).text
+    monkeypatch.setattr(scheduled_work, "PAGE", 2)  # the four owed slots need several pages
+    *failed_exports, _ = await add_job(world, "export", "failed", "failed", "failed", "succeeded")
+    *_, last_sync = await add_job(world, "sync", "missed", "missed", "failed", fields=OWES_LATEST)
+    await admin.open()
 
+    listing = await admin.click("Failed work")
     question = await admin.click("Retry all…")
     await admin.press("Retry")
 
+    assert "4 scheduled runs are not done" in listing.text
     assert "export: 3 slots, from" in question.text
     assert "sync: 1 slot, at" in question.text
-    assert await sent(world) == {1: export[:3], 2: sync[2:]}
+    assert await run_retries(world) == {"export": failed_exports, "sync": [last_sync]}
 
 
 async def test_the_question_leads_to_the_earlier_slots_of_one_job(world, admin):
     states = ("failed", "succeeded", "missed", "failed", "failed")
-    sync = await add_job(world, "sync", *states, fields=OWES_LATEST)
+    _, _, *since_the_success = await add_job(world, "sync", *states, fields=OWES_LATEST)
     await add_job(world, "other", "failed", fields=OWES_LATEST)
-    assert "sync: 2 earlier runs not retried" in (await admin.open("failed/retry")).text
 
+    question = await admin.open("failed/retry")
     await admin.click("Retry earlier runs…")
     await admin.press("Retry")
 
-    assert await sent(world) == {1: sync[2:]}
+    assert "sync: 2 earlier runs not retried" in question.text
+    assert await run_retries(world) == {"sync": since_the_success}
 
 
-async def test_a_dismissal_names_the_jobs_and_empties_the_list(world, admin, with_key):
+async def test_a_reader_sees_how_many_slots_never_ran(world, with_key):
     await add_job(world, "export", "failed", "missed")
     reader = await with_key(scopes=["read"])
-    assert "1 never ran" in (await reader.open("failed")).text
 
-    assert "export: 2 slots, from" in (await admin.open("failed/dismiss")).text
+    listing = await reader.open("failed")
 
-    assert "No scheduled run is waiting" in (await admin.press("Dismiss")).text
+    assert "1 never ran" in listing.text
+
+
+async def test_a_dismissal_names_the_jobs_and_empties_the_list(world, admin):
+    await add_job(world, "export", "failed", "missed")
+
+    question = await admin.open("failed/dismiss")
+    listing = await admin.press("Dismiss")
+
+    assert "export: 2 slots, from" in question.text
+    assert "No scheduled run is waiting" in listing.text
 
 
 async def test_an_incomplete_search_says_so(world, admin, monkeypatch):
+    # One request searches only one job.
     monkeypatch.setattr(pages, "JOBS_MAX", 1)
     monkeypatch.setattr(failed_work, "PAGES", 1)
     monkeypatch.setattr(work_questions, "SLOT_PAGES", 1)
     await add_job(world, "fine", "succeeded")
     await add_job(world, "export", "failed")
 
-    page = await admin.open("failed")
+    first_page = await admin.open("failed")
+    second_page = await admin.click("Continue the list")
+    question = await admin.click("Retry all…")
 
+    assert "No job owes" not in first_page.text
+    assert "Retry all…" in first_page.links
+    assert "export" in second_page.text
+    assert "Not all jobs were searched" in question.text
+
+
+async def test_a_box_that_the_link_has_ticked_can_be_cleared(world, admin):
+    failed, _missed = await add_job(world, "export", "failed", "missed")
+    await admin.open("failed/retry?include=never_ran")
+
+    await admin.press("Retry", include=[])
+
+    assert await run_retries(world) == {"export": [failed]}
+
+
+async def test_the_overview_does_not_search_the_history(world, admin, monkeypatch):
+    await add_job(world, "export", "failed", "failed", "failed", "succeeded")
+    await add_job(world, "sync", "missed", "missed", "failed", fields=OWES_LATEST)
+    searches = record_searches(monkeypatch)
+
+    await admin.open()
+
+    assert searches == []
+
+
+@pytest.mark.parametrize("refresh", ["shared", "now"])
+async def test_an_open_tab_does_not_search_the_history_again(world, admin, monkeypatch, refresh):
+    await add_job(world, "export", "failed")
+    searches = record_searches(monkeypatch)
+
+    page = await admin.open("failed", headers={"x-everbell-refresh": refresh})
+
+    assert searches == []
+    assert page.status == 200
     assert "No job owes" not in page.text
-    assert "Retry all…" in page.links
-    assert "export" in (await admin.click("Continue the list")).text
-    assert "Not all jobs were searched" in (await admin.click("Retry all…")).text
+
+
+# --- the button beside a job on the overview ------------------------------------------------------
 
 
 @pytest.mark.parametrize(("state", "button"), [("failed", "Retry"), ("missed", "Run now")])
 async def test_the_overview_asks_before_several_runs(world, admin, state, button):
     await add_job(world, "other", state)
-    slots = await add_job(world, "export", *[state] * 4)
+    slots = await add_job(world, "export", state, state, state, state)
     await admin.open()
 
-    assert "export: 4 slots" in (await admin.press(f"{button}: export")).text
-    assert await sent(world) == {}
-    await admin.press("Retry")
+    question = await admin.press(f"{button}: export")
+    assert "export: 4 slots" in question.text
+    assert await run_retries(world) == {}
 
-    assert await sent(world) == {2: slots}
+    await admin.press("Retry")
+    assert await run_retries(world) == {"export": slots}
 
 
 @pytest.mark.parametrize(("state", "button"), [("failed", "Retry"), ("missed", "Run now")])
 async def test_the_button_of_an_old_overview_runs_one_slot_once(world, admin, state, button):
-    slots = await add_job(world, "sync", *[state] * 4, fields=OWES_LATEST)
+    *_, latest = await add_job(world, "sync", state, state, state, state, fields=OWES_LATEST)
     overview = await admin.open()
 
-    for expected in ({1: slots[-1:]}, {}):
-        for _ in range(2):
-            admin.page = overview
-            await admin.press(f"{button}: sync")
-        assert await sent(world) == expected
+    await press_twice(admin, overview, f"{button}: sync")
+    assert await run_retries(world) == {"sync": [latest]}
+
+    await press_twice(admin, overview, f"{button}: sync")
+    assert await run_retries(world) == {}
 
 
 async def test_the_overview_retries_one_of_the_slots_that_would_replace_each_other(world, admin):
     fields = OWES_EACH | {"overlap": "replace"}
-    slots = await add_job(world, "export", "failed", "failed", fields=fields)
+    _, latest = await add_job(world, "export", "failed", "failed", fields=fields)
     await admin.open()
 
-    assert "scheduled runs are not done" in (await admin.press("Retry: export")).text
-    assert await sent(world) == {1: slots[-1:]}
+    page = await admin.press("Retry: export")
+
+    assert "scheduled runs are not done" in page.text
+    assert await run_retries(world) == {"export": [latest]}
 
 
 async def test_the_overview_asks_if_its_search_is_incomplete(world, admin, monkeypatch):
@@ -113,17 +190,10 @@ async def test_the_overview_asks_if_its_search_is_incomplete(world, admin, monke
     await add_job(world, "export", "failed")
     await admin.open()
 
-    assert "Retry up to 1 failed run?" in (await admin.press("Retry: export")).text
-    assert await sent(world) == {}
+    question = await admin.press("Retry: export")
 
-
-async def test_a_box_that_the_link_has_ticked_can_be_cleared(world, admin):
-    slots = await add_job(world, "export", "failed", "missed")
-    await admin.open("failed/retry?include=never_ran")
-
-    await admin.press("Retry", include=[])
-
-    assert await sent(world) == {1: slots[:1]}
+    assert "Retry up to 1 failed run?" in question.text
+    assert await run_retries(world) == {}
 
 
 async def test_the_overview_retries_a_manual_run_that_is_not_owed(world, admin):
@@ -135,15 +205,19 @@ async def test_the_overview_retries_a_manual_run_that_is_not_owed(world, admin):
     await world.store.finish([failure], now_us)
     await admin.open()
 
-    assert "Retrying the run" in (await admin.press("Retry: export")).text
-    assert len((await sent(world))[1]) == 1
+    page = await admin.press("Retry: export")
+
+    assert "Retrying the run" in page.text
+    retried = await run_retries(world)
+    assert len(retried["export"]) == 1
 
 
 async def add_job_that_runs_at_most_once(world, **result):
+    """Add the job `charge`, end its first slot with a result, and return that slot."""
     job = await world.job(name="charge", delivery="at_most_once", **OWES_LATEST)
     stored = await world.store.get_job(job["id"])
     slot_us = stored.next_slot_us
-    world.clock.us = slot_us + 10_000_000
+    world.clock.us = slot_us + 10 * SEC
     decided = decision(stored, claims=(claim(slot_us),), next_us=slot_us + STEP_US)
     [answer] = await world.store.decide("n1", [decided], slot_us)
     times = {"started_us": slot_us, "finished_us": slot_us + 1}
@@ -151,15 +225,13 @@ async def add_job_that_runs_at_most_once(world, **result):
     return slot_us
 
 
-async def test_one_click_retries_a_plain_failure_that_runs_at_most_once(world, admin):
+async def test_a_plain_failure_that_runs_at_most_once_is_retried_without_a_question(world, admin):
     slot_us = await add_job_that_runs_at_most_once(world, state="failed", code=503)
     overview = await admin.open()
 
-    for _ in range(2):
-        admin.page = overview
-        await admin.press("Retry: charge")
+    await press_twice(admin, overview, "Retry: charge")
 
-    assert await sent(world) == {1: [slot_us]}
+    assert await run_retries(world) == {"charge": [slot_us]}
 
 
 @pytest.mark.parametrize(
@@ -172,18 +244,7 @@ async def test_a_call_without_a_response_needs_a_tick_if_it_runs_at_most_once(
     await admin.open()
 
     await admin.press("Retry: charge")
-    assert await sent(world) == {}
+    assert await run_retries(world) == {}
+
     await admin.press("Retry", include=["at_most_once"])
-
-    assert await sent(world) == {1: [slot_us]}
-
-
-@pytest.mark.parametrize("how", ["shared", "now"])
-async def test_an_open_tab_does_not_search_the_ledger_again(world, admin, monkeypatch, how):
-    await add_job(world, "export", "failed")
-    monkeypatch.delattr(scheduled_work, "read_page")
-
-    page = await admin.open("failed", headers={"x-everbell-refresh": how})
-
-    assert page.status == 200
-    assert "No job owes" not in page.text
+    assert await run_retries(world) == {"charge": [slot_us]}
