@@ -1,4 +1,9 @@
-"""The judge is believed only because it catches each way to tamper with a clean history."""
+"""The checker catches each way to tamper with a clean history.
+
+A history has two sides: the *rows* that Everbell has stored, and the starts and ends that the jobs'
+targets have *seen*. Times are seconds since `BEGUN`, and slot N is at second N. The checker accepts
+a start that is up to 0.5 s late, and forgives more in the window of a fault.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +22,13 @@ from support.proof.record import Seen
 
 BEGUN = 1_800_000_000 * US
 SLOTS = 20
-FAULT = Window(kind="kill", begun_us=BEGUN + 8 * US, ended_us=BEGUN + 9 * US, heals_s=2)
-AFTER = 14
-"""A slot well after the fault."""
 
 
-def job(job_id: int, **more) -> Job:
+def at(seconds: float) -> int:
+    return BEGUN + round(seconds * US)
+
+
+def new_job(job_id: int, **more) -> Job:
     definition = Definition(
         name=f"job-{job_id}",
         action=CommandAction(argv=("true",)),
@@ -32,11 +38,18 @@ def job(job_id: int, **more) -> Job:
     )
     return Job(
         id=job_id, uuid=f"u{job_id}", project_id=1, definition=definition, version=1, enabled=True,
-        created_us=BEGUN, updated_us=BEGUN, next_slot_us=BEGUN + (SLOTS + 1) * US,
+        created_us=BEGUN, updated_us=BEGUN, next_slot_us=at(SLOTS + 1),
     )  # fmt: skip
 
 
-TWICE, ONCE = job(1), job(2, delivery="at_most_once")
+AT_LEAST_ONCE = new_job(1)
+AT_MOST_ONCE = new_job(2, delivery="at_most_once")
+JOBS = [AT_LEAST_ONCE, AT_MOST_ONCE]
+FAULT = Window(kind="kill", begun_us=at(8), ended_us=at(9), heals_s=2)
+
+
+def key_of(slot: float, job: Job = AT_LEAST_ONCE) -> RunKey:
+    return RunKey(at(slot), job.id)
 
 
 def seen(key: RunKey, token: int, kind: str = "start", *, at_us: int, attempt: int = 1) -> Seen:
@@ -44,68 +57,76 @@ def seen(key: RunKey, token: int, kind: str = "start", *, at_us: int, attempt: i
 
 
 class Story:
-    """Two jobs, each second; slot 8 of the first was taken over in a fault."""
+    """A clean history of two jobs. Slot N starts at N.002, ends at N.09, and has the token N.
+
+    Because of `FAULT`, slot 8 of `AT_LEAST_ONCE` has a second attempt at second 9, with token 100.
+    Most tests tamper with slot 14 of that job, well after the fault.
+    """
 
     def __init__(self) -> None:
         self.rows: list[Run] = []
         self.seen: list[Seen] = []
         self.attempts: dict[RunKey, list[Attempt]] = {}
-        for it in (TWICE, ONCE):
-            for number in range(1, SLOTS + 1):
-                self._slot(RunKey(BEGUN + number * US, it.id), number)
-        self._take_over(RunKey(BEGUN + 8 * US, TWICE.id))
-        self.seen.sort(key=lambda one: one.at_us)
+        for job in JOBS:
+            for slot in range(1, SLOTS + 1):
+                self._add_run(key_of(slot, job), token=slot)
+        self._take_over_slot_8()
 
-    def _slot(self, key: RunKey, token: int) -> None:
+    def _add_run(self, key: RunKey, token: int) -> None:
         self.rows.append(
             Run(key=key, project_id=1, version=1, state="succeeded", token=token, node="n1")
         )
         self.seen.append(seen(key, token, at_us=key.slot_us + 2000))
         self.seen.append(seen(key, token, "end", at_us=key.slot_us + 90_000))
 
-    def _take_over(self, key: RunKey) -> None:
-        row = next(row for row in self.rows if row.key == key)
+    def _take_over_slot_8(self) -> None:
+        key = key_of(8)
         self.attempts[key] = [
             Attempt(attempt=1, token=8, node="n1", state="lost", started_us=0, finished_us=0)
         ]
-        self.rows[self.rows.index(row)] = replace(row, attempt=2, token=100)
-        self.seen.append(seen(key, 100, at_us=key.slot_us + US, attempt=2))
-        self.seen.append(seen(key, 100, "end", at_us=key.slot_us + US + 9, attempt=2))
+        self.seen.append(seen(key, 100, at_us=at(9), attempt=2))
+        self.seen.append(seen(key, 100, "end", at_us=at(9) + 9, attempt=2))
+        self.change(self.row(slot=8), attempt=2, token=100)
 
-    def row(self, job_id: int, number: int) -> Run:
-        return next(row for row in self.rows if row.key == RunKey(BEGUN + number * US, job_id))
+    def row(self, slot: int, job: Job = AT_LEAST_ONCE) -> Run:
+        return next(row for row in self.rows if row.key == key_of(slot, job))
 
-    def start(self, job_id: int, number: int, attempt: int = 1) -> Seen:
-        key = RunKey(BEGUN + number * US, job_id)
-        return next(
-            one
-            for one in self.seen
-            if one.kind == "start" and one.key == key and one.attempt == attempt
-        )
+    def start(self, slot: int, job: Job = AT_LEAST_ONCE, attempt: int = 1) -> Seen:
+        return self._event("start", key_of(slot, job), attempt)
 
-    def swap(self, old, new) -> None:
-        for held in (self.rows, self.seen):
-            if old in held:
-                held[held.index(old)] = new
-        self.seen.sort(key=lambda one: one.at_us)
+    def end(self, slot: int) -> Seen:
+        return self._event("end", key_of(slot), attempt=1)
 
-    def judge(self, windows=(FAULT,)) -> Verdict:
+    def _event(self, kind: str, key: RunKey, attempt: int) -> Seen:
+        of_attempt = [event for event in self.seen if event.key == key and event.attempt == attempt]
+        return next(event for event in of_attempt if event.kind == kind)
+
+    def change(self, old: Run | Seen, **fields) -> None:
+        """Change a row, a start or an end, and keep the events in the order of time."""
+        for side in (self.rows, self.seen):
+            if old in side:
+                side[side.index(old)] = replace(old, **fields)
+        self.seen.sort(key=lambda event: event.at_us)
+
+    def judge(self, faults=(FAULT,)) -> Verdict:
+        versions = {
+            job.id: [
+                JobVersion(
+                    job_id=job.id, version=1, since_us=BEGUN, enabled=True,
+                    definition=job.definition,
+                )
+            ]
+            for job in JOBS
+        }  # fmt: skip
         ledger = Ledger(
-            rows=self.rows,
-            jobs=[TWICE, ONCE],
-            versions={
-                it.id: [
-                    JobVersion(
-                        job_id=it.id, version=1, since_us=BEGUN, enabled=True,
-                        definition=it.definition,
-                    )
-                ]
-                for it in (TWICE, ONCE)
-            },
-            attempts=self.attempts,
-            read_us=BEGUN + SLOTS * US + 600_000,
+            rows=self.rows, jobs=JOBS, versions=versions, attempts=self.attempts,
+            read_us=at(SLOTS + 0.6),
         )  # fmt: skip
-        return check(self.seen, ledger, windows, Bounds(late_s=0.5))
+        return check(self.seen, ledger, faults, Bounds(late_s=0.5))
+
+    def violations(self, faults=(FAULT,)) -> set[str]:
+        """Return the kinds of violation that the checker finds."""
+        return self.judge(faults).kinds()
 
 
 @pytest.fixture
@@ -115,6 +136,7 @@ def story() -> Story:
 
 def test_a_clean_history_is_clean_and_gives_figures(story):
     verdict = story.judge()
+
     assert verdict.violations == []
     assert verdict.starts == 41
     assert verdict.rows == 40
@@ -123,190 +145,213 @@ def test_a_clean_history_is_clean_and_gives_figures(story):
     assert verdict.late_max_s == 0.002
 
 
-def test_a_dropped_row_and_start_is_a_miss(story):
-    row, start = story.row(1, AFTER), story.start(1, AFTER)
-    story.rows.remove(row)
-    story.seen = [one for one in story.seen if one.key != start.key]
-    assert story.judge().kinds() == {"missed"}
+def test_a_slot_without_a_row_and_a_start_is_missed(story):
+    story.rows.remove(story.row(slot=14))
+    story.seen.remove(story.start(slot=14))
+    story.seen.remove(story.end(slot=14))
+
+    assert story.violations() == {"missed"}
 
 
-def test_a_dropped_row_of_what_started_is_an_unrecorded_start_too(story):
-    story.rows.remove(story.row(1, AFTER))
-    assert story.judge().kinds() == {"missed", "unrecorded"}
+def test_a_start_without_a_row_is_also_unrecorded(story):
+    story.rows.remove(story.row(slot=14))
+
+    assert story.violations() == {"missed", "unrecorded"}
 
 
 def test_an_attempt_that_the_ledger_does_not_know_is_unrecorded(story):
     story.attempts.clear()
-    assert story.judge().kinds() == {"unrecorded"}
+
+    assert story.violations() == {"unrecorded"}
 
 
 def test_a_doubled_start_is_a_duplicate(story):
-    start = story.start(1, AFTER)
+    start = story.start(slot=14)
     story.seen.append(replace(start, at_us=start.at_us + 10, who="8"))
-    assert "duplicate" in story.judge().kinds()
+
+    assert "duplicate" in story.violations()
 
 
 def test_a_second_attempt_of_an_at_most_once_job_is_a_duplicate_even_in_a_fault(story):
-    start = story.start(2, 8)
-    story.seen.append(replace(start, attempt=2, token=200, at_us=start.at_us + US))
-    assert "duplicate" in story.judge().kinds()
+    start = story.start(slot=8, job=AT_MOST_ONCE)
+    story.seen.append(replace(start, attempt=2, token=200, at_us=at(9.002)))
+
+    assert "duplicate" in story.violations()
 
 
-def test_two_attempts_at_once_without_a_fault_are_a_duplicate(story):
-    start = story.start(1, 8, 2)
-    story.swap(start, replace(start, at_us=start.key.slot_us + 50_000))
-    assert story.judge().violations == []
-    assert "duplicate" in story.judge(windows=()).kinds()
+def test_two_attempts_at_once_are_a_duplicate_only_without_a_fault(story):
+    story.change(story.start(slot=8, attempt=2), at_us=at(8.05))  # the first ends at 8.09
+
+    assert story.violations(faults=[FAULT]) == set()
+    assert "duplicate" in story.violations(faults=[])
 
 
 def test_an_attempt_after_another_ended_without_a_fault_is_needless(story):
-    assert story.judge(windows=()).kinds() == {"needless"}
+    assert story.violations(faults=[]) == {"needless"}
 
 
-def test_a_shifted_start_is_late_or_early(story):
-    start = story.start(1, AFTER)
-    story.swap(start, replace(start, at_us=start.at_us + US))
-    assert "late" in story.judge().kinds()
+def test_a_start_a_second_after_its_slot_is_late(story):
+    story.change(story.start(slot=14), at_us=at(15.002))
+
+    assert "late" in story.violations()
 
 
 def test_lateness_is_forgiven_only_in_the_window_of_a_fault(story):
-    start = story.start(1, 9)
-    story.swap(start, replace(start, at_us=start.at_us + 600_000))
-    assert "late" not in story.judge().kinds()
-    assert "late" in story.judge(windows=()).kinds()
+    story.change(story.start(slot=9), at_us=at(9.602))
+
+    assert "late" not in story.violations(faults=[FAULT])
+    assert "late" in story.violations(faults=[])
 
 
 def test_a_fault_explains_a_late_start_only_if_it_began_before_the_start_was_late(story):
-    start = story.start(1, AFTER)
-    story.swap(start, replace(start, at_us=start.at_us + 5 * US))
-    for after_us, is_late in ((US // 10, False), (3 * US, True)):
-        fault = replace(FAULT, begun_us=start.key.slot_us + after_us, ended_us=start.at_us + 5 * US)
-        assert ("late" in story.judge(windows=(FAULT, fault)).kinds()) == is_late
+    story.change(story.start(slot=14), at_us=at(19.002))
+    began_at_once = replace(FAULT, begun_us=at(14.1), ended_us=at(19.002))
+    began_later = replace(FAULT, begun_us=at(17), ended_us=at(19.002))
+
+    assert "late" not in story.violations(faults=[FAULT, began_at_once])
+    assert "late" in story.violations(faults=[FAULT, began_later])
 
 
 def test_a_start_before_its_slot_is_early(story):
-    start = story.start(1, AFTER)
-    story.swap(start, replace(start, at_us=start.key.slot_us - 1))
-    assert "early" in story.judge().kinds()
+    story.change(story.start(slot=14), at_us=at(14) - 1)
+
+    assert "early" in story.violations()
 
 
 def test_swapped_tokens_are_stale(story):
-    one, two = story.start(1, 8, 1), story.start(1, 8, 2)
-    story.swap(one, replace(one, token=two.token))
-    story.swap(two, replace(two, token=one.token))
-    assert "stale" in story.judge().kinds()
+    story.change(story.start(slot=8, attempt=1), token=100)
+    story.change(story.start(slot=8, attempt=2), token=8)
+
+    assert "stale" in story.violations()
 
 
-def test_a_start_under_an_old_token_after_the_new_one_is_stale(story):
-    one, two = story.start(1, 8, 1), story.start(1, 8, 2)
-    story.swap(one, replace(one, at_us=two.at_us + 5000))
-    assert "stale" in story.judge().kinds()
+def test_a_first_attempt_that_starts_after_the_second_is_stale(story):
+    story.change(story.start(slot=8, attempt=1), at_us=at(9.005))
 
-
-CUT = Window(
-    kind="network", begun_us=BEGUN + 8 * US - 500_000, ended_us=BEGUN + 11 * US, cut_off="10.0.0.2"
-)
-
-
-def kept(story, **other) -> None:
-    """Have the first attempt of slot 8 arrive after the second, kept back by a network."""
-    one = story.start(1, 8, 1)
-    old = {"who": CUT.cut_off, "at_us": CUT.ended_us + US, "since_us": one.at_us - 400_000}
-    story.swap(one, replace(one, **(old | other)))
-
-
-def test_what_a_network_kept_back_may_arrive_after_the_next_attempt(story):
-    kept(story)
-    assert story.judge((CUT,)).kinds() == set()
-
-
-def test_a_first_attempt_before_the_cut_is_in_order(story):
-    kept(story, at_us=CUT.begun_us - 60_000)
-    two = story.start(1, 8, 2)
-    story.swap(two, replace(two, who="10.0.0.1", since_us=two.at_us - 9))
-    assert "stale" not in story.judge((CUT,)).kinds()
-
-
-@pytest.mark.parametrize(
-    ("why", "other"),
-    [
-        ("another caller's", {"who": "10.0.0.1"}),
-        ("a program's", {"who": "7", "since_us": None}),
-        ("by a connection of afterwards", {"since_us": CUT.ended_us - 50_000}),
-        ("far too late", {"at_us": CUT.ended_us + 5 * US}),
-    ],
-)
-def test_no_other_start_may_come_late(story, why, other):
-    kept(story, **other)
-    assert "stale" in story.judge((CUT,)).kinds(), why
-
-
-def test_a_slot_after_the_cut_was_not_kept_back(story):
-    kept(story)
-    early = replace(CUT, begun_us=BEGUN + 4 * US, ended_us=BEGUN + 7 * US)
-    assert "stale" in story.judge((early, FAULT)).kinds()
+    assert "stale" in story.violations()
 
 
 def test_a_token_given_twice_is_stale(story):
-    start = story.start(1, AFTER)
-    story.swap(start, replace(start, token=3))
-    assert "stale" in story.judge().kinds()
+    story.change(story.start(slot=14), token=story.start(slot=3).token)
+
+    assert "stale" in story.violations()
 
 
 def test_a_forged_success_is_lost(story):
-    key = story.row(1, AFTER).key
-    story.seen = [one for one in story.seen if one.key != key]
-    assert story.judge().kinds() == {"lost"}
+    story.seen.remove(story.start(slot=14))
+    story.seen.remove(story.end(slot=14))
+
+    assert story.violations() == {"lost"}
 
 
-def test_a_success_of_a_target_that_never_ended_is_lost(story):
-    key = story.row(1, AFTER).key
-    story.seen = [one for one in story.seen if one.key != key or one.kind == "start"]
-    assert story.judge().kinds() == {"lost", "overlap"}
+def test_a_success_of_a_target_that_never_ended_is_lost_and_overlaps_later_runs(story):
+    story.seen.remove(story.end(slot=14))
+
+    assert story.violations() == {"lost", "overlap"}
 
 
-def test_a_run_of_no_slot_and_one_of_no_job_are_phantoms(story):
-    strange = replace(story.row(1, AFTER), key=RunKey(BEGUN + 14_333_333, 1), state="failed")
-    story.rows.append(strange)
-    assert story.judge().kinds() == {"phantom"}
-    story.rows.remove(strange)
-    key = RunKey(BEGUN, 99)
-    story.seen.append(seen(key, 1, at_us=BEGUN))
-    assert "phantom" in story.judge().kinds()
+def test_a_row_between_two_slots_is_a_phantom(story):
+    story.rows.append(replace(story.row(slot=14), key=key_of(14.333333), state="failed"))
+
+    assert story.violations() == {"phantom"}
 
 
-def test_two_runs_at_once_of_a_job_that_forbids_it_overlap(story):
-    end = next(
-        one for one in story.seen if one.kind == "end" and one.key == story.row(1, AFTER).key
-    )
-    story.swap(end, replace(end, at_us=end.at_us + US))
-    assert story.judge().kinds() == {"overlap"}
+def test_a_start_of_an_unknown_job_is_a_phantom(story):
+    story.seen.append(seen(key_of(0, new_job(99)), token=1, at_us=at(0)))
+
+    assert "phantom" in story.violations()
 
 
-def test_a_run_without_an_end_is_open(story):
-    row = story.row(1, AFTER)
-    story.swap(row, replace(row, state="running"))
-    assert story.judge().kinds() == {"open"}
+def test_a_run_that_ends_after_the_next_has_started_overlaps(story):
+    story.change(story.end(slot=14), at_us=at(15.09))
+
+    assert story.violations() == {"overlap"}
 
 
-def test_a_lost_run_is_given_up_unless_it_may_start_once_only_and_there_was_a_fault(story):
-    story.swap(story.row(2, 8), replace(story.row(2, 8), state="lost"))
-    assert story.judge().violations == []
-    story.swap(story.row(2, AFTER), replace(story.row(2, AFTER), state="lost"))
-    assert story.judge().kinds() == {"given up"}
+def test_a_row_that_is_still_running_is_open(story):
+    story.change(story.row(slot=14), state="running")
+
+    assert story.violations() == {"open"}
+
+
+def test_a_run_of_an_at_most_once_job_may_be_lost_in_a_fault(story):
+    story.change(story.row(slot=8, job=AT_MOST_ONCE), state="lost")
+
+    assert story.violations() == set()
+
+
+def test_a_run_that_is_lost_after_the_fault_is_given_up(story):
+    story.change(story.row(slot=14, job=AT_MOST_ONCE), state="lost")
+
+    assert story.violations() == {"given up"}
 
 
 def test_a_missed_slot_counts_as_given_up_when_the_policy_is_to_run_all(story):
-    row = story.row(1, AFTER)
-    story.swap(row, replace(row, state="missed"))
-    assert "given up" in story.judge().kinds()
+    story.change(story.row(slot=14), state="missed")
+
+    assert "given up" in story.violations()
 
 
-def test_a_job_that_does_not_fire_in_the_quiet_time_is_silent(story):
-    quiet = (BEGUN + 15 * US, BEGUN + SLOTS * US)
-    assert silent([TWICE, ONCE], story.seen, *quiet) == []
-    story.seen = [one for one in story.seen if one.key.job_id == 1]
-    assert [one.kind for one in silent([TWICE, ONCE], story.seen, *quiet)] == ["silent"]
+def test_jobs_that_start_in_the_quiet_time_are_not_silent(story):
+    assert silent(JOBS, story.seen, from_us=at(15), to_us=at(20)) == []
+
+
+def test_a_job_that_does_not_start_in_the_quiet_time_is_silent(story):
+    of_one_job = [event for event in story.seen if event.key.job_id == AT_LEAST_ONCE.id]
+
+    [violation] = silent(JOBS, of_one_job, from_us=at(15), to_us=at(20))
+
+    assert violation.kind == "silent"
+
+
+# --- calls that a network delays ------------------------------------------------------------------
+# A first attempt may arrive after the second (at second 9) only if a cut has delayed its call. In
+# such a call, `who` is the node that was cut off, `since_us` (when it connected) is before the
+# middle of the cut, and `at_us` (when it arrived) is soon after the cut: for `CUT`, up to 15.5.
+
+CUT_OFF_NODE = "10.0.0.2"
+OTHER_NODE = "10.0.0.1"
+CUT = Window(kind="network", begun_us=at(7.5), ended_us=at(11), cut_off=CUT_OFF_NODE)
+DELAYED_CALL = {"who": CUT_OFF_NODE, "since_us": at(7.602), "at_us": at(12)}
+
+
+def test_a_call_that_a_cut_has_delayed_may_arrive_after_the_next_attempt(story):
+    story.change(story.start(slot=8, attempt=1), **DELAYED_CALL)
+
+    assert story.violations(faults=[CUT]) == set()
+
+
+@pytest.mark.parametrize(
+    "difference",
+    [
+        pytest.param({"who": OTHER_NODE}, id="from a node that was not cut off"),
+        pytest.param({"who": "7", "since_us": None}, id="from a program, without a connection"),
+        pytest.param({"since_us": at(10.95)}, id="connected at the end of the cut"),
+        pytest.param({"at_us": at(16)}, id="arrived long after the cut"),
+    ],
+)
+def test_any_other_call_that_arrives_after_the_next_attempt_is_stale(story, difference):
+    story.change(story.start(slot=8, attempt=1), **(DELAYED_CALL | difference))
+
+    assert "stale" in story.violations(faults=[CUT])
+
+
+def test_a_call_that_arrived_before_the_cut_is_not_stale(story):
+    arrived_before_cut = DELAYED_CALL | {"at_us": at(7.44)}
+    story.change(story.start(slot=8, attempt=1), **arrived_before_cut)
+    story.change(story.start(slot=8, attempt=2), who=OTHER_NODE, since_us=at(9) - 9)
+
+    assert "stale" not in story.violations(faults=[CUT])
+
+
+def test_a_cut_that_ended_before_the_slot_does_not_excuse_a_delayed_call(story):
+    story.change(story.start(slot=8, attempt=1), **DELAYED_CALL)
+    earlier_cut = replace(CUT, begun_us=at(4), ended_us=at(7))
+
+    assert "stale" in story.violations(faults=[earlier_cut, FAULT])
+
+
+# --- the targets' log -----------------------------------------------------------------------------
 
 
 def test_a_command_writes_its_start_and_its_end(tmp_path: Path):
@@ -315,8 +360,11 @@ def test_a_command_writes_its_start_and_its_end(tmp_path: Path):
         "EVERBELL_RUN_ID": "7-1000", "EVERBELL_ATTEMPT": "2", "EVERBELL_TOKEN": "9",
         "PATH": "/usr/bin:/bin",
     }  # fmt: skip
-    argv = record.command(log, 0.05)
-    assert subprocess.run(argv, env=env, check=False).returncode == 0, shlex.join(argv)
+    argv = record.command(log, lasts_s=0.05)
+
+    done = subprocess.run(argv, env=env, check=False)
+
+    assert done.returncode == 0, shlex.join(argv)
     start, end = record.read(log)
     assert start.kind == "start"
     assert end.kind == "end"

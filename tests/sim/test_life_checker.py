@@ -1,4 +1,9 @@
-"""The checker of lives accepts a record that keeps the promises, and finds each forgery in it."""
+"""The checker of lives accepts a record that keeps the promises, and finds each one it breaks.
+
+No node runs here: each test writes by hand the record of ten days of a monthly job on one node.
+The job's only slot in those days is on Wednesday, 2027-03-24, at 09:00 UTC. The times in the tests
+are seconds since that slot. A run takes one second, and succeeds unless a test says otherwise.
+"""
 
 import pytest
 
@@ -28,11 +33,24 @@ from support.life.checker.record import (
     shown,
 )
 
-ROOT = User("root")
-OPERATOR = User("ola", 0)
+HOUR = 3600
+LATER = 900
+"""By this time, a failure or a stall from the first minute must be listed and reported."""
 BEGIN = seconds("2027-03-20T00:00Z")
 SLOT = seconds("2027-03-24T09:00Z")
-FIRST = f"1-{SLOT + 60:.0f}000000"
+HOLIDAY = ["2027-03-24"]
+SCHEDULED_RUN = f"1-{SLOT:.0f}000000"
+MANUAL_RUN = f"1-{SLOT + 60:.0f}000000"
+
+ROOT = User("root")
+OPERATOR = User("ola", level=0)  # may not run commands
+# The checker follows where these markers appear.
+ROOTS_TEXT = "zq1x"
+HIDDEN_VALUE = "zq2x"
+OPERATORS_TEXT = "zq3x"
+SECRET = "zq4x"
+
+ACTION = {"kind": "command", "argv": [ROOTS_TEXT], "env": {"KEY": HIDDEN_VALUE}}
 BODY = {
     **dict.fromkeys(("override", "start_at", "end_at", "check", "needs", "data")),
     **{name: [] for name in ("exclude", "then", "limits")},
@@ -41,7 +59,7 @@ BODY = {
     "project_id": 1,
     "version": 1,
     "enabled": True,
-    "action": {"kind": "command", "argv": ["zq1x"], "env": {"KEY": "zq2x"}},
+    "action": ACTION,
     "schedule": "0 9 24 * *",
     "timezone": "UTC",
     "on_day_off": "next",
@@ -50,213 +68,489 @@ BODY = {
 }
 
 
-class Forged:
-    """Ten days of a monthly job on one node.
-
-    Each method adds to the record and returns the life, so that calls can be chained. Times such as
-    ``after`` are seconds since the job's only slot. Markers such as `zq1x` stand for values whose
-    way the checker follows.
-    """
+class Life:
+    """A record that begins with only the job and its node. Most methods add events to it."""
 
     def __init__(self):
         self.job = Job(1, [Version(BEGIN, BODY, ROOT)])
         self.record = Record(BEGIN + 10 * DAY, {1: self.job})
         self.record.processes.append(Process("n", (), is_agent=False, begin=BEGIN))
         self.record.marks |= {
-            "zq1x": Mark("text", ROOT, "shop"),
-            "zq2x": Mark("hidden", ROOT, "shop"),
-            "zq3x": Mark("text", OPERATOR, "shop"),
-            "zq4x": Mark("secret", ROOT, "shop"),
+            ROOTS_TEXT: Mark("text", ROOT, "shop"),
+            HIDDEN_VALUE: Mark("hidden", ROOT, "shop"),
+            OPERATORS_TEXT: Mark("text", OPERATOR, "shop"),
+            SECRET: Mark("secret", ROOT, "shop"),
         }
 
-    def run(self, slot=SLOT, state="succeeded", *, trigger="schedule", seen=0, took=1, reason=""):
-        """Add a run that appears ``seen`` seconds after its slot."""
-        at = slot + seen
+    def violations(self):
+        """Return the kinds of broken promises that the checker finds."""
+        found = check(self.record)
+        print(*found, sep="\n")
+        return {violation.kind for violation in found}
+
+    def run(self, state="succeeded", *, slot=0, delay=0, took=1, reason="", trigger="schedule"):
+        """Add a run that appears ``delay`` seconds after its slot."""
+        slot += SLOT
+        at = slot + delay
         key = f"1-{slot:.0f}000000"
         phases = [Phase(at, state, reason=reason)]
         if state not in {"missed", "skipped", "queued"}:
             phases = [Phase(at, "running", at, at), Phase(at + took, state, at, at, at + took)]
-            self.job.calls.append(Call(at, key, 1, BODY["action"], frozenset({"zq1x", "zq2x"})))
+            self.job.calls.append(Call(at, key, 1, ACTION, frozenset({ROOTS_TEXT, HIDDEN_VALUE})))
         self.job.rows[key] = Row(key, slot, slot, trigger, phases)
-        return self
 
-    def manual(self, after, state="succeeded", **rest):
-        return self.run(SLOT + after, state, trigger="manual", **rest)
+    def manual_run(self, state="succeeded", *, at):
+        self.run(state, slot=at, trigger="manual")
 
-    def edit(self, after, **fields):
+    def edit(self, *, at, **fields):
         body = self.job.body | fields | {"version": len(self.job.versions) + 1}
-        self.job.versions.append(Version(SLOT + after, body, ROOT))
-        return self
+        self.job.versions.append(Version(SLOT + at, body, ROOT))
 
-    def hold(self, begin, end, choice):
-        self.record.holds[1] = Hold("job", 1, SLOT + begin, SLOT + end, choice, SLOT + end)
-        return self
+    def hold(self, *, until, then):
+        """Hold the job from just before its slot. ``then`` says what happens to held slots."""
+        self.record.holds[1] = Hold("job", 1, SLOT - 9, SLOT + until, then, SLOT + until)
 
-    def alert(self, after, event):
-        self.job.messages.append(Message(SLOT + after, event, f"1-{SLOT:.0f}000000"))
-        return self
+    def alert(self, event, *, at):
+        self.job.messages.append(Message(SLOT + at, event, SCHEDULED_RUN))
 
-    def look(self, after, code=None, since=1, **others):
-        """Add a reading of `status`, which lists the job with a problem's code, or not at all."""
-        listed = {1: (code, SLOT + since)} if code else {}
-        self.record.looks.append(Look(SLOT + after, {"status": listed, **others}, {}))
-        return self
+    def status(self, *, at, problem, since=1):
+        """Let `status` list the job with a problem, or with None. It counts no failed work."""
+        listed = {1: (problem, SLOT + since)} if problem else {}
+        self.record.looks.append(Look(SLOT + at, {"status": listed}, {}))
 
-    def failed(self):
-        return self.run(state="failed").alert(1, "failure")
+    def run_fails_with_alert(self):
+        self.run("failed")
+        self.alert("failure", at=1)
 
-    def resent(self, state, work=FIRST):
-        """Add a run with input that ends in a state, and a retry of all failed work."""
-        self.run().manual(60, state)
-        self.job.rows[FIRST].has_input = True
-        key = f"{FIRST}-r1m"
+    def run_hangs_with_alert(self):
+        """Add a run that takes five days, and the alert about it after one day."""
+        self.run(took=5 * DAY)
+        self.manual_run(at=DAY - 60)
+        self.alert("missed", at=DAY)
+
+    def run_with_second_call(self, *, attempt=2, action=ACTION, text=ROOTS_TEXT):
+        self.run()
+        self.job.calls.append(Call(SLOT + 9, SCHEDULED_RUN, attempt, action, frozenset({text})))
+
+    def resend_work(self, *, first_result, work_id=MANUAL_RUN):
+        """Add the run, a manual run with input at 60, and a retry of that work at 99."""
+        self.run()
+        self.manual_run(first_result, at=60)
+        self.job.rows[MANUAL_RUN].has_input = True
+        key = f"{MANUAL_RUN}-r1m"
         at = SLOT + 99
         phases = [Phase(at, "running", at, at), Phase(at + 1, "succeeded", at, at, at + 1)]
         self.job.rows[key] = Row(
-            key, SLOT + 60, SLOT + 60, "retry", phases, retried=FIRST, is_resent=True
+            key, SLOT + 60, SLOT + 60, "retry", phases, retried=MANUAL_RUN, is_resent=True
         )
-        return self.add("calls", Call(at, key, 1, BODY["action"], frozenset(), work=work))
+        self.job.calls.append(Call(at, key, 1, ACTION, frozenset(), work=work_id))
 
-    def paged(self, *delays, quiet="", gap=None):
-        """Add a problem, which an address of the edited alert receives after these delays."""
-        action = {"kind": "notify", "per_hour": 30, "quiet": quiet}
-        body = BODY | {"name": EDITED_ALERT, "action": action, "schedule": None}
+    def page(self, *, arrives_at, quiet_hours="", address_refused_from=None):
+        """Add the run, and a problem at 0 that a second alert must send to its address."""
         self.run()
+        action = {"kind": "notify", "per_hour": 30, "quiet": quiet_hours}
+        body = BODY | {"name": EDITED_ALERT, "action": action, "schedule": None}
         self.record.jobs[2] = Job(2, [Version(BEGIN, body, ROOT)])
         self.record.addresses.append("ann@example.com")
-        self.add("notices", Notice(SLOT, STEADY_URL, "pay", "failed"))
-        for delay in delays:
-            self.add("notices", Notice(SLOT + delay, "ann@example.com", "pay", "failed"))
-        if gap is not None:
-            self.add("gaps", Gap("ann@example.com", "settings", SLOT + gap))
-        return self
+        self.record.notices.append(Notice(SLOT, STEADY_URL, "pay", "failed"))
+        for at in arrives_at:
+            self.record.notices.append(Notice(SLOT + at, "ann@example.com", "pay", "failed"))
+        if address_refused_from is not None:
+            self.record.gaps.append(Gap("ann@example.com", "settings", SLOT + address_refused_from))
 
-    def hung(self):
-        """Add a run that takes five days, and the alert about it."""
-        return self.run(took=5 * DAY).manual(DAY - 60).alert(DAY, "missed")
+    def root_edits_timezone(self, *, author_in_history="root", field_in_history="timezone"):
+        self.run()
+        self.edit(at=DAY, timezone="Europe/Berlin")
+        fields = [{"field": field_in_history}]
+        entry = {"version": 2, "enabled": True, "who": author_in_history, "fields": fields}
+        self.record.histories.append(History(SLOT + 2 * DAY, 1, [entry]))
 
-    def add(self, name, value):
-        owner = self.job if name == "calls" else self.record
-        getattr(owner, name).append(value)
-        return self
-
-    def history(self, who="root", field="timezone"):
-        """Let root change the time zone, and the history name this author and field."""
-        entry = {"version": 2, "enabled": True, "who": who, "fields": [{"field": field}]}
-        self.run().edit(DAY, timezone="Europe/Berlin")
-        return self.add("histories", History(SLOT + 2 * DAY, 1, [entry]))
-
-    def saw(self, user, marker):
-        """Let the API show a marked value to a user."""
-        return self.run().add("seen", Seen(SLOT, user, "GET /jobs", frozenset({marker})))
-
-    def call(self, action=BODY["action"], marker="zq1x", attempt=2):
-        """Add a run whose target gets a second call."""
-        call = Call(SLOT + 9, f"1-{SLOT:.0f}000000", attempt, action, frozenset({marker}))
-        return self.run().add("calls", call)
+    def api_shows(self, marker, *, to):
+        self.run()
+        self.record.seen.append(Seen(SLOT, to, "GET /jobs", frozenset({marker})))
 
 
-HOLIDAY = {"exclude": ["2027-03-24"]}
-RIGHT = {
-    "a run": lambda life: life.run().look(900),
-    "a holiday before the run": lambda life: life.edit(-60, **HOLIDAY).run(SLOT + DAY),
-    "a holiday after the run": lambda life: life.run().edit(60, **HOLIDAY),
-    "a move into the past": lambda life: life.edit(-60, on_day_off="previous", **HOLIDAY).run(),
-    "another day": lambda life: life.run().edit(60, schedule="0 9 26 * *").run(SLOT + 2 * DAY),
-    "a disabled job": lambda life: life.edit(-60, enabled=False).edit(60, enabled=True),
-    "a hold": lambda life: life.hold(-9, DAY, "once").look(900).run(seen=DAY),
-    "a hold that skips": lambda life: life.hold(-9, 99, "skip").run(
-        SLOT, "skipped", seen=99, reason="held"
-    ),
-    "a spell": lambda life: (
-        life.failed().look(900, "failed").manual(DAY).alert(DAY + 1, "recovered")
-    ),
-    "a hanging run": lambda life: life.hung().look(2 * DAY, "hanging"),
-    "a history": Forged.history,
-    "an open text": lambda life: life.saw(OPERATOR, "zq1x"),
-    "a retry": Forged.call,
-    "a summary after quiet hours": lambda life: life.paged(7200, quiet="08:00-11:00"),
-    "an address that is refused": lambda life: life.paged(gap=-60),
-    "failed work that is sent again": lambda life: life.resent("failed").look(900),
-}
-WRONG = [
-    ("problem didn't reach an address", lambda life: life.paged()),
-    ("problem didn't reach an address", lambda life: life.paged(7200)),
-    ("problem didn't reach an address", lambda life: life.paged(gap=DAY)),
-    ("problem reached an address twice", lambda life: life.paged(1, 3600)),
-    ("work sent twice", lambda life: life.resent("succeeded")),
-    ("wrong id of the work", lambda life: life.resent("failed", work="")),
-    ("failed work miscounted", lambda life: life.resent("failed").look(80, "failed")),
-    ("occurrence dropped", lambda life: life),
-    ("occurrence dropped", lambda life: life.edit(-60, on_day_off="previous", **HOLIDAY)),
-    ("occurrence doubled", lambda life: life.run().edit(60, **HOLIDAY).run(SLOT + DAY)),
-    ("slot in no calendar", lambda life: life.run().run(SLOT + 3600)),
-    ("started early", lambda life: life.run(seen=-5)),
-    ("decided late", lambda life: life.run(seen=60)),
-    ("attempt repeated", lambda life: life.call(attempt=1)),
-    (
-        "skipped as held",
-        lambda life: life.hold(-9, 99, "once").run(SLOT, "skipped", seen=99, reason="held"),
-    ),
-    ("skipped as by_hand", lambda life: life.run(state="skipped", reason="by_hand")),
-    ("skipped as overlap", lambda life: life.run(state="skipped", reason="overlap")),
-    ("missed against its policy", lambda life: life.run(state="missed")),
-    (
-        "due slot dropped by an edit",
-        lambda life: (
-            life.hold(-9, 99 * DAY, "").edit(60).run(SLOT, "skipped", seen=60, reason="rescheduled")
-        ),
-    ),
-    ("failure not listed", lambda life: life.failed().look(900)),
-    (
-        "failure began earlier",
-        lambda life: life.failed().manual(60, "failed").look(900, "failed", 61),
-    ),
-    ("wrong cause", lambda life: life.failed().look(900, "lost")),
-    ("stall not listed", lambda life: life.hung().look(2 * DAY)),
-    ("stall began earlier", lambda life: life.hung().look(3 * DAY, "hanging", 2 * DAY)),
-    ("healthy job listed", lambda life: life.run().look(900, "failed")),
-    ("stopped in silence", lambda life: life.run(state="failed").look(900, "failed")),
-    ("stopped in silence", lambda life: life.run().manual(60, "queued").look(900, "waiting", 60)),
-    ("run killed in silence", lambda life: life.run().manual(60, "cancelled")),
-    ("no recovery", lambda life: life.failed().manual(60).look(900)),
-    ("false recovery", lambda life: life.failed().alert(900, "recovered")),
-    ("recovery without an alert", lambda life: life.run().alert(1, "recovered")),
-    ("reported twice", lambda life: life.failed().manual(60, "failed").alert(61, "failure")),
-    ("false alarm", lambda life: life.hold(-9, DAY, "once").alert(900, "missed").run(seen=DAY)),
-    ("false `late`", lambda life: life.hold(-9, 420, "once").run(seen=420).alert(421, "late")),
-    ("edit not stored", lambda life: life.run().add("edits", Edit(SLOT, 1, "PUT", {"name": "x"}))),
-    ("history names the wrong author", lambda life: life.history(who="ola")),
-    ("history shows another change", lambda life: life.history(field="schedule")),
-    ("target received another action", lambda life: life.call({"kind": "command", "argv": []})),
-    ("text reached a stronger command", lambda life: life.call(marker="zq3x")),
-    ("hidden value shown", lambda life: life.saw(OPERATOR, "zq2x")),
-    ("secret shown", lambda life: life.saw(ROOT, "zq4x")),
-    ("other project shown", lambda life: life.saw(User("tom", 1, project="other"), "zq1x")),
-]
+@pytest.fixture
+def life():
+    return Life()
 
 
-@pytest.mark.parametrize("name", RIGHT)
-def test_what_the_manual_allows_is_accepted(name):
-    life = RIGHT[name](Forged())
-
-    violations = check(life.record)
-
-    assert violations == []
+# --- each occurrence runs once --------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("kind", "forge"), WRONG, ids=[kind for kind, _ in WRONG])
-def test_each_broken_promise_is_found(kind, forge):
-    life = forge(Forged())
+def test_a_run_on_time_is_accepted(life):
+    life.run()
+    life.status(at=LATER, problem=None)
 
-    violations = check(life.record)
+    assert life.violations() == set()
 
-    assert {violation.kind for violation in violations} == {kind}
+
+def test_a_slot_without_a_run_is_found(life):
+    assert life.violations() == {"occurrence dropped"}
+
+
+def test_a_run_for_a_time_outside_the_schedule_is_found(life):
+    life.run()
+    life.run(slot=HOUR)
+
+    assert life.violations() == {"slot in no calendar"}
+
+
+@pytest.mark.parametrize(("delay", "violation"), [(-5, "started early"), (60, "decided late")])
+def test_a_run_that_is_not_on_time_is_found(life, delay, violation):
+    life.run(delay=delay)
+
+    assert life.violations() == {violation}
+
+
+def test_a_new_holiday_may_move_the_run_to_the_next_day(life):
+    life.edit(at=-60, exclude=HOLIDAY)
+    life.run(slot=DAY)
+
+    assert life.violations() == set()
+
+
+def test_a_holiday_that_is_added_after_the_run_needs_no_second_run(life):
+    life.run()
+    life.edit(at=60, exclude=HOLIDAY)
+
+    assert life.violations() == set()
+
+
+def test_a_second_run_for_a_holiday_that_is_added_after_the_first_is_found(life):
+    life.run()
+    life.edit(at=60, exclude=HOLIDAY)
+    life.run(slot=DAY)
+
+    assert life.violations() == {"occurrence doubled"}
+
+
+def test_a_slot_that_an_edit_moves_into_the_past_may_run_at_its_old_time(life):
+    life.edit(at=-60, on_day_off="previous", exclude=HOLIDAY)
+    life.run()
+
+    assert life.violations() == set()
+
+
+def test_a_slot_that_an_edit_moves_into_the_past_must_still_run(life):
+    life.edit(at=-60, on_day_off="previous", exclude=HOLIDAY)
+
+    assert life.violations() == {"occurrence dropped"}
+
+
+def test_a_schedule_with_another_day_may_run_again_in_the_same_month(life):
+    life.run()
+    life.edit(at=60, schedule="0 9 26 * *")
+    life.run(slot=2 * DAY)
+
+    assert life.violations() == set()
+
+
+def test_a_job_that_is_disabled_at_its_slot_needs_no_run(life):
+    life.edit(at=-60, enabled=False)
+    life.edit(at=60, enabled=True)
+
+    assert life.violations() == set()
+
+
+def test_a_held_slot_may_run_at_the_release_and_is_no_problem_meanwhile(life):
+    life.hold(until=DAY, then="once")
+    life.status(at=LATER, problem=None)
+    life.run(delay=DAY)
+
+    assert life.violations() == set()
+
+
+@pytest.mark.parametrize(("then", "violations"), [("skip", set()), ("once", {"skipped as held"})])
+def test_a_held_slot_may_be_skipped_only_if_the_release_says_so(life, then, violations):
+    life.hold(until=99, then=then)
+    life.run("skipped", delay=99, reason="held")
+
+    assert life.violations() == violations
+
+
+def test_a_held_slot_that_is_dropped_by_an_edit_without_a_new_schedule_is_found(life):
+    life.hold(until=99 * DAY, then="")
+    life.edit(at=60)
+    life.run("skipped", delay=60, reason="rescheduled")
+
+    assert life.violations() == {"due slot dropped by an edit"}
 
 
 @pytest.mark.parametrize(
-    ("fields", "expected"),
+    ("state", "reason", "violation"),
     [
+        pytest.param("skipped", "by_hand", "skipped as by_hand", id="no user skipped it"),
+        pytest.param("skipped", "overlap", "skipped as overlap", id="no other run was active"),
+        pytest.param("missed", "", "missed against its policy", id="the latest slot must run"),
+    ],
+)
+def test_a_slot_that_does_not_run_without_a_true_reason_is_found(life, state, reason, violation):
+    life.run(state, reason=reason)
+
+    assert life.violations() == {violation}
+
+
+@pytest.mark.parametrize(("attempt", "violations"), [(2, set()), (1, {"attempt repeated"})])
+def test_a_second_call_must_be_a_new_attempt(life, attempt, violations):
+    life.run_with_second_call(attempt=attempt)
+
+    assert life.violations() == violations
+
+
+# --- `status` and alerts tell the truth -----------------------------------------------------------
+
+
+def test_a_failure_that_is_listed_and_reported_until_it_recovers_is_accepted(life):
+    life.run_fails_with_alert()
+    life.status(at=LATER, problem="failed")
+    life.manual_run(at=DAY)
+    life.alert("recovered", at=DAY + 1)
+
+    assert life.violations() == set()
+
+
+@pytest.mark.parametrize(
+    ("problem", "violation"), [(None, "failure not listed"), ("lost", "wrong cause")]
+)
+def test_status_must_list_a_failure_as_failed(life, problem, violation):
+    life.run_fails_with_alert()
+    life.status(at=LATER, problem=problem)
+
+    assert life.violations() == {violation}
+
+
+def test_status_must_date_a_series_of_failures_from_the_first(life):
+    life.run_fails_with_alert()
+    life.manual_run("failed", at=60)
+    life.status(at=LATER, problem="failed", since=61)
+
+    assert life.violations() == {"failure began earlier"}
+
+
+@pytest.mark.parametrize(
+    ("problem", "violations"), [("hanging", set()), (None, {"stall not listed"})]
+)
+def test_status_must_list_a_hanging_run(life, problem, violations):
+    life.run_hangs_with_alert()
+    life.status(at=2 * DAY, problem=problem)
+
+    assert life.violations() == violations
+
+
+def test_status_must_not_date_a_hanging_run_too_late(life):
+    life.run_hangs_with_alert()
+    life.status(at=3 * DAY, problem="hanging", since=2 * DAY)
+
+    assert life.violations() == {"stall began earlier"}
+
+
+def test_status_must_not_list_a_healthy_job(life):
+    life.run()
+    life.status(at=LATER, problem="failed")
+
+    assert life.violations() == {"healthy job listed"}
+
+
+def test_a_failure_without_an_alert_is_found(life):
+    life.run("failed")
+    life.status(at=LATER, problem="failed")
+
+    assert life.violations() == {"stopped in silence"}
+
+
+def test_a_run_that_stays_queued_without_an_alert_is_found(life):
+    life.run()
+    life.manual_run("queued", at=60)
+    life.status(at=LATER, problem="waiting", since=60)
+
+    assert life.violations() == {"stopped in silence"}
+
+
+def test_a_run_that_is_cancelled_without_a_user_or_an_alert_is_found(life):
+    life.run()
+    life.manual_run("cancelled", at=60)
+
+    assert life.violations() == {"run killed in silence"}
+
+
+def test_a_success_after_a_failure_must_be_reported_as_a_recovery(life):
+    life.run_fails_with_alert()
+    life.manual_run(at=60)
+    life.status(at=LATER, problem=None)
+
+    assert life.violations() == {"no recovery"}
+
+
+def test_a_recovery_without_a_success_is_found(life):
+    life.run_fails_with_alert()
+    life.alert("recovered", at=LATER)
+
+    assert life.violations() == {"false recovery"}
+
+
+def test_a_recovery_without_an_earlier_alert_is_found(life):
+    life.run()
+    life.alert("recovered", at=1)
+
+    assert life.violations() == {"recovery without an alert"}
+
+
+def test_a_second_alert_for_the_same_series_of_failures_is_found(life):
+    life.run_fails_with_alert()
+    life.manual_run("failed", at=60)
+    life.alert("failure", at=61)
+
+    assert life.violations() == {"reported twice"}
+
+
+def test_a_held_slot_must_not_be_reported_as_missed(life):
+    life.hold(until=DAY, then="once")
+    life.alert("missed", at=LATER)
+    life.run(delay=DAY)
+
+    assert life.violations() == {"false alarm"}
+
+
+def test_a_run_that_only_waited_for_a_hold_must_not_be_reported_as_late(life):
+    life.hold(until=420, then="once")  # without a hold, a delay of 300 s is late
+    life.run(delay=420)
+    life.alert("late", at=421)
+
+    assert life.violations() == {"false `late`"}
+
+
+# --- each problem reaches each address once -------------------------------------------------------
+
+
+def test_a_message_may_wait_for_the_end_of_quiet_hours(life):
+    life.page(arrives_at=[2 * HOUR], quiet_hours="08:00-11:00")
+
+    assert life.violations() == set()
+
+
+def test_an_address_that_is_refused_needs_no_message(life):
+    life.page(arrives_at=[], address_refused_from=-60)
+
+    assert life.violations() == set()
+
+
+def test_an_address_that_is_refused_only_a_day_later_needs_its_message(life):
+    life.page(arrives_at=[], address_refused_from=DAY)
+
+    assert life.violations() == {"problem didn't reach an address"}
+
+
+@pytest.mark.parametrize(
+    ("arrives_at", "violation"),
+    [
+        pytest.param([], "problem didn't reach an address", id="never"),
+        pytest.param([2 * HOUR], "problem didn't reach an address", id="too late"),
+        pytest.param([1, HOUR], "problem reached an address twice", id="twice"),
+    ],
+)
+def test_a_message_must_arrive_once_and_soon(life, arrives_at, violation):
+    life.page(arrives_at=arrives_at)
+
+    assert life.violations() == {violation}
+
+
+# --- failed work ----------------------------------------------------------------------------------
+
+
+def test_failed_work_may_be_sent_again(life):
+    life.resend_work(first_result="failed")
+    life.status(at=LATER, problem=None)
+
+    assert life.violations() == set()
+
+
+def test_successful_work_must_not_be_sent_again(life):
+    life.resend_work(first_result="succeeded")
+
+    assert life.violations() == {"work sent twice"}
+
+
+def test_work_that_is_sent_again_must_keep_its_id(life):
+    life.resend_work(first_result="failed", work_id="")
+
+    assert life.violations() == {"wrong id of the work"}
+
+
+def test_status_must_count_failed_work_until_it_is_retried(life):
+    life.resend_work(first_result="failed")
+    life.status(at=80, problem="failed")  # between the failure and its retry
+
+    assert life.violations() == {"failed work miscounted"}
+
+
+# --- edits and rights -----------------------------------------------------------------------------
+
+
+def test_a_true_history_is_accepted(life):
+    life.root_edits_timezone()
+
+    assert life.violations() == set()
+
+
+def test_a_history_with_the_wrong_author_is_found(life):
+    life.root_edits_timezone(author_in_history="ola")
+
+    assert life.violations() == {"history names the wrong author"}
+
+
+def test_a_history_with_the_wrong_field_is_found(life):
+    life.root_edits_timezone(field_in_history="schedule")
+
+    assert life.violations() == {"history shows another change"}
+
+
+def test_an_acknowledged_edit_without_a_new_version_is_found(life):
+    life.run()
+    life.record.edits.append(Edit(at=SLOT, job=1, request="PUT", fields={"name": "x"}))
+
+    assert life.violations() == {"edit not stored"}
+
+
+def test_a_call_with_another_action_than_the_jobs_is_found(life):
+    life.run_with_second_call(action={"kind": "command", "argv": []})
+
+    assert life.violations() == {"target received another action"}
+
+
+def test_an_operators_text_must_not_reach_a_command(life):
+    life.run_with_second_call(text=OPERATORS_TEXT)
+
+    assert life.violations() == {"text reached a stronger command"}
+
+
+def test_an_operator_may_see_the_text_of_a_command(life):
+    life.api_shows(ROOTS_TEXT, to=OPERATOR)
+
+    assert life.violations() == set()
+
+
+@pytest.mark.parametrize(
+    ("marker", "user", "violation"),
+    [
+        (HIDDEN_VALUE, OPERATOR, "hidden value shown"),
+        (SECRET, ROOT, "secret shown"),
+        (ROOTS_TEXT, User("tom", level=1, project="other"), "other project shown"),
+    ],
+)
+def test_a_value_that_a_user_may_not_see_is_found(life, marker, user, violation):
+    life.api_shows(marker, to=user)
+
+    assert life.violations() == {violation}
+
+
+# --- the checker's own calendar -------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected_utc"),
+    [
+        # The 27th is a Saturday, so the slot moves to Monday. By then, Berlin has summer time.
         ({"schedule": "0 9 27 * *"}, "Mon 03-29 09:00:00"),
         ({"schedule": "0 9 27 * *", "timezone": "Europe/Berlin"}, "Mon 03-29 07:00:00"),
         (
@@ -264,16 +558,15 @@ def test_each_broken_promise_is_found(kind, forge):
             "Wed 03-31 09:00:00",
         ),
         ({"schedule": "0 9 L * *"}, "Wed 03-31 09:00:00"),
-        ({"schedule": "0 9 * * 3", "on_day_off": None, **HOLIDAY}, "Wed 03-31 09:00:00"),
+        ({"schedule": "0 9 * * 3", "on_day_off": None, "exclude": HOLIDAY}, "Wed 03-31 09:00:00"),
         ({"schedule": "the 3rd working day of the month at 9:00"}, "Mon 04-05 09:00:00"),
         ({"schedule": "*/5 * * * *"}, "Sat 03-20 00:05:00"),
     ],
 )
-def test_the_checkers_calendar(fields, expected):
+def test_the_checker_finds_the_first_slot_after_the_start_of_march_20(fields, expected_utc):
     calendar = calendar_of(BODY | fields)
 
     slots = occurrences(calendar, BEGIN, BEGIN + 20 * DAY).values()
 
     first_slot = min(slot for slot in slots if slot > BEGIN)
-
-    assert shown(first_slot) == expected
+    assert shown(first_slot) == expected_utc

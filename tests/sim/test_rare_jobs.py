@@ -1,4 +1,9 @@
-"""For two years, rare jobs behave like twins whose history never expires."""
+"""Jobs that run more rarely than their history is kept behave as if it never expired.
+
+When retention deletes a run, it may leave a *summary* without free text. An installation here has
+a weekly, a monthly, a quarterly and a yearly job, and day 0 is 2025-11-21. A seed chooses the
+*fate* of each slot. A *need* is what a dependent job would find for a job's latest slot.
+"""
 
 import random
 from types import SimpleNamespace
@@ -25,9 +30,15 @@ from everbell.usecases.health.job_health import last_successes
 from support.contracts.making import NOW, SEC, add_job, decision, end, new_run, unclaimed
 from support.effort import EFFORT
 
-SCHEDULES = ("0 6 * * 1", "0 6 1 * *", "0 6 1 1,4,7,10 *", "0 6 1 1 *")
+SCHEDULES = {
+    "weekly": "0 6 * * 1",
+    "monthly": "0 6 1 * *",
+    "quarterly": "0 6 1 1,4,7,10 *",
+    "yearly": "0 6 1 1 *",
+}
 FATES = (*["succeeds"] * 8, "is short", "fails", "is retried", "is skipped", "is moved")
 PRIVATE = "card 4111"
+"""Each error and each reason for a skip has this text, which retention must erase."""
 
 
 class Clock:
@@ -53,11 +64,11 @@ class Clock:
 class Installation:
     """Does a node's work every few days, because a whole node would poll for two years."""
 
-    def __init__(self, history_days, seed):
+    def __init__(self, *, history_days, seed):
         self.store = SqliteStore.in_memory()
         self.clock = Clock()
-        self.events = []
-        self.ids = []
+        self.alerts = []
+        self.ids = {}
         self._chance = random.Random(seed)
         self._retention = Retention(self.clock, self.store, history_days, audit_days=1)
         self._successors = Successors(self.clock, self.store)
@@ -67,47 +78,57 @@ class Installation:
     async def add_jobs(self):
         alert = NotifyAction(to=("ops@example.com",), on=NEW_ALERT_ON)
         await add_job(self.store, "ops", cursor=None, action=alert)
-        for number, schedule in enumerate(SCHEDULES):
-            job = await add_job(self.store, f"j{number}", schedule=schedule)
+        for name, schedule in SCHEDULES.items():
+            job = await add_job(self.store, name, schedule=schedule)
             await self.store.change_job(replace(job, next_slot_us=next_slot(job, NOW)), 1, NOW)
-            self.ids.append(job.id)
+            self.ids[name] = job.id
+
+    async def jobs(self):
+        return await self.store.get_jobs(list(self.ids.values()))
+
+    async def job(self, name):
+        return await self.store.get_job(self.ids[name])
 
     async def live_until(self, until_us):
-        for job in await self.store.get_jobs(self.ids):
+        """Give each job's due slot a random fate, check the jobs' health, and delete old runs."""
+        for job in await self.jobs():
             if job.next_slot_us <= until_us:
-                await self._decide(job, self._chance.choice(FATES))
+                await self.play_next_slot(job, self._chance.choice(FATES))
         self.clock.at_us = until_us
         await report_health(self._services)
         await check_failing(self._services)
         while await self._retention.delete_batch() != Retention.period_s:
             pass
 
-    async def _decide(self, job, fate):
+    async def play_next_slot(self, job, fate):
         slot_us = job.next_slot_us
         self.clock.at_us = slot_us
-        is_skipped = fate in {"is skipped", "is moved"}
-        marks = (
-            {"unclaimed_slots": (unclaimed(slot_us, "skipped", f"by_hand: {PRIVATE}"),)}
-            if is_skipped
-            else {}
-        )
+        marks = {}
+        if fate in {"is skipped", "is moved"}:
+            marks["unclaimed_slots"] = (unclaimed(slot_us, "skipped", f"by_hand: {PRIVATE}"),)
         planned = decision(job, next_us=next_slot(job, slot_us), **marks)
         [decided] = await self.store.decide("n1", [planned], slot_us)
         for run in decided.runs:
             await self._end(job, run, fate)
+
         slot = RunKey(slot_us, job.id)
         if fate == "is retried":
-            await self._repeat(job, slot, retry_key(slot, slot_us, "0a1b2c3d"), "retry")
+            await self.retry(job, slot, requested_us=slot_us)
         elif fate == "is moved":
             await self._repeat(job, slot, RunKey(slot_us + SEC, job.id, f"{INSTEAD}1"), "manual")
 
+    async def retry(self, job, slot, *, requested_us, fates=("succeeds", "fails")):
+        await self._repeat(job, slot, retry_key(slot, requested_us, "0a1b2c3d"), "retry", fates)
+
     async def _repeat(self, job, slot, key, trigger, fates=("succeeds", "fails")):
+        """Do the work of a slot in another run."""
         self.clock.at_us += SEC
         await self.store.enqueue(replace(new_run(job, trigger=trigger), key=key, work=slot), NOW)
         [run] = await self.store.take_queued("n1", self.clock.at_us, 1, [key])
         await self._end(job, run, self._chance.choice(fates))
 
     async def _end(self, job, run, fate):
+        """Store the result of a run, and note the alerts that it causes."""
         run = replace(run, started_us=self.clock.at_us)
         self.clock.at_us += (1 if fate == "is short" else self._chance.randrange(200, 280)) * SEC
         now_us = self.clock.at_us
@@ -116,30 +137,35 @@ class Installation:
             result = {"state": "failed", "failures": "count"}
         messages = await self._successors.find(run, job, RetryDecision(**result), now_us)
         for _, _, event in await self.store.recall({scope_of(sent.key) for sent in messages}):
-            self.events.append(decode_event(event))
+            self.alerts.append(decode_event(event))
         times = {"started_us": run.started_us, "finished_us": now_us}
         await self.store.finish([end(run, error=PRIVATE, **times, **result)], now_us)
 
+    async def need(self, job):
+        [need] = await read_slots(self.store, [(job, self.clock.at_us)])
+        return need
+
     async def observe(self):
-        """Return what each reader of results says about each job."""
+        """Return what each reader of results says. Except for the metric, that is by job name."""
         store = self.store
         now_us = self.clock.at_us
-        seen = {"metric": await last_successes(self._services, 10), "alerts": self.events}
-        last = await last_runs_of(store, await store.get_jobs(self.ids), now_us)
-        for job in await store.get_jobs(self.ids):
+        seen = SimpleNamespace(health={}, last_run={}, last_success={}, durations={}, need={})
+        seen.metric = await last_successes(self._services, 10)
+        jobs = await self.jobs()
+        last_runs = await last_runs_of(store, jobs, now_us)
+        for job in jobs:
+            # The last success and the usual durations are read as for a run that fails now.
             key = RunKey(now_us, job.id)
-            probe = Run(key=key, project_id=1, version=1, state="failed", started_us=now_us)
-            success = (await compare(store, probe, shows_machines=False)).success
-            [need] = await read_slots(store, [(job, now_us)])
+            failing = Run(key=key, project_id=1, version=1, state="failed", started_us=now_us)
+            success = (await compare(store, failing, shows_machines=False)).success
+            need = await self.need(job)
             problems = await Examiner(store, now_us).problems(job)
-            begun, _ = last[job.id]
-            seen[job.name] = {
-                "health": [(found.code, found.since_us, found.failures) for found in problems],
-                "last run": begun and (begun.key, begun.state, begun.finished_us),
-                "last success": success and success.finished_us,
-                "durations": await of_successes(store, probe),
-                "need": (need.state, need.slot_us),
-            }
+            last, _ = last_runs[job.id]
+            seen.health[job.name] = [(one.code, one.since_us, one.failures) for one in problems]
+            seen.last_run[job.name] = last and (last.key, last.state, last.finished_us)
+            seen.last_success[job.name] = success and success.finished_us
+            seen.durations[job.name] = await of_successes(store, failing)
+            seen.need[job.name] = (need.state, need.slot_us)
         return seen
 
 
@@ -152,58 +178,84 @@ def noon(day):
 
 
 @pytest.mark.parametrize("seed", range(EFFORT))
-async def test_health_alerts_metrics_and_needs_agree(seed):
-    expiring = Installation(30, seed)
-    twin = Installation(10_000, seed)
+async def test_two_years_look_the_same_whether_history_expires_or_not(seed):
+    # Both installations have the same seed, so their slots have the same fates.
+    expiring = Installation(history_days=30, seed=seed)
+    complete = Installation(history_days=10_000, seed=seed)
     await expiring.add_jobs()
-    await twin.add_jobs()
+    await complete.add_jobs()
 
+    # Every third day, each reader of results must say the same about both.
     for day in range(0, 730, 3):
         await expiring.live_until(noon(day))
-        await twin.live_until(noon(day))
-        assert await expiring.observe() == await twin.observe(), day
+        await complete.live_until(noon(day))
 
-    summaries = await expiring.store.read_summaries(expiring.ids)
-    assert len(summaries) == len(SCHEDULES)
-    assert max(map(len, summaries.values())) <= 2 * KEPT
-    assert PRIVATE not in repr(summaries)
-    if seed == 0:  # other seeds may never have a short run after enough ordinary ones
-        assert {event.on for event in twin.events} >= {"failure", "recovered", "short"}
+        seen = await expiring.observe()
+        expected = await complete.observe()
+        assert seen.health == expected.health, f"day {day}"
+        assert seen.last_run == expected.last_run, f"day {day}"
+        assert seen.last_success == expected.last_success, f"day {day}"
+        assert seen.durations == expected.durations, f"day {day}"
+        assert seen.need == expected.need, f"day {day}"
+        assert seen.metric == expected.metric, f"day {day}"
+        assert seen == expected, f"another reader differs on day {day}"
+        assert expiring.alerts == complete.alerts, f"day {day}"
+
+    # Each job keeps a few summaries, of up to KEPT results and KEPT successes, without free text.
+    summaries_by_job = await expiring.store.read_summaries(list(expiring.ids.values()))
+    assert len(summaries_by_job) == len(SCHEDULES)
+    for summaries in summaries_by_job.values():
+        assert len(summaries) <= 2 * KEPT
+    assert PRIVATE not in repr(summaries_by_job)
+
+    # The comparison has covered these alerts. Other seeds may have no short run that is late
+    # enough to be compared with ordinary ones.
+    if seed == 0:
+        alert_kinds = {alert.on for alert in complete.alerts}
+        assert alert_kinds >= {"failure", "recovered", "short"}
     await expiring.store.close()
-    await twin.store.close()
+    await complete.store.close()
 
 
-async def test_an_older_summary_does_not_stand_in_for_the_required_slot():
-    site = Installation(30, seed=0)
-    await site.add_jobs()
+@pytest.fixture
+async def site():
+    """An installation that keeps runs for 30 days."""
+    installation = Installation(history_days=30, seed=0)
+    await installation.add_jobs()
+    yield installation
+    await installation.store.close()
+
+
+async def test_an_older_summary_does_not_stand_in_for_the_required_slot(site):
+    # In June, only summaries remain of the quarterly job's slots in January and April.
     for day in range(0, 200, 3):
         await site.live_until(noon(day))
-    quarterly = await site.store.get_job(site.ids[2])
-    summaries = (await site.store.read_summaries([quarterly.id]))[quarterly.id]
-    latest = [run.key for run, slot_us in summaries if slot_us == summaries[0].work_slot_us]
+    quarterly = await site.job("quarterly")
+    summaries_by_job = await site.store.read_summaries([quarterly.id])
+    newest_first = summaries_by_job[quarterly.id]
+    april_us = newest_first[0].work_slot_us
+    keys_of_april = [run.key for run, slot_us in newest_first if slot_us == april_us]
+    states_of_january = [run.state for run, slot_us in newest_first if slot_us != april_us]
+    assert "succeeded" in states_of_january, "the seed must give January a success"
 
-    await site.store.change_summaries([], latest)  # as if a node of 1.6 had deleted that slot
+    # April's summaries are missing, as if a node of 1.6 had deleted that slot.
+    await site.store.change_summaries([], keys_of_april)
 
-    [need] = await read_slots(site.store, [(quarterly, site.clock.at_us)])
-    assert any(run.state == "succeeded" for run, _ in summaries[len(latest) :])
+    need = await site.need(quarterly)
     assert need.state == "no_run"
-    await site.store.close()
 
 
-async def test_a_late_retry_counts_while_it_outlasts_its_slot():
-    site = Installation(30, seed=0)
-    await site.add_jobs()
-    yearly = await site.store.get_job(site.ids[3])
+async def test_a_successful_retry_meets_a_need_before_and_after_the_runs_expire(site):
+    # The yearly slot fails, and a retry succeeds ten days later.
+    yearly = await site.job("yearly")
     slot = RunKey(yearly.next_slot_us, yearly.id)
-    await site._decide(yearly, "fails")
+    await site.play_next_slot(yearly, "fails")
     site.clock.at_us += 10 * DAY_US
-    retry = retry_key(slot, site.clock.at_us, "0a1b2c3d")
-    await site._repeat(yearly, slot, retry, "retry", fates=["succeeds"])
+    await site.retry(yearly, slot, requested_us=site.clock.at_us, fates=["succeeds"])
 
+    # After 20 days, neither run is 30 days old. After 35, the failed one is. After 45, both are.
     for days in (20, 35, 45):
         await site.live_until(slot.slot_us + days * DAY_US)
 
-        yearly = await site.store.get_job(yearly.id)
-        [need] = await read_slots(site.store, [(yearly, site.clock.at_us)])
-        assert need.state == "succeeded", days
-    await site.store.close()
+        need = await site.need(await site.job("yearly"))
+        assert need.state == "succeeded", f"after {days} days"

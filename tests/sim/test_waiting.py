@@ -1,4 +1,10 @@
-"""What waits says so, what still runs still counts, and a short stall loses nothing."""
+"""What waits says so, what still runs still counts, and a short stall loses nothing.
+
+One node runs in virtual time, from 2027-01-15 08:00:00 UTC. `call(port, path)` is a callback to one
+of two receivers. The paths "fails" and "hangs" do that until `world.recover()`, and the function
+THREAD hangs until then too. `world.arrived` and `world.done` have the ids of the runs that have
+reached a path, and that have succeeded there. The shared limit "db" has room for one run.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -75,7 +81,7 @@ async def test_a_thread_past_its_timeout_is_reported(world, retries):
 
     overview = await status(world.services, LOCAL)
     facts = await Examiner(world.store, now_us).facts(await world.store.get_job(job.id))
-    later_problems = problems(facts, now_us + 700 * US)
+    later_problems = problems(facts, now_us + 700 * US)  # a stall is a problem after 600 s
 
     assert [run.id for run in overview.lingering] == [run_id]
     assert f"thread of run {run_id}" in later_problems[0].cause
@@ -156,14 +162,11 @@ async def test_the_run_of_a_deleted_job_can_be_cancelled(world, age_s):
     assert len(world.done["other"]) == 1
 
 
-@pytest.mark.parametrize(
-    ("stall_s", "settings", "daily_runs"),
-    [(8, {}, 1), (70, {}, 0), (8, {"engine.misfire_grace": 2}, 0)],
-)
-@with_receivers()
-async def test_a_short_stall_drops_no_daily_run_and_raises_no_alarm(
-    world, stall_s, settings, daily_runs
-):
+async def stall_database(world, *, seconds):
+    """Take the database down at 08:00:02, a second before the slot of the job `daily`.
+
+    Return the states of the runs of `often`, which is due every second and has an alert.
+    """
     await world.job("alert", NotifyAction(to=(call(HEALTHY, "alert").url,), jobs=("often",)))
     skip = Misfire(policy="skip")
     await world.job("daily", call(HEALTHY, "daily"), schedule="3 0 8 * * *", misfire=skip)
@@ -171,12 +174,36 @@ async def test_a_short_stall_drops_no_daily_run_and_raises_no_alarm(
     await world.clock.sleep(2)
 
     world.database.is_down = True
-    await world.clock.sleep(stall_s)
+    await world.clock.sleep(seconds)
     world.database.is_down = False
     await world.clock.sleep(10)
+    return {run.state for run in await world.ledger(often)}
 
-    assert len(world.done["daily"]) == daily_runs
-    assert "missed" in {run.state for run in await world.ledger(often)}
+
+@with_receivers()
+async def test_a_short_stall_drops_no_daily_run_and_raises_no_alarm(world):
+    states_of_often = await stall_database(world, seconds=8)
+
+    assert len(world.done["daily"]) == 1
+    assert "missed" in states_of_often
+    assert not world.arrived["alert"]
+
+
+@with_receivers()
+async def test_a_stall_of_over_a_minute_drops_a_daily_run_with_the_policy_skip(world):
+    states_of_often = await stall_database(world, seconds=70)
+
+    assert world.done["daily"] == []
+    assert "missed" in states_of_often
+    assert not world.arrived["alert"]
+
+
+@with_receivers({"engine.misfire_grace": 2})
+async def test_a_short_stall_drops_a_daily_run_if_the_configured_grace_is_shorter(world):
+    states_of_often = await stall_database(world, seconds=8)
+
+    assert world.done["daily"] == []
+    assert "missed" in states_of_often
     assert not world.arrived["alert"]
 
 
@@ -198,34 +225,51 @@ async def test_runs_keep_their_order_and_the_rate_and_projects_take_turns(world)
     assert world.done == requested
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [{"callbacks.max_connections": 1}, {"callbacks.breaker_failures": 1}],
-    ids=["connections", "breaker"],
-)
-@with_receivers()
-async def test_a_backlog_whose_attempts_keep_failing_needs_attention_before_any_run_fails(
-    world, settings
-):
-    [limit] = settings
+async def build_failing_backlog(world):
+    """Let 41 runs queue up whose attempts time out, although none has used up its retries."""
+    # One success gives the job a usual duration.
     retry = Retry(max=9, delay_s=1, multiplier=1, jitter=0)
-    fields = {"overlap": "allow", "timeout_s": 40, "retry": retry}
-    job = await world.job("remind", call(SICK, "ok"), **fields)
-    await world.request(job)  # now it has a usual duration
+    job = await world.job("remind", call(SICK, "ok"), overlap="allow", timeout_s=40, retry=retry)
+    await world.request(job)
     await world.clock.sleep(2)
+
+    # From here on, each call hangs. One run times out after 40 s, and its retry is due 1 s later.
     hanging = Draft(definition=replace(job.definition, action=call(SICK, "hangs")))
     await jobs.change(world.services, LOCAL, job.id, lambda _: hanging)
-    await world.request(job, 1)
+    await world.request(job)
     await world.clock.sleep(41.5)
 
-    await world.request(job, 40)
+    # More runs wait behind it, for longer than the 600 s after which work is overdue.
+    await world.request(job, count=40)
     await world.clock.sleep(660)
 
-    for _ in range(4):  # at different moments of an attempt
+
+async def sample_problem(world):
+    """Return the only problem in `status` four times, at different moments of a 40 s attempt."""
+    samples = []
+    for _ in range(4):
         await world.clock.sleep(17)
         [problem] = (await status(world.services, LOCAL)).attention
+        samples.append(problem)
+    return samples
+
+
+@with_receivers({"callbacks.max_connections": 1})
+async def test_a_failing_backlog_behind_the_connection_limit_is_listed_before_a_run_fails(world):
+    await build_failing_backlog(world)
+
+    for problem in await sample_problem(world):
         assert problem.code == "waiting"
-        assert limit in problem.cause
+        assert "callbacks.max_connections" in problem.cause
+
+
+@with_receivers({"callbacks.breaker_failures": 1})
+async def test_a_failing_backlog_behind_the_breaker_is_listed_before_a_run_fails(world):
+    await build_failing_backlog(world)
+
+    for problem in await sample_problem(world):
+        assert problem.code == "waiting"
+        assert "callbacks.breaker_failures" in problem.cause
 
 
 @pytest.mark.parametrize("schedule", ["@at 2027-01-15T08:00:10Z", "10 0 8 * * *"])
@@ -276,24 +320,46 @@ async def test_a_thread_keeps_its_place_after_a_long_time_to_clean_up(world):
     assert len(world.arrived["thread"]) == 1
 
 
-@pytest.mark.parametrize("is_returned", [False, True])
-@with_receivers({"callbacks.rate": 0.25, "callbacks.burst": 1})
-async def test_a_run_that_waits_after_its_check_keeps_all_output(world, is_returned):
+ONE_CALL_IN_4_S = {"callbacks.rate": 0.25, "callbacks.burst": 1}
+
+
+async def wait_after_check(world):
+    """Return a job whose only run has called its check, and waits for the rate limit."""
     once = {"schedule": "@every 1s", "repeat": False}
     job = await world.job("a", call(HEALTHY, "work"), check=call(HEALTHY, "check"), **once)
     await world.clock.sleep(2)
+    return job
 
-    if is_returned:
-        hold = await holds.add(world.services, LOCAL, "all")
-        await world.clock.sleep(1)
-        await holds.release(world.services, LOCAL, hold.id, "once")
+
+async def output_of(world, run):
+    chunks = await world.store.read_output(run.key, 1, 0, 1000)
+    return b"".join(chunk.data for chunk in chunks)
+
+
+@with_receivers(ONE_CALL_IN_4_S)
+async def test_a_run_that_waits_after_its_check_keeps_all_output(world):
+    job = await wait_after_check(world)
+
     await world.clock.sleep(12)
 
     [run] = await world.ledger(job)
-    chunks = await world.store.read_output(run.key, 1, 0, 1000)
-    output = b"".join(chunk.data for chunk in chunks)
-    call_count = 3 if is_returned else 2  # a returned run repeats its check
-    assert output == b"HTTP 200 OK\n" * call_count
+    output = await output_of(world, run)
+    assert output == b"HTTP 200 OK\n" * 2  # the check and the action
+    assert run.output_bytes == len(output)
+
+
+@with_receivers(ONE_CALL_IN_4_S)
+async def test_a_run_that_is_held_after_its_check_repeats_it_and_keeps_all_output(world):
+    job = await wait_after_check(world)
+
+    hold = await holds.add(world.services, LOCAL, "all")
+    await world.clock.sleep(1)
+    await holds.release(world.services, LOCAL, hold.id, "once")
+    await world.clock.sleep(12)
+
+    [run] = await world.ledger(job)
+    output = await output_of(world, run)
+    assert output == b"HTTP 200 OK\n" * 3  # two checks and the action
     assert run.output_bytes == len(output)
 
 

@@ -1,208 +1,304 @@
-"""The ledger's tools on the command line, over a real store."""
+"""Commands that skip, explain, verify, simulate and backfill slots (the planned times of a job).
+
+They use a real store and the real clock, and no node is up. The job `nightly` is due at 02:00 UTC.
+`cli(...)` returns the exit code, and keeps the output in `.out` and `.err`.
+"""
 
 import json
 from datetime import datetime, timedelta
 
 import pytest
 
+from everbell.cli.messages import EXIT_FAILED, EXIT_NOT_FOUND, EXIT_USAGE
 from everbell.cli.output import fit_columns
+
+# In that night, clocks go forward from 02:00 to 03:00.
+CLOCK_CHANGE = ("--date", "2027-03-28", "--zone", "Europe/Stockholm")
+BACKFILL_5_HOURS = ("backfill", "hourly", "--from", "5h ago")
 
 
 @pytest.fixture
-def cli_with_job(cli):
+def nightly(cli):
     assert cli("job", "create", "nightly", "--cron", "0 2 * * *", "--", "true") == 0
-    return cli
 
 
-def data(cli):
+def data(cli, *words):
+    """Run a command with --json, check that it succeeds, and return its data."""
+    assert cli(*words, "--json") == 0
     return json.loads(cli.out)["data"]
 
 
-def test_skip_next_and_run_instead(cli_with_job):
-    cli = cli_with_job
-    assert cli("job", "next", "nightly", "-n", "3", "--json") == 0
-    slots = [one["at"] for one in data(cli)]
+def test_skip_next_and_run_instead_each_take_the_next_slot_that_is_left(cli, nightly):
+    first, second, _ = data(cli, "job", "next", "nightly", "-n", "3")
+    first_day = first["at"][:10]
+
     assert cli("job", "skip-next", "nightly", "--reason", "move") == 0
-    assert cli.out == f"skipped the run at {slots[0][:10]} 02:00:00 UTC\n"
-    assert cli("job", "run-instead", "nightly", "--at", "2h", "--json") == 0
-    made = data(cli)
-    assert made["skipped"]["slot"] == slots[1]
-    assert made["instead"]["trigger"] == "manual"
+    assert cli.out == f"skipped the run at {first_day} 02:00:00 UTC\n"
+
+    moved = data(cli, "job", "run-instead", "nightly", "--at", "2h")
+    assert moved["skipped"]["slot"] == second["at"]
+    assert moved["instead"]["trigger"] == "manual"
+
+    # Without --at, the replacement is due at once.
     assert cli("job", "run-instead", "nightly") == 0
     assert "queued: no node is up" in cli.out
-    assert cli("job", "skip-next", "nightly", "--slot", "2026-01-01T00:00:00Z") == 2
+
+
+def test_a_time_that_is_not_planned_cannot_be_skipped(cli, nightly):
+    assert cli("job", "skip-next", "nightly", "--slot", "2026-01-01T00:00:00Z") == EXIT_USAGE
     assert "is not a planned time" in cli.err
 
 
-def test_hold_until(cli_with_job):
-    cli = cli_with_job
-    assert cli("hold", "job", "nightly", "--until", "2h", "--then", "once", "--json") == 0
-    held = data(cli)
-    assert held["then"] == "once"
-    assert held["until"].endswith("Z")
-    assert cli("hold", "all", "--until", "2020-01-01T00:00:00Z") == 2
+def test_a_hold_takes_an_end_in_the_future_and_shows_it(cli, nightly):
+    hold = data(cli, "hold", "job", "nightly", "--until", "2h", "--then", "once")
+    assert hold["then"] == "once"
+    assert hold["until"].endswith("Z")
+
+    assert cli("hold", "all", "--until", "2020-01-01T00:00:00Z") == EXIT_USAGE
     assert "until is in the past" in cli.err
+
     assert cli("hold", "all", "--until", "1d", "--reason", "x") == 0
     assert "UNTIL " in cli.out
 
 
-def test_why(cli_with_job):
-    cli = cli_with_job
+# --- why ------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def skipped_day(cli, nightly):
+    """Skip the next slot, and return its date. `why` prints that date only if it isn't today."""
     assert cli("job", "skip-next", "nightly", "--reason", "move") == 0
-    assert cli("job", "next", "nightly", "--json") == 0
-    slot = data(cli)[0]["at"]
-    assert cli("why", "nightly", "--at", slot) == 0
-    without_date = cli.out.replace(f"{slot[:10]} ", "", 1)  # today's date is left out
+    slot, *_ = data(cli, "job", "next", "nightly")
+    return slot["at"][:10]
+
+
+def test_why_gives_the_reason_for_a_skip_and_leaves_out_the_schedule(cli, skipped_day):
+    assert cli("why", "nightly", "--at", f"{skipped_day}T02:00:00Z") == 0
+
+    without_date = cli.out.replace(f"{skipped_day} ", "", 1)
     assert without_date.startswith("`nightly` was skipped at 02:00:00 UTC: by a person: move")
     assert "schedule `0 2 * * *` in UTC" not in cli.out
-    assert cli("why", "nightly", "--at", slot.replace("02:00", "03:30").rstrip("Z")) == 0
+
+
+def test_why_names_the_previous_slot_for_a_time_without_one(cli, skipped_day):
+    assert cli("why", "nightly", "--at", f"{skipped_day}T03:30:00") == 0
+
+    without_date = cli.out.replace(f"{skipped_day} ", "")
     assert "no run was scheduled at that time" in cli.out
-    assert "before  02:00:00 UTC" in cli.out.replace(f"{slot[:10]} ", "")
-    assert cli("why", "nightly", "--at", "02:00", "--json") == 0
-    assert data(cli)["verdict"] == "the job did not exist yet"
-    assert cli("why", "nightly", "--at", "sometime") == 2
+    assert "before  02:00:00 UTC" in without_date
+
+
+def test_why_reads_a_time_of_day_as_a_past_one(cli, skipped_day):
+    answer = data(cli, "why", "nightly", "--at", "02:00")
+
+    assert answer["verdict"] == "the job did not exist yet"
+
+
+def test_why_needs_no_time_but_refuses_an_invalid_one(cli, skipped_day):
+    assert cli("why", "nightly", "--at", "sometime") == EXIT_USAGE
     assert cli("why", "nightly") == 0
-    assert cli("why", "nigtly") == 5
+
+
+def test_why_suggests_a_job_for_a_misspelled_name(cli, nightly):
+    assert cli("why", "nigtly") == EXIT_NOT_FOUND
     assert "did you mean" in cli.err
 
 
-def test_why_explains_manual_runs_too(cli_with_job):
-    cli = cli_with_job
-    assert cli("job", "run", "nightly", "--json") == 0
-    run = data(cli)
+def test_why_explains_a_waiting_manual_run(cli, nightly):
+    run = data(cli, "job", "run", "nightly")
+
     assert cli("why", "nightly") == 0
+
     assert " UTC (manual run)\n  now: no node is up\n" in cli.out, cli.out
     assert cli.out.endswith("\nto start a node: everbell start\n")
     assert f"run {run['id']}" in cli.out
+
+
+def test_why_names_a_manual_run_as_the_one_before_a_later_time(cli, nightly):
+    run = data(cli, "job", "run", "nightly")
     later = datetime.fromisoformat(run["slot"]) + timedelta(seconds=90)
+
     assert cli("why", "nightly", "--at", later.isoformat()) == 0
-    assert "manual run" in next(line for line in cli.out.splitlines() if line.startswith("before"))
+
+    previous_run = next(line for line in cli.out.splitlines() if line.startswith("before"))
+    assert "manual run" in previous_run
 
 
-def test_why_answers_first_and_fits_the_terminal(cli_with_job, monkeypatch):
-    from everbell.cli import output
-
-    cli = cli_with_job
+def test_why_answers_first_and_fits_the_terminal(cli, nightly, monkeypatch):
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    monkeypatch.setattr(output, "_terminal_width", lambda: 60)
+    monkeypatch.setattr("everbell.cli.output._terminal_width", lambda: 60)
     assert cli("hold", "all", "--reason", "the disk is full and new ones arrive tomorrow") == 0
+
     cli("why", "nightly", "--at", "2 d")
+
     first, *rest = cli.out.splitlines()
-    assert first.startswith("`nightly` at 2")
+    assert first.startswith("`nightly` at 2")  # a date follows
     assert "`everbell hold release 1`" in "".join(rest)
     assert rest[-1].endswith("scheduled, but see above")
     assert max(map(len, rest)) <= 60
 
 
-def test_verify(cli_with_job):
-    cli = cli_with_job
+# --- verify ---------------------------------------------------------------------------------------
+
+
+def test_verify_finds_nothing_wrong_with_a_new_job(cli, nightly):
     assert cli("verify") == 0
     assert cli.out == "every slot is accounted for\n"
-    assert cli("verify", "--job", "nightly", "--from", "2d ago", "--json") == 0
-    assert data(cli)["jobs"] == 1
+
+    report = data(cli, "verify", "--job", "nightly", "--from", "2d ago")
+    assert report["jobs"] == 1
+
+
+def test_verify_reads_a_named_file_only_if_it_is_a_database(cli, nightly):
     assert cli("verify", "--database", "everbell.db") == 0
-    assert cli("verify", "--database", ".everbell") == 1
+
+    assert cli("verify", "--database", ".everbell") == EXIT_FAILED  # the file with the secrets
     assert "not a SQLite database" in cli.err
-    assert cli("verify", "--database", "nowhere") == 2
+
+    assert cli("verify", "--database", "nowhere") == EXIT_USAGE
 
 
-def test_simulate(cli_with_job):
-    cli = cli_with_job
-    night = ["--down", "01:00-05:00", "--date", "2027-03-28", "--zone", "Europe/Stockholm"]
-    edit = ["job", "edit", "nightly", "--cron", "30 2 * * *", "--tz", "Europe/Stockholm"]
-    assert cli(*edit) == 0
-    assert cli("simulate", *night, "--json") == 0
-    report = data(cli)
-    assert report["outages"][0]["from"] == "2027-03-28T00:00:00Z"
-    assert report["outages"][0]["to"] == "2027-03-28T03:00:00Z"
-    fates = {one["slot"]: one for one in report["jobs"][0]["fates"]}
-    late = fates["2027-03-28T01:00:00Z"]
-    assert late["what"] == "catch_up"
-    assert late["local"] == "2027-03-28T03:00:00+02:00"
-    assert "doesn't exist that day" in late["note"]
-    assert fates["2027-03-29T00:30:00Z"]["what"] == "runs"
-    assert cli("simulate", *night) == 0
+@pytest.mark.parametrize("start", ["2d", "yesterday"])
+def test_verify_reads_its_times_as_past_ones(cli, nightly, start):
+    report = data(cli, "verify", "--from", start, "--to", "1h")
+
+    assert report["from"] < report["to"]
+
+
+def test_verify_refuses_an_end_before_the_start(cli, nightly):
+    assert cli("verify", "--from", "1h ago", "--to", "2h ago") == EXIT_USAGE
+
+
+# --- simulate -------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def nightly_at_0230_in_stockholm(cli, nightly):
+    assert cli("job", "edit", "nightly", "--cron", "30 2 * * *", "--tz", "Europe/Stockholm") == 0
+
+
+def test_simulate_catches_up_a_slot_that_a_clock_change_moves(cli, nightly_at_0230_in_stockholm):
+    report = data(cli, "simulate", "--down", "01:00-05:00", *CLOCK_CHANGE)
+
+    outage = report["outages"][0]
+    assert outage["from"] == "2027-03-28T00:00:00Z"
+    assert outage["to"] == "2027-03-28T03:00:00Z"
+
+    fate_by_slot = {fate["slot"]: fate for fate in report["jobs"][0]["fates"]}
+    moved, next_night = fate_by_slot["2027-03-28T01:00:00Z"], fate_by_slot["2027-03-29T00:30:00Z"]
+    assert moved["what"] == "catch_up"
+    assert moved["local"] == "2027-03-28T03:00:00+02:00"
+    assert "doesn't exist that day" in moved["note"]
+    assert next_night["what"] == "runs"
+
+
+def test_simulate_prints_the_outage_in_local_time_and_a_summary(cli, nightly_at_0230_in_stockholm):
+    assert cli("simulate", "--down", "01:00-05:00", *CLOCK_CHANGE) == 0
+
     assert "no node from 2027-03-28 01:00:00 CET to 2027-03-28 05:00:00 CEST" in cli.err
     assert "caught up" in cli.out
     assert "nightly: 1 caught up, 2 runs; misfire latest, overlap skip" in cli.err
-    assert cli("simulate", "--down", "1-5", "--date", "2027-03-28") == 2
+
+
+def test_simulate_refuses_an_invalid_range_date_or_zone(cli, nightly):
+    assert cli("simulate", "--down", "1-5", "--date", "2027-03-28") == EXIT_USAGE
     assert "error: down is '1-5'\nhint: a range such as 02:00-05:00" in cli.err
-    assert cli("simulate", "--down", "01:00-05:00", "--date", "some day") == 2
+
+    assert cli("simulate", "--down", "01:00-05:00", "--date", "some day") == EXIT_USAGE
     assert "error: date is 'some day'\nhint: a day, such as 2027-03-28 or tomorrow" in cli.err
-    assert cli("simulate", *night[:4], "--zone", "Moon") == 2
-    # The hour that is left out can't be one of an outage.
-    assert cli("simulate", *night[2:], "--down", "02:00-03:00") == 2
+
+    valid_outage = ("--down", "01:00-05:00", "--date", "2027-03-28")
+    assert cli("simulate", *valid_outage, "--zone", "Moon") == EXIT_USAGE
+
+
+def test_simulate_refuses_an_outage_in_the_hour_that_a_clock_change_skips(cli, nightly):
+    assert cli("simulate", *CLOCK_CHANGE, "--down", "02:00-03:00") == EXIT_USAGE
 
 
 @pytest.mark.parametrize("day", [["--date", "tomorrow"], ["--date", "2027-03-28"], []])
-def test_simulate_reads_times_as_people_write_them(cli_with_job, day):
-    assert cli_with_job("simulate", "--down", "1:30-3:00", *day) == 0
-    assert "caught up" in cli_with_job.out
-    assert " 01:30:00 UTC to " in cli_with_job.err
+def test_simulate_reads_times_as_people_write_them(cli, nightly, day):
+    assert cli("simulate", "--down", "1:30-3:00", *day) == 0
+
+    assert "caught up" in cli.out
+    assert " 01:30:00 UTC to " in cli.err
+
+
+def test_an_outage_keeps_its_minutes_after_midnight(cli, nightly):
+    report = data(cli, "simulate", "--down", "22:00-24:30")
+
+    assert "T00:30:00" in report["outages"][0]["to"]
 
 
 def test_a_time_in_utc_is_shown_once():
-    rows = [["AT UTC", "UTC", "NOTE"], ["03:00", "03:00", "x"]]
-    assert fit_columns(rows, 80)[0] == [["AT UTC", "NOTE"], ["03:00", "x"]]
+    table, _widths = fit_columns([["AT UTC", "UTC", "NOTE"], ["03:00", "03:00", "x"]], room=80)
+
+    assert table == [["AT UTC", "NOTE"], ["03:00", "x"]]
 
 
-def test_backfill(bare_cli):
-    assert bare_cli("init") == 0
-    assert bare_cli("job", "create", "m", "--cron", "0 * * * *", "--", "true") == 0
-    assert bare_cli("backfill", "m", "--from", "5h ago", "--dry-run", "--json") == 0
-    report = data(bare_cli)
-    assert len(report["slots"]) == 5
-    assert not report["started"]
-    assert bare_cli("backfill", "m", "--from", "5h ago") == 2
-    assert "add --yes" in bare_cli.err
-    assert "5 to run, 0 done before" in bare_cli.err
-    assert bare_cli("backfill", "m", "--from", "5h ago", "--yes", "--max", "3") == 0
-    assert "3 queued" in bare_cli.err
-    assert "2 more not included" in bare_cli.err
-    assert bare_cli("backfill", "m", "--from", "5h ago", "--yes") == 0
-    assert "2 queued, 0 done before, 3 active" in bare_cli.err
-    assert bare_cli("backfill", "m", "--from", "5h ago", "--yes") == 0
-    assert bare_cli.out == ""
-    assert bare_cli("run", "list", "--job", "m", "--json") == 0
-    runs = data(bare_cli)
-    assert {one["trigger"] for one in runs} == {"backfill"}
-    assert len(runs) == 5
+# --- backfill -------------------------------------------------------------------------------------
 
 
-def test_backfill_as_csv_has_a_row_for_each_slot(cli_with_job):
-    cli = cli_with_job
+@pytest.fixture
+def hourly(cli):
+    assert cli("job", "create", "hourly", "--cron", "0 * * * *", "--", "true") == 0
+
+
+def test_a_backfill_queues_nothing_until_it_is_confirmed(cli, hourly):
+    preview = data(cli, *BACKFILL_5_HOURS, "--dry-run")
+    assert len(preview["slots"]) == 5
+    assert not preview["started"]
+
+    assert cli(*BACKFILL_5_HOURS) == EXIT_USAGE
+    assert "add --yes" in cli.err
+    assert "5 to run, 0 done before" in cli.err
+
+    assert cli(*BACKFILL_5_HOURS, "--yes", "--max", "3") == 0
+    assert "3 queued" in cli.err
+    assert "2 more not included" in cli.err
+
+
+def test_a_repeated_backfill_queues_only_the_remaining_slots(cli, hourly):
+    assert cli(*BACKFILL_5_HOURS, "--yes", "--max", "3") == 0
+
+    assert cli(*BACKFILL_5_HOURS, "--yes") == 0
+    assert "2 queued, 0 done before, 3 active" in cli.err
+
+    assert cli(*BACKFILL_5_HOURS, "--yes") == 0
+    assert cli.out == ""
+
+    triggers = [run["trigger"] for run in data(cli, "run", "list", "--job", "hourly")]
+    assert triggers == ["backfill"] * 5
+
+
+def test_backfill_as_csv_has_a_row_for_each_slot(cli, nightly):
     assert cli("backfill", "nightly", "--from", "5d", "--max", "2", "--dry-run", "-o", "csv") == 0
     assert cli.out.count("no run") == 2
 
 
-@pytest.mark.parametrize("start", ["2d", "yesterday"])
-def test_verify_reads_its_times_as_past_ones(cli_with_job, start):
-    cli = cli_with_job
-    assert cli("verify", "--from", start, "--to", "1h", "--json") == 0
-    assert data(cli)["from"] < data(cli)["to"]
-    assert cli("verify", "--from", "1h ago", "--to", "2h ago") == 2
+# --- schedules without a job ----------------------------------------------------------------------
 
 
-def test_an_outage_keeps_its_minutes_after_midnight(cli_with_job):
-    assert cli_with_job("simulate", "--down", "22:00-24:30", "--json") == 0
-    assert "T00:30:00" in data(cli_with_job)["outages"][0]["to"]
-
-
-def test_a_schedule_has_the_same_weeks_as_its_job(bare_cli):
+def test_a_schedule_counts_its_weeks_from_its_start_as_a_job_does(bare_cli):
     text = "CRON_TZ=America/New_York every 2 weeks on Sunday at 09:00"
     times = ("--start-at", "2027-03-15", "--after", "2027-03-01")
-    assert bare_cli("schedule", "next", text, *times, "--json") == 0
-    assert data(bare_cli)[0]["at"].startswith("2027-03-21")
+
+    first, *_ = data(bare_cli, "schedule", "next", text, *times)
+
+    assert first["at"].startswith("2027-03-21")
 
 
 def test_a_clock_change_hides_no_warning_about_an_exclusion(bare_cli):
     options = ("--tz", "Europe/Berlin", "--exclude", "2027-03-26T18:00..2027-03-28")
+
     assert bare_cli("schedule", "explain", "0 9 L-1 * *", *options, "--after", "2027-01-01") == 0
+
     assert "ends when 2027-03-28 begins" in bare_cli.err
     assert bare_cli.out.startswith("the day before the last day of the month")
 
 
 def test_checking_a_schedule_warns_about_a_dropped_run(bare_cli):
     options = ("--exclude=--03-01..--05-01", "--on-day-off", "next")
+
     assert bare_cli("schedule", "check", "0 9 1 * *", *options) == 0
+
     assert "is dropped" in bare_cli.err

@@ -1,4 +1,8 @@
-"""A guess for a list changes nothing on a terminal, and keeps working in scripts."""
+"""A guess for a list changes nothing on a terminal, and keeps working in scripts.
+
+A guess is a line such as `job runs NAME`: it looks like a request for a list, but is a spelling of
+`job run NAME`, which makes a change. Its hint names two commands: one that lists, then the change.
+"""
 
 import re
 import sys
@@ -9,7 +13,9 @@ import pytest
 
 from everbell.cli.base import Command
 from everbell.cli.main import cli as program
+from everbell.cli.messages import EXIT_USAGE
 
+# The names of the commands that only read. Any other command counts as a change.
 READS = re.compile(
     "list|get|show|status|logs|history|next|watch|why|check|explain|export|report|verify|simulate"
     "|secret|path|schema|doctor|completion|version"
@@ -50,6 +56,7 @@ def invoked(monkeypatch):
 
 
 def all_commands(group=program, path=()):
+    """Yield the words of each command, such as "job run", and its object."""
     context = click.Context(group)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
@@ -60,44 +67,60 @@ def all_commands(group=program, path=()):
 
 
 def advised(cli):
+    """The commands that the last hint names in backticks."""
     return re.findall("`(.+?)`", cli.err.partition("hint:")[2])
+
+
+def run_advice(cli, line):
+    """Run a line that begins with `everbell`, and return the exit code."""
+    return cli(*line.split()[1:])
+
+
+def test_the_plural_of_a_reading_command_is_not_taken_for_a_guess(cli, invoked, terminal):
+    reads = [words for words, command in all_commands() if READS.fullmatch(command.name)]
+
+    for words in reads:
+        cli(*f"{words}s".split())
+
+        assert "looks like" not in cli.err, words
 
 
 def test_each_plural_of_a_change_is_refused_with_a_list_that_works(cli, terminal, monkeypatch):
     cli("job", "create", "NAME", "--", "true")
-    lists = set()
+    changes = [words for words, command in all_commands() if not READS.fullmatch(command.name)]
+    advised_lists = set()
 
+    # Each plural is refused. The patch keeps one that isn't from making its change.
     with monkeypatch.context() as patch:
         patch.setattr(Command, "invoke", lambda *_: None)
-        for path, command in all_commands():
-            code = cli(*f"{path}s".split())
-            if READS.fullmatch(command.name):
-                assert "looks like" not in cli.err, path
-                continue
-            assert code == 2, path
-            assert advised(cli)[1:] == [f"everbell {path}"]
-            lists.add(advised(cli)[0])
+        for words in changes:
+            assert cli(*f"{words}s".split()) == EXIT_USAGE, words
+            advised_list, advised_change = advised(cli)
+            assert advised_change == f"everbell {words}"
+            advised_lists.add(advised_list)
 
-    for line in lists - {"ls DIRECTORY"}:
+    # Each advised list only reads, and works. Backups are listed with the shell's `ls`.
+    for line in advised_lists - {"ls DIRECTORY"}:
         assert READS.search(line)
-        assert cli(*line.split()[1:]) == 0, line
+        assert run_advice(cli, line) == 0, line
 
 
 @pytest.mark.parametrize("line", GUESSES)
 def test_a_guess_is_refused_on_a_terminal(bare_cli, invoked, terminal, line):
-    assert bare_cli(*line.split()) == 2
+    assert bare_cli(*line.split()) == EXIT_USAGE
 
     assert not invoked
     assert len(advised(bare_cli)) == 2
 
 
 @pytest.mark.parametrize("line", GUESSES)
-@pytest.mark.parametrize("on_terminal", [None, "stdin", "stdout"])
+@pytest.mark.parametrize("terminals", [[], ["stdin"], ["stdout"]], ids=["none", "stdin", "stdout"])
 def test_a_guess_works_in_a_script_with_one_warning(
-    bare_cli, invoked, monkeypatch, on_terminal, line
+    bare_cli, invoked, monkeypatch, terminals, line
 ):
-    if on_terminal:
-        monkeypatch.setattr(f"sys.{on_terminal}.isatty", lambda: True)
+    """A caller counts as a script unless both stdin and stdout are terminals."""
+    for stream in terminals:
+        monkeypatch.setattr(f"sys.{stream}.isatty", lambda: True)
 
     assert bare_cli(*line.split()) == 0
 
@@ -122,16 +145,17 @@ def test_a_guess_works_in_a_script_with_one_warning(
         "backup list.db",
     ],
 )
-def test_a_clear_request_stays(bare_cli, invoked, terminal, line):
+def test_a_clear_request_is_accepted_without_a_warning(bare_cli, invoked, terminal, line):
     assert bare_cli(*line.split()) == 0
 
     assert not bare_cli.err
 
 
-def test_the_advised_backup_gets_the_refused_name(cli, terminal):
+def test_the_advised_backup_writes_a_file_with_the_refused_name(cli, terminal):
     cli("backup", "list")
+    _, advised_change = advised(cli)
 
-    assert cli(*advised(cli)[1].split()[1:]) == 0
+    assert run_advice(cli, advised_change) == 0
 
     assert Path("list").is_file()
 
@@ -139,11 +163,11 @@ def test_the_advised_backup_gets_the_refused_name(cli, terminal):
 @pytest.mark.parametrize(
     "line", ["runs NAME", "run history", "run tail", "hold status", "hold get", "start status"]
 )
-def test_a_wildcard_hint_begins_with_a_read(cli, line):
+def test_the_hint_for_an_unknown_word_first_advises_a_list_or_status_that_works(cli, line):
     cli("job", "create", "NAME", "--", "true")
 
     cli(*line.split())
 
-    words = advised(cli)[0].split()[1:]
-    assert {"list", "status"} & set(words)
-    assert cli(*words) == 0
+    first_advice, *_ = advised(cli)
+    assert {"list", "status"} & set(first_advice.split())
+    assert run_advice(cli, first_advice) == 0

@@ -1,4 +1,10 @@
-"""Crontabs that repeat a line below changing variables: each command runs exactly once."""
+"""Crontabs that repeat a line below changing variables: each command runs exactly once.
+
+A *move* turns each line into a job, and comments the line out with a mark. An uninstall removes the
+marks from the lines of enabled jobs. Most tests move `PAIR`, which has the same line below DB=old
+and below DB=new. `machine(...)` runs a command that must succeed, and returns its output;
+`machine.cli(...)` returns the exit code.
+"""
 
 import json
 import random
@@ -12,6 +18,7 @@ import pytest
 
 from everbell.cli.importing import import_machine
 from everbell.cli.importing.moving import locations, record
+from everbell.cli.messages import EXIT_CONFLICT, EXIT_FAILED, EXIT_OK
 from everbell.cli.server import service_uninstall_plan, service_unit
 from everbell.compat.crontab.moved import MARK
 from support.effort import EFFORT
@@ -20,11 +27,13 @@ from support.versions import releases
 
 pytestmark = pytest.mark.requires("root")
 PURGE = "0 1 * * * echo purge\n"
+LATER_PURGE = "5 1 * * * echo purge\n"
 REPORT = "0 2 * * * echo report\n"
-OFF = MARK + PURGE
+MARKED = MARK + PURGE
 PAIR = f"DB=old\n{PURGE}DB=new\n{PURGE}"
-CHECK = ("doctor", "--moved")
+CHECK_MOVE = ("doctor", "--moved")
 UNINSTALL = ("service", "uninstall", "--yes")
+# Runs a command of release 1.4 on the fake machine.
 RELEASED_MOVE = """
 import pathlib, sys
 from everbell.cli.importing import import_machine, import_systemd
@@ -56,13 +65,13 @@ def machine(cli, cron_root, tmp_path, monkeypatch):
     return machine
 
 
-def moved(machine, text):
+def move_crontab(machine, text):
     file = machine.write(f"{SPOOL}/root", text)
     machine(*MOVE)
     return file
 
 
-def in_cron(text):
+def work_in_cron(text):
     """Count the commands that cron runs, each with its value of DB."""
     work = Counter()
     database = None
@@ -75,14 +84,19 @@ def in_cron(text):
 
 
 def work_of(job):
+    """Return a job's command and its value of DB."""
     return job["action"]["argv"][2], job["action"]["env"].get("DB")
 
 
-def in_everbell(machine):
+def work_in_everbell(machine):
     return Counter(work_of(job) for job in machine.jobs().values() if job["enabled"])
 
 
-def disable(machine, database):
+def work_by(field, machine):
+    return {job[field]: work_of(job) for job in machine.jobs().values()}
+
+
+def disable_job(machine, *, database):
     [name] = [name for name, job in machine.jobs().items() if work_of(job)[1] == database]
     machine("job", "disable", name)
 
@@ -94,91 +108,145 @@ def random_lines(rng, count):
     return "".join(rng.choices(choices, k=count))
 
 
+def append_random_lines(rng, file, round_number):
+    """Return the work that the new lines add."""
+    before = file.read_text()
+    # With its own value of ROUND, an added line isn't a moved one that has come back.
+    after = f"{before}ROUND={round_number}\n{PURGE}{random_lines(rng, 8)}"
+    file.write_text(after)
+    return work_in_cron(after) - work_in_cron(before)
+
+
+def stop_random_jobs(rng, machine):
+    """Disable or delete some enabled jobs; return their work."""
+    stopped = Counter()
+    for name, job in machine.jobs().items():
+        if job["enabled"] and rng.random() < 0.3:
+            machine("job", *rng.choice([("disable", name), ("delete", name, "--yes")]))
+            stopped[work_of(job)] += 1
+    return stopped
+
+
 @pytest.mark.parametrize("seed", range(6 * EFFORT))
 def test_each_command_runs_once_with_its_variables(machine, seed):
     rng = random.Random(seed)
     file = machine.write(f"{SPOOL}/root", "")
-    expected = Counter()
+    wanted_work = Counter()
+
     for round_number in range(rng.randint(1, 3)):
-        # With its own value of ROUND, an added line isn't a moved one that has come back.
-        added = f"ROUND={round_number}\n{PURGE}{random_lines(rng, 8)}"
-        before = file.read_text()
-        file.write_text(before + added)
-        expected += in_cron(before + added) - in_cron(before)
+        # After each move, cron and Everbell together run every wanted command once.
+        wanted_work += append_random_lines(rng, file, round_number)
         machine(*MOVE)
-        machine(*CHECK)
-        assert in_cron(file.read_text()) + in_everbell(machine) == expected
-        for name, job in machine.jobs().items():
-            if job["enabled"] and rng.random() < 0.3:
-                machine("job", *rng.choice([("disable", name), ("delete", name, "--yes")]))
-                expected -= Counter([work_of(job)])
+        assert machine.cli(*CHECK_MOVE) == EXIT_OK, machine.cli.err
+        assert work_in_cron(file.read_text()) + work_in_everbell(machine) == wanted_work
+
+        # A person stops some jobs, and may add a variable above all lines.
+        wanted_work -= stop_random_jobs(rng, machine)
         if rng.random() < 0.5:
             file.write_text(f"EDIT{round_number}=1\n{file.read_text()}")
+
+    # After the uninstall, cron alone runs them.
     machine(*UNINSTALL)
-    assert in_cron(file.read_text()) == expected
-    assert in_everbell(machine) == Counter()
+    assert work_in_cron(file.read_text()) == wanted_work
+    assert work_in_everbell(machine) == Counter()
 
 
-def test_a_line_that_stays_is_left_active(machine):
+def test_a_line_that_cannot_move_stays_active_beside_its_moved_twin(machine):
     text = f"{PURGE}RANDOM_DELAY=10\n{PURGE}"
-    file = moved(machine, text)
-    assert file.read_text() == MARK + text
-    machine(*CHECK)
+
+    file = move_crontab(machine, text)
+    assert file.read_text() == f"{MARKED}RANDOM_DELAY=10\n{PURGE}"
+    assert machine.cli(*CHECK_MOVE) == EXIT_OK, machine.cli.err
+
     machine(*UNINSTALL)
     assert file.read_text() == text
 
 
+EDITS_AND_RESULTS = {
+    "no edit": (f"DB=old\n{MARKED}DB=new\n{MARKED}", f"DB=old\n{MARKED}DB=new\n{PURGE}"),
+    "both values changed": (f"DB=x\n{MARKED}DB=y\n{MARKED}", f"DB=x\n{MARKED}DB=y\n{PURGE}"),
+    "lines swapped": (f"DB=new\n{MARKED}DB=old\n{MARKED}", f"DB=new\n{PURGE}DB=old\n{MARKED}"),
+    "the disabled job's line removed": (f"DB=new\n{MARKED}", f"DB=new\n{PURGE}"),
+    "the disabled job's line removed, and a third one added": (
+        f"DB=new\n{MARKED}DB=x\n{PURGE}",
+        f"DB=new\n{PURGE}DB=x\n{PURGE}",
+    ),
+    "a third line added on top": (
+        f"{PURGE}DB=old\n{MARKED}DB=new\n{MARKED}",
+        f"{PURGE}DB=old\n{MARKED}DB=new\n{PURGE}",
+    ),
+}
+
+
+@pytest.mark.parametrize("edit", EDITS_AND_RESULTS)
+def test_the_line_of_the_enabled_job_is_restored_after_edits(machine, edit):
+    edited, restored = EDITS_AND_RESULTS[edit]
+    file = move_crontab(machine, PAIR)
+    disable_job(machine, database="old")
+    file.write_text(edited)
+
+    machine(*UNINSTALL)
+
+    assert file.read_text() == restored
+
+
 @pytest.mark.parametrize(
-    ("edited", "restored"),
+    "edited",
     [
-        (f"DB=old\n{OFF}DB=new\n{OFF}", f"DB=old\n{OFF}DB=new\n{PURGE}"),
-        (f"DB=x\n{OFF}DB=y\n{OFF}", f"DB=x\n{OFF}DB=y\n{PURGE}"),
-        (f"DB=new\n{OFF}DB=old\n{OFF}", f"DB=new\n{PURGE}DB=old\n{OFF}"),
-        (f"DB=new\n{OFF}", f"DB=new\n{PURGE}"),
-        (f"DB=old\n{OFF}", None),
-        (f"DB=new\n{OFF}DB=x\n{PURGE}", f"DB=new\n{PURGE}DB=x\n{PURGE}"),
-        (f"{PURGE}DB=old\n{OFF}DB=new\n{OFF}", f"{PURGE}DB=old\n{OFF}DB=new\n{PURGE}"),
-        (f"DB=old\n{OFF}DB=new\n{OFF}{PURGE}", None),
+        pytest.param(f"DB=old\n{MARKED}", id="removed"),
+        pytest.param(f"DB=old\n{MARKED}DB=new\n{MARKED}{PURGE}", id="added again"),
     ],
 )
-def test_the_line_of_the_enabled_job_is_restored_after_edits(machine, edited, restored):
-    file = moved(machine, PAIR)
-    disable(machine, "old")
+def test_nothing_is_restored_if_the_line_of_the_enabled_job_is_gone_or_back(machine, edited):
+    file = move_crontab(machine, PAIR)
+    disable_job(machine, database="old")
     file.write_text(edited)
+
     machine(*UNINSTALL)
-    assert file.read_text() == (restored or edited)
+
+    assert file.read_text() == edited
 
 
 def test_an_unclear_line_is_reported_and_never_guessed(machine):
-    file = moved(machine, PAIR)
-    disable(machine, "old")
-    edited = f"DB=x\n{OFF}{PURGE}"
+    # One marked line is left, below a value of DB that neither job has.
+    file = move_crontab(machine, PAIR)
+    disable_job(machine, database="old")
+    edited = f"DB=x\n{MARKED}{PURGE}"
     file.write_text(edited)
-    assert machine.cli(*CHECK) == 1
+
+    # The check and another move report it.
+    assert machine.cli(*CHECK_MOVE) == EXIT_FAILED
     assert "it is unclear" in machine.cli.err
     assert "can't be told from" in machine(*MOVE)
-    assert machine.cli(*UNINSTALL) == 6
+
+    # An uninstall changes nothing.
+    assert machine.cli(*UNINSTALL) == EXIT_CONFLICT
     assert "nothing was changed" in machine.cli.err
     assert file.read_text() == edited
-    assert in_everbell(machine).total() == 1
+    assert work_in_everbell(machine).total() == 1
+
+    # It works once a person has removed the marked line.
     file.write_text(f"DB=x\n{PURGE}")
-    machine(*UNINSTALL)
+    assert machine.cli(*UNINSTALL) == EXIT_OK, machine.cli.err
 
 
-@pytest.mark.parametrize("returned", [PURGE, OFF + PURGE])
+@pytest.mark.parametrize("returned", [PURGE, MARKED + PURGE], ids=["unmarked", "added again"])
 def test_a_line_that_comes_back_finds_its_own_job(machine, returned):
-    file = moved(machine, PAIR)
-    before = {job["uuid"]: work_of(job) for job in machine.jobs().values()}
-    file.write_text(f"DB=old\n{OFF}DB=new\n{returned}")
-    assert machine.cli(*CHECK) == 1
+    file = move_crontab(machine, PAIR)
+    jobs_before = work_by("uuid", machine)
+    file.write_text(f"DB=old\n{MARKED}DB=new\n{returned}")
+    assert machine.cli(*CHECK_MOVE) == EXIT_FAILED
+
     machine(*MOVE)
-    machine(*CHECK)
-    assert {job["uuid"]: work_of(job) for job in machine.jobs().values()} == before
+    assert machine.cli(*CHECK_MOVE) == EXIT_OK, machine.cli.err
+    assert work_by("uuid", machine) == jobs_before
+
     machine(*UNINSTALL)
-    assert in_cron(file.read_text()) == in_cron(PAIR)
+    assert work_in_cron(file.read_text()) == work_in_cron(PAIR)
 
 
 def move_with_1_4(machine, text):
+    """Start again with a directory of release 1.4, and let that release move a crontab."""
     file = machine.write(f"{SPOOL}/root", text)
     [release] = [release for release in releases.RELEASES if release.commit.startswith("011b1ba1")]
     command = [sys.executable, "-P", "-c", RELEASED_MOVE, str(machine.root), *MOVE]
@@ -191,33 +259,50 @@ def move_with_1_4(machine, text):
 
 
 def test_a_move_by_1_4_is_undone(machine):
-    file = move_with_1_4(machine, f"{PAIR}{REPORT}RANDOM_DELAY=10\n{REPORT}")
-    name = next(name for name, job in machine.jobs().items() if work_of(job)[1] == "old")
-    machine("job", "disable", name)
-    # That release has also switched off the last line, which has no job.
-    assert machine.cli(*UNINSTALL) == 6
+    reports = f"{REPORT}RANDOM_DELAY=10\n{REPORT}"
+    file = move_with_1_4(machine, PAIR + reports)
+    disable_job(machine, database="old")
+
+    # That release has also marked the last line, which has no job. So the uninstall refuses.
+    assert machine.cli(*UNINSTALL) == EXIT_CONFLICT
     assert "echo-report" in machine.cli.err
+
+    # It works once a person has removed the marks of both reports.
     file.write_text(file.read_text().replace(MARK + REPORT, REPORT))
     machine(*UNINSTALL)
-    assert file.read_text() == f"DB=old\n{OFF}DB=new\n{PURGE}{REPORT}RANDOM_DELAY=10\n{REPORT}"
+    assert file.read_text() == f"DB=old\n{MARKED}DB=new\n{PURGE}{reports}"
 
 
-@pytest.mark.parametrize("has_copy", [True, False])
-def test_a_record_without_occurrences_finds_its_lines(machine, has_copy):
-    file = moved(machine, PAIR)
+def make_record_old():
+    """Remove what the record of a move says about identical lines, as before release 1.5."""
     record_file = record.directory() / "record.json"
     [original] = json.loads(record_file.read_text())
     original.pop("copies", None)
     for job in original["jobs"]:
         job.pop("occurrence", None)
     record_file.write_text(json.dumps([original]))
-    disable(machine, "old")
-    if has_copy:
-        file.write_text(f"DB=new\n{OFF}")
-    else:
-        shutil.rmtree(record.directory() / "copies")
+
+
+def test_an_old_record_finds_a_line_after_an_edit_by_the_backup_of_the_crontab(machine):
+    file = move_crontab(machine, PAIR)
+    make_record_old()
+    disable_job(machine, database="old")
+    file.write_text(f"DB=new\n{MARKED}")
+
     machine(*UNINSTALL)
-    assert in_cron(file.read_text()) == {("echo purge", "new"): 1}
+
+    assert work_in_cron(file.read_text()) == {("echo purge", "new"): 1}
+
+
+def test_an_old_record_finds_unedited_lines_without_the_backup_of_the_crontab(machine):
+    file = move_crontab(machine, PAIR)
+    make_record_old()
+    disable_job(machine, database="old")
+    shutil.rmtree(record.directory() / "copies")
+
+    machine(*UNINSTALL)
+
+    assert work_in_cron(file.read_text()) == {("echo purge", "new"): 1}
 
 
 def test_a_move_is_undone_however_its_configuration_was_named(machine, tmp_path):
@@ -225,71 +310,90 @@ def test_a_move_is_undone_however_its_configuration_was_named(machine, tmp_path)
     link.symlink_to(tmp_path)
     file = machine.write(f"{SPOOL}/root", PURGE)
     machine(*MOVE, "--config", f"{machine.root}/usr/../link/everbell.toml")
+
     machine(*UNINSTALL)
+
     assert file.read_text() == PURGE
 
 
 def test_importing_again_keeps_identical_lines_with_their_jobs(machine):
     file = machine.write("srv/crontab", PAIR)
     assert "same line" not in machine("import", "crontab", str(file))
-    before = {name: work_of(job) for name, job in machine.jobs().items()}
+    jobs_before = work_by("name", machine)
     file.write_text(f"DB=new\n{PURGE}DB=old\n{PURGE}{PURGE}")
-    assert "has the same line and variables" in machine("import", "crontab", str(file))
-    assert before.items() < {name: work_of(job) for name, job in machine.jobs().items()}.items()
+
+    output = machine("import", "crontab", str(file))
+
+    assert "has the same line and variables" in output
+    jobs_after = work_by("name", machine)
+    assert jobs_before.items() < jobs_after.items(), "the third line only adds a job"
 
 
 def test_importing_again_without_a_zone_keeps_the_zone(machine, monkeypatch):
-    def zones(text, *options):
+    def zones_after_import(text, *options):
         machine("import", "crontab", str(machine.write("srv/crontab", text)), *options)
         return [job["timezone"] for _, job in sorted(machine.jobs().items())]
 
     monkeypatch.setenv("TZ", "UTC")
-    assert zones(PURGE, "--tz", "Asia/Tokyo") == ["Asia/Tokyo"]
-    assert zones(PURGE + REPORT) == ["Asia/Tokyo", "Asia/Tokyo"]
-    assert zones(f"{PURGE}CRON_TZ=UTC\n{REPORT}") == ["Asia/Tokyo", "UTC"]
-    assert zones(PURGE + REPORT, "--tz", "UTC") == ["UTC", "UTC"]
+
+    assert zones_after_import(PURGE, "--tz", "Asia/Tokyo") == ["Asia/Tokyo"]
+    assert zones_after_import(PURGE + REPORT) == ["Asia/Tokyo", "Asia/Tokyo"]
+    assert zones_after_import(f"{PURGE}CRON_TZ=UTC\n{REPORT}") == ["Asia/Tokyo", "UTC"]
+    assert zones_after_import(PURGE + REPORT, "--tz", "UTC") == ["UTC", "UTC"]
 
 
-@pytest.mark.parametrize("line", [PURGE, PURGE.replace("0 1", "5 1")])
+@pytest.mark.parametrize("line", [PURGE, LATER_PURGE], ids=["same time", "edited time"])
 @pytest.mark.parametrize(
-    ("variables", "states"),
+    ("variables", "old_line", "new_line", "enabled_jobs"),
     [
-        ("DB=new\n", ["gone", "back"]),
-        ("PATH=/x\nDB=new\n", ["gone", "back"]),
-        ("PATH=/x\nDB=old\n", ["back", "gone"]),
-        ("DB=x\n", ["unclear", "unclear"]),
+        ("DB=new\n", "gone", "back", 1),
+        ("PATH=/x\nDB=new\n", "gone", "back", 1),
+        ("PATH=/x\nDB=old\n", "back", "gone", 1),
+        ("DB=x\n", "unclear", "unclear", 0),
     ],
 )
-def test_the_variables_decide_whose_line_is_left(machine, line, variables, states):
-    file = moved(machine, PAIR)
+def test_the_variables_decide_whose_line_is_left(
+    machine, line, variables, old_line, new_line, enabled_jobs
+):
+    file = move_crontab(machine, PAIR)
     file.write_text(variables + line)
+
     found = locations.locate(str(file), file.read_bytes())
-    assert [place.state for place in found.values()] == states
+    states = [location.state for location in found.values()]
+    assert states == [old_line, new_line]
+
+    # An uninstall leaves the file alone. Only a job whose line is gone stays enabled.
     machine(*UNINSTALL)
     assert file.read_text() == variables + line
-    assert in_everbell(machine).total() == states.count("gone")
+    assert work_in_everbell(machine).total() == enabled_jobs
 
 
-@pytest.mark.parametrize("line", [PURGE, PURGE.replace("0 1", "5 1")])
-def test_a_move_leaves_an_active_line_whose_job_is_unclear(machine, line):
-    file = moved(machine, PAIR)
+@pytest.mark.parametrize("line", [PURGE, LATER_PURGE], ids=["same time", "edited time"])
+def test_a_move_leaves_an_active_line_until_its_job_is_clear(machine, line):
+    file = move_crontab(machine, PAIR)
+
     file.write_text(f"DB=x\n{line}")
     assert "can't be told from" in machine(*MOVE)
     assert file.read_text() == f"DB=x\n{line}"
+
     file.write_text(f"DB=new\n{line}")
     machine(*MOVE)
     assert file.read_text() == f"DB=new\n{MARK}{line}"
 
 
 def test_a_single_import_leaves_the_job_of_a_marked_line_alone(machine):
-    file = moved(machine, f"DB=old\n{PURGE}")
-    file.write_text(f"DB=old\n{OFF}DB=new\n{PURGE}")
+    file = move_crontab(machine, f"DB=old\n{PURGE}")
+    file.write_text(f"DB=old\n{MARKED}DB=new\n{PURGE}")
+
     machine("import", "crontab", str(file))
-    assert in_everbell(machine) == in_cron(PAIR)
+
+    assert work_in_everbell(machine) == {("echo purge", "old"): 1, ("echo purge", "new"): 1}
 
 
-def test_a_line_below_an_unreadable_variable_stays(machine):
+def test_a_line_below_a_variable_that_is_not_utf_8_stays(machine):
     file = machine.write(f"{SPOOL}/root", f"DB=old\nDB=caf\xe9\n{PURGE}DB=new\n{PURGE}")
+
     machine(*MOVE, "--skip-bad")
-    assert in_everbell(machine) == {("echo purge", "new"): 1}
-    assert in_cron(file.read_text("latin-1")) == {("echo purge", "caf\xe9"): 1}
+
+    assert work_in_everbell(machine) == {("echo purge", "new"): 1}
+    assert work_in_cron(file.read_text("latin-1")) == {("echo purge", "caf\xe9"): 1}

@@ -1,18 +1,47 @@
-"""The plan of a move: each kind of note once, and no crontab that cron would stop reading."""
+"""The plan of a move: each kind of note once, and no crontab that cron would stop reading.
+
+A move turns crontab lines into jobs, and comments the lines out. A comment above a line names its
+job. cronie stops reading a user's crontab after 32,768 bytes of comments in a row (MAX_COMMENTS).
+`machine(...)` runs a command, asserts that it succeeds, and returns its output.
+"""
 
 import json
 
 import pytest
 
+from everbell.cli.messages import EXIT_OK
 from everbell.compat.crontab.daemons import MAX_COMMENTS, unread_lines
 from everbell.compat.crontab.moved import MARK
 from support.machines.fake_machine import MOVE, SPOOL, fake_machine
 
 pytestmark = pytest.mark.requires("root")
 PLAN = ("import", "machine", "--dry-run")
-STAYING = "* * * * mon-sun date\n"
 PIPE = "date | gzip > /tmp/date.gz"
-LONG = "/usr/bin/flock -n /tmp/purge.lock /bin/echo purge-sessions"
+SUDO_LINE = 4
+"""The number of the line with `sudo`, in both of these crontabs."""
+ROOT_CRONTAB = f"""\
+# pipe1
+0 1 * * * {PIPE}
+# sudo1
+@reboot sudo id
+# missing1
+0 2 * * * no-such-tool a
+0 4 * * 0 /usr/bin/flock -n /tmp/purge.lock /bin/echo purge-sessions
+# flag
+@daily test -e /f && id
+"""
+DAEMON_CRONTAB = f"""\
+# pipe2
+0 3 * * * {PIPE}.2
+# sudo2
+@reboot sudo true
+# missing2
+@daily no-such-tool b
+"""
+NEARLY_TOO_MANY_COMMENTS = "#" * (MAX_COMMENTS - 20) + "\n\n@daily true\n"
+"""cronie still reads past this text, until a move turns its last line into a comment."""
+STAYING_LINE = "* * * * mon-sun date\n"
+"""A move leaves this line in the crontab, because cron may read `mon-sun` as no day at all."""
 
 
 @pytest.fixture
@@ -22,88 +51,108 @@ def machine(cli, cron_root, monkeypatch):
     return fake_machine(cli, cron_root, monkeypatch)
 
 
-def lines_with(text, words):
-    return [line for line in text.splitlines() if words in line]
-
-
-def test_each_kind_of_note_appears_once_with_its_jobs(machine):
-    machine.write(
-        f"{SPOOL}/root",
-        f"# dump\n0 1 * * * {PIPE}\n# up\n@reboot sudo id\n# sync\n0 2 * * * no-such-tool a\n"
-        f"0 4 * * 0 {LONG}\n# flag\n@daily test -e /f && id\n",
-    )
-    machine.write(
-        f"{SPOOL}/daemon",
-        f"# logs\n0 3 * * * {PIPE}.2\n# warm\n@reboot sudo true\n# push\n@daily no-such-tool b\n",
-        "daemon",
-    )
+@pytest.fixture
+def repeated_problems(machine):
+    """Two pipes, two uses of sudo, two missing programs, and two timers that need a mount."""
+    machine.write(f"{SPOOL}/root", ROOT_CRONTAB)
+    machine.write(f"{SPOOL}/daemon", DAEMON_CRONTAB, "daemon")
     machine.write("etc/cron.d/shop", "# stock\n@daily root cat%input\n")
-    for name in ("first", "second"):
+    for name in ("mount1", "mount2"):
         machine.timer(name, "OnCalendar=daily\n[Unit]\nRequiresMountsFor=/var/log")
+
+
+def only_line_with(text, words):
+    lines = [line for line in text.splitlines() if words in line]
+    assert len(lines) == 1, f"expected one line with {words!r} in:\n{text}"
+    return lines[0]
+
+
+def assert_one_note(text, words, *, naming=()):
+    """Assert that exactly one line has these words, and that it names these jobs."""
+    line = only_line_with(text, words)
+    for name in naming:
+        assert name in line
+
+
+def test_each_kind_of_note_appears_once_with_its_jobs(machine, repeated_problems):
     plan = machine(*PLAN)
-    for words, names in {
-        "has a pipe": ("dump", "logs"),
-        "sudo can't ask": ("up", "warm"),
-        "won't find `no-such-tool`": ("sync", "push"),
-        "wait for that mount": ("first", "second"),
-        "has a long name": ("purge-sessions",),
-        "--on output": (),
-    }.items():
-        [line] = lines_with(plan, words)
-        assert all(name in line for name in names), line
+
+    assert_one_note(plan, "has a pipe", naming=["pipe1", "pipe2"])
+    assert_one_note(plan, "sudo can't ask", naming=["sudo1", "sudo2"])
+    assert_one_note(plan, "won't find `no-such-tool`", naming=["missing1", "missing2"])
+    assert_one_note(plan, "wait for that mount", naming=["mount1", "mount2"])
+    assert_one_note(plan, "has a long name", naming=["purge-sessions"])
+    assert_one_note(plan, "--on output")  # the alert that replaces cron's mails
+
+
+def test_json_has_a_finding_for_each_line_but_each_note_once(machine, repeated_problems):
     machine(*PLAN, "--json")
+
     answer = json.loads(machine.cli.out)
-    places = [finding for finding in answer["data"]["findings"] if finding.get("code") == "sudo"]
-    assert [finding["line"] for finding in places] == [4, 4]
-    assert len(lines_with("\n".join(answer["notes"]), "has a pipe")) == 1
+    findings = answer["data"]["findings"]
+    sudo_lines = [finding["line"] for finding in findings if finding.get("code") == "sudo"]
+    assert sudo_lines == [SUDO_LINE, SUDO_LINE]
+    assert_one_note("\n".join(answer["notes"]), "has a pipe")
 
 
 def test_an_import_names_every_pipe_and_what_replaces_the_mail(machine):
     lines = [f"# pipe{number}\n@daily {PIPE}.{number}\n" for number in range(25)]
     file = machine.write("srv/mine", "".join(lines))
+
     plan = machine("import", "crontab", str(file), "--dry-run")
-    [line] = lines_with(plan, "has a pipe")
-    assert line.count("`pipe") == 25
+
+    assert only_line_with(plan, "has a pipe").count("`pipe") == 25
     assert "--on output" in plan
 
 
-def nearly_full_crontab():
-    """Return comments and a line that cronie still reads past, until that line is a comment."""
-    return "#" * (MAX_COMMENTS - 20) + "\n\n@daily true\n"
-
-
-@pytest.mark.parametrize(("comment_bytes", "unread"), [(32_767, []), (32_768, [2])])
-def test_cronie_counts_the_first_character_of_the_next_line(comment_bytes, unread):
+@pytest.mark.parametrize(("comment_bytes", "unread_line_numbers"), [(32_767, []), (32_768, [2])])
+def test_cronie_counts_the_first_character_of_the_next_line(comment_bytes, unread_line_numbers):
     data = b"#" * (comment_bytes - 1) + b"\n@daily true\n"
-    assert unread_lines("cronie", data, system=False) == unread
+
+    assert unread_lines("cronie", data, system=False) == unread_line_numbers
     assert unread_lines("cronie", data, system=True) == []
     assert unread_lines("debian", data, system=False) == []
 
 
 def test_a_move_that_would_stop_the_remaining_lines_changes_nothing(machine):
     machine.install("cronie")
-    file = machine.write(f"{SPOOL}/root", nearly_full_crontab() + STAYING)
+    machine.write(f"{SPOOL}/root", NEARLY_TOO_MANY_COMMENTS + STAYING_LINE)
     before = machine.files()
-    assert "32,768 bytes" in machine(*PLAN)
-    assert machine.cli(*MOVE) != 0
+
+    plan = machine(*PLAN)
+    move_exit_code = machine.cli(*MOVE)
+
+    assert "32,768 bytes" in plan
+    assert move_exit_code != EXIT_OK
     assert "32,768 bytes" in machine.cli.err
     assert machine.files() == before
     assert machine.jobs() == {}
-    file.write_text(STAYING + nearly_full_crontab())
-    assert "`crontab -e` will refuse" in machine(*MOVE)
-    assert MARK in file.read_text()
+
+
+def test_a_move_only_warns_if_the_remaining_lines_come_before_the_comments(machine):
+    machine.install("cronie")
+    file = machine.write(f"{SPOOL}/root", STAYING_LINE + NEARLY_TOO_MANY_COMMENTS)
+
+    output = machine(*MOVE)
+
+    assert "`crontab -e` will refuse" in output
+    assert MARK in file.read_text(), "the other line is moved"
 
 
 def test_lines_that_cronie_never_reached_are_not_imported(machine):
     machine.install("cronie")
     machine.write(f"{SPOOL}/root", "@daily id\n" + "#" * MAX_COMMENTS + "\n@daily true\n")
-    assert "cron doesn't run it" in machine(*MOVE)
+
+    output = machine(*MOVE)
+
+    assert "cron doesn't run it" in output
     assert "true" not in machine.jobs()
 
 
 def test_the_end_of_a_move_names_the_jobs_without_an_alert(machine):
     machine.write(f"{SPOOL}/root", "# dump\n@daily true\n")
+
     machine(*MOVE)
-    ending = machine.cli.err.partition("done;")[2]
-    [line] = lines_with(ending, "warning: no alert reports")
-    assert "dump" in line
+
+    _, _, ending = machine.cli.err.partition("done;")
+    assert_one_note(ending, "warning: no alert reports", naming=["dump"])

@@ -3,6 +3,9 @@
 The differences: the page leaves out lines that can't be read or that other jobs run already, and
 says so before it stores anything. It has no account of its own, and no options for policies.
 The API only returns new jobs, and changes none.
+
+Each interface stores its jobs in its own project: `command`, `page` or `api`. The machine is in
+Lima, and the browser in New York. A job is named after the comment above its line, or its command.
 """
 
 import io
@@ -11,9 +14,11 @@ import pwd
 import re
 import shlex
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
+from everbell.cli.messages import EXIT_OK, EXIT_USAGE
 from everbell.shapes.job import as_body
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.importing import crontabs
@@ -35,24 +40,51 @@ MAILTO=
 */5 * * * * cat%one%two
 0 6 * * * echo "$(date +%F)"
 """
-CASES = {
-    "messy": ([MESSY], "", {}),
-    "user": (["@daily date\n"], "--user daemon", {"user": "daemon"}),
-    "system": ([f"@daily daemon date\n@daily {ME.pw_name} id\n"], "--system", {"system": "yes"}),
-    "zone": (["0 9 * * * date\n"], "--tz Asia/Tokyo", {"timezone": "Asia/Tokyo"}),
-    "directory": (["@daily date\n"], "--cwd /usr", {"cwd": "/usr"}),
-    "machine": (
-        ["@daily date\n"],
-        "--run-on host=web2 --user app",
-        {"run_on": "host=web2", "user": "app"},
+# Unlike the page and the API, the command puts a place in front of a message, and advice after it.
+PLACE = r"(?:stdin:\d+: )?"
+ADVICE = r"(?:; --.*)?"
+WARNING = re.compile(rf"(?m)^warning: {PLACE}(.*?){ADVICE}$")
+WARNING_OR_JOB_NOTE = re.compile(rf"(?m)^(?:warning: {PLACE}|note: (?=job `))(.*?){ADVICE}$")
+
+
+class Case(NamedTuple):
+    texts: list[str]  # versions of one crontab, which are imported in turn
+    options: str = ""  # for the command
+    form: dict = {}  # the same choices on the page
+    body: dict = {}  # and in the API
+    has_sendmail: bool = True
+    is_node_alone: bool = True
+
+
+API_CASES = {
+    "messy": Case([MESSY]),
+    "messy, in a cluster without mail": Case([MESSY], has_sendmail=False, is_node_alone=False),
+    "system": Case(
+        [f"@daily daemon date\n@daily {ME.pw_name} id\n"],
+        options="--system",
+        form={"system": "yes"},
+        body={"system": True},
     ),
-    "again": (
+    "zone": Case(
+        ["0 9 * * * date\n"],
+        options="--tz Asia/Tokyo",
+        form={"timezone": "Asia/Tokyo"},
+        body={"timezone": "Asia/Tokyo"},
+    ),
+}
+PAGE_CASES = API_CASES | {
+    "user": Case(["@daily date\n"], options="--user daemon", form={"user": "daemon"}),
+    "directory": Case(["@daily date\n"], options="--cwd /usr", form={"cwd": "/usr"}),
+    "machine": Case(
+        ["@daily date\n"],
+        options="--run-on host=web2 --user app",
+        form={"run_on": "host=web2", "user": "app"},
+    ),
+    "a changed crontab": Case(
         [
             "@daily date\n@daily dbdump -a\n@daily id\n",
             "@hourly date\n@daily dbdump -a\n@reboot up\n",
-        ],
-        "",
-        {},
+        ]
     ),
 }
 
@@ -72,7 +104,9 @@ def interfaces(cli, monkeypatch, settings):
 
 
 @pytest.fixture
-def imported(interfaces, monkeypatch):
+def run_import(interfaces, monkeypatch):
+    """A function that pipes a text into `import crontab -`, and returns the exit code."""
+
     def run(text, options="", project="command"):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
         words = ("import", "crontab", "-", "--project", project, "-o", "table")
@@ -81,154 +115,188 @@ def imported(interfaces, monkeypatch):
     return run
 
 
-def shown(interfaces, text, **typed):
+def prepare_machine(interfaces, case):
+    interfaces.start_node(is_alone=case.is_node_alone)
+    if case.has_sendmail:
+        Path("sendmail").touch(0o755)
+
+
+def preview_on_page(interfaces, text, **typed):
     interfaces.open("jobs/crontab")
     return interfaces.press(
         "Show the jobs", text=text.replace("\n", "\r\n"), project="page", **typed
     )
 
 
-def pasted(interfaces, text, **typed):
-    """Store a crontab; return the page that showed its jobs."""
-    page = shown(interfaces, text, **typed)
+def store_on_page(interfaces, text, **typed):
+    """Paste and store a crontab. Return the page that previewed its jobs."""
+    page = preview_on_page(interfaces, text, **typed)
     buttons = [it for form in page.forms for it in form["buttons"]]
     [button] = [it for it in buttons if it.startswith(("Create", "Change"))]
     assert interfaces.press(button, project="page").url.startswith("/ui/jobs?")
     return page
 
 
-def stored(interfaces, project):
-    return {name: as_body(job) for name, job in interfaces.jobs(project).items()}
-
-
-@pytest.mark.parametrize(
-    ("name", "has_mail", "is_alone"),
-    [*((it, True, True) for it in CASES), ("messy", False, False)],
-)
-@pytest.mark.system
-def test_jobs_and_warnings_are_the_same(interfaces, imported, name, has_mail, is_alone):
-    texts, options, typed = CASES[name]
-    interfaces.start_node(is_alone=is_alone)
-    if has_mail:
-        Path("sendmail").touch(0o755)
-    for text in texts:
-        assert imported(text, f"{options} {AS_THE_PAGE}") == 0, interfaces.cli.err
-        page = pasted(interfaces, text, **typed)
-        assert stored(interfaces, "page") == stored(interfaces, "command")
-        # The command adds advice about its options, and prints warnings of jobs as notes.
-        said = re.findall(
-            r"(?m)^(?:warning: (?:stdin:\d+: )?|note: (?=job `))(.*?)(?:; --.*)?$",
-            interfaces.cli.err,
-        )
-        warned = [re.sub(r"^line \d+: ", "", it) for it in warnings_in(page)]
-        assert len(warned) == len(said)
-        assert all(any(it.startswith(plain(one)) for it in warned) for one in said)
-    assert has_mail or (
-        "warning: MAILTO has no effect for ops@example.com: can't send mail to ops@example.com: no"
-        " mail server\n  hint: set notifications.smtp.host" in interfaces.cli.err
-    )
-
-
-def previewed(interfaces, text, **fields):
+def preview_by_api(interfaces, text, **fields):
     body = {"text": text, "timezone": "America/Lima", "project": "api", **fields}
     return interfaces.api("POST", "/crontabs/preview", body).data
 
 
+def stored(interfaces, project):
+    return {name: as_body(job) for name, job in interfaces.jobs(project).items()}
+
+
+def assert_page_warns_like_the_command(page, stderr):
+    """Each warning of the command begins one of the page, which has no others."""
+    of_command = WARNING_OR_JOB_NOTE.findall(stderr)
+    of_page = [re.sub(r"^line \d+: ", "", warning) for warning in warnings_in(page)]
+    assert len(of_page) == len(of_command)
+    for warning in of_command:
+        matches = [shown for shown in of_page if shown.startswith(plain(warning))]
+        assert matches, f"the page lacks {warning!r}"
+
+
+@pytest.mark.parametrize("case", PAGE_CASES.values(), ids=list(PAGE_CASES))
+@pytest.mark.system
+def test_jobs_and_warnings_are_the_same(cli, interfaces, run_import, case):
+    prepare_machine(interfaces, case)
+
+    for text in case.texts:
+        assert run_import(text, f"{case.options} {AS_THE_PAGE}") == EXIT_OK, cli.err
+        page = store_on_page(interfaces, text, **case.form)
+
+        assert stored(interfaces, "page") == stored(interfaces, "command")
+        assert_page_warns_like_the_command(page, cli.err)
+
+
+@pytest.mark.system
+def test_mailto_gets_a_warning_without_a_mail_server(cli, interfaces, run_import):
+    interfaces.start_node(is_alone=False)
+
+    assert run_import(MESSY, AS_THE_PAGE) == EXIT_OK, cli.err
+
+    assert (
+        "warning: MAILTO has no effect for ops@example.com: can't send mail to ops@example.com: no"
+        " mail server\n  hint: set notifications.smtp.host" in cli.err
+    )
+
+
 def test_the_api_names_a_pipe(interfaces):
-    remarks = previewed(interfaces, "@daily date | gzip")["remarks"]
-    assert any("has a pipe" in remark["message"] for remark in remarks)
+    remarks = preview_by_api(interfaces, "@daily date | gzip")["remarks"]
+
+    messages = "\n".join(remark["message"] for remark in remarks)
+    assert "has a pipe" in messages
 
 
-@pytest.mark.parametrize(
-    ("name", "has_mail", "is_alone"),
-    [("messy", True, True), ("messy", False, False), ("system", True, True), ("zone", True, True)],
-)
-def test_the_api_returns_the_same_jobs_and_warnings(interfaces, imported, name, has_mail, is_alone):
-    [text], options, typed = CASES[name]
-    interfaces.start_node(is_alone=is_alone)
-    if has_mail:
-        Path("sendmail").touch(0o755)
-    assert imported(text, options) == 0, interfaces.cli.err
-    fields = {key: it == "yes" or it for key, it in typed.items()}
-    found = previewed(interfaces, text, **fields)
-    assert interfaces.api("POST", "/jobs", found["jobs"]).status == 201
+@pytest.mark.parametrize("case", API_CASES.values(), ids=list(API_CASES))
+def test_the_api_returns_the_same_jobs_and_warnings(cli, interfaces, run_import, case):
+    [text] = case.texts
+    prepare_machine(interfaces, case)
+    assert run_import(text, case.options) == EXIT_OK, cli.err
+
+    # Storing the previewed jobs gives those of the command.
+    preview = preview_by_api(interfaces, text, **case.body)
+    assert interfaces.api("POST", "/jobs", preview["jobs"]).status == 201
     assert stored(interfaces, "api") == stored(interfaces, "command")
-    said = re.findall(r"(?m)^warning: (?:stdin:\d+: )?(.*?)(?:; --.*)?$", interfaces.cli.err)
-    warned = [it["message"] for it in found["remarks"] if it["level"] == "warning"]
-    assert sorted(warned) == sorted(said)
-    again = previewed(interfaces, text, **fields)
-    lines = [it["name"] for it in found["jobs"] if it["action"]["kind"] == "command"]
-    assert again["jobs"] == []
-    assert again["existing"] == lines
+
+    # The warnings are those of the command.
+    warnings = [it["message"] for it in preview["remarks"] if it["level"] == "warning"]
+    assert sorted(warnings) == sorted(WARNING.findall(cli.err))
+
+    # A second preview finds that the job of each line exists.
+    second_preview = preview_by_api(interfaces, text, **case.body)
+    jobs_of_lines = [job["name"] for job in preview["jobs"] if job["action"]["kind"] == "command"]
+    assert second_preview["jobs"] == []
+    assert second_preview["existing"] == jobs_of_lines
 
 
-def test_the_api_leaves_out_only_lines_that_run_here_already(interfaces, imported):
-    assert imported("@daily date\n", "--run-on host=web2", project="api") == 0
-    assert imported("@daily id\n@daily who\n", project="api") == 0
-    found = previewed(interfaces, "@daily date\n@daily id\n@hourly who\n")
-    assert found["existing"] == ["id"]
-    assert interfaces.api("POST", "/jobs", found["jobs"]).status == 201
-    assert len(stored(interfaces, "api")) == 5
+def test_the_api_leaves_out_only_lines_that_run_here_already(interfaces, run_import):
+    assert run_import("@daily date\n", "--run-on host=web2", project="api") == EXIT_OK
+    assert run_import("@daily id\n@daily who\n", project="api") == EXIT_OK
+
+    # The stored `date` runs on another machine, and the stored `who` has another schedule.
+    preview = preview_by_api(interfaces, "@daily date\n@daily id\n@hourly who\n")
+
+    assert preview["existing"] == ["id"]
+    assert interfaces.api("POST", "/jobs", preview["jobs"]).status == 201
+    assert len(stored(interfaces, "api")) == 5  # three old jobs, and two new ones
+
+
+def converted_action(interfaces, actor):
+    converted = interfaces.run(crontabs.convert(interfaces.services, actor, "@daily date"))
+    return converted.bodies[0]["action"]
 
 
 def test_a_reader_learns_nothing_about_the_machine(interfaces, cron_root):
     (cron_root / "etc/pam.d").mkdir(parents=True)
     (cron_root / "etc/pam.d/cron").write_text("session required pam_env.so\n")
     (cron_root / "etc/environment").write_text("PROXY_PASSWORD=marlin\n")
-    actions = [
-        interfaces.run(crontabs.convert(interfaces.services, actor, "@daily date")).bodies[0][
-            "action"
-        ]
-        for actor in (LOCAL, Actor(name="viewer", scopes=("read",)))
-    ]
-    seen = [(it["env"].get("PROXY_PASSWORD"), it.get("cwd")) for it in actions]
-    assert seen == [("marlin", ME.pw_dir), (None, None)]
+
+    for_admin = converted_action(interfaces, LOCAL)
+    for_reader = converted_action(interfaces, Actor(name="viewer", scopes=("read",)))
+
+    assert for_admin["env"].get("PROXY_PASSWORD") == "marlin"
+    assert for_admin.get("cwd") == ME.pw_dir
+    assert for_reader["env"].get("PROXY_PASSWORD") is None
+    assert for_reader.get("cwd") is None
 
 
 def test_a_paste_gets_the_home_directory_and_zone_of_the_machine_but_no_account(interfaces):
-    pasted(interfaces, "@daily date\n")
+    store_on_page(interfaces, "@daily date\n")
+
     job = stored(interfaces, "page")["date"]
     assert job["action"]["cwd"] == ME.pw_dir
     assert job["action"]["user"] is None
     assert job["timezone"] == "America/Lima"
 
 
-def test_a_line_that_cannot_be_read_has_the_same_error(interfaces, imported):
+def test_a_line_that_cannot_be_read_has_the_same_error(cli, interfaces, run_import):
     text = "61 * * * * date\n@daily id\n"
-    assert imported(text) == 2
-    message = re.search(r"error: stdin:1: (.*)", interfaces.cli.err)[1]
-    assert imported(text, f"--skip-bad {AS_THE_PAGE}") == 0
-    assert "not imported: 1 line with an error" in interfaces.cli.err
-    assert plain(f"Line 1 is left out: {message}") in plain(pasted(interfaces, text).text)
+
+    # The command refuses the crontab, unless it may skip the line.
+    assert run_import(text) == EXIT_USAGE
+    message = re.search(r"error: stdin:1: (.*)", cli.err).group(1)
+    assert run_import(text, f"--skip-bad {AS_THE_PAGE}") == EXIT_OK
+    assert "not imported: 1 line with an error" in cli.err
+
+    # The page always skips it.
+    page = store_on_page(interfaces, text)
+    assert plain(f"Line 1 is left out: {message}") in plain(page.text)
     assert stored(interfaces, "page") == stored(interfaces, "command")
 
 
 def test_the_choice_about_missed_runs_applies_only_to_new_jobs(interfaces):
-    pasted(interfaces, "0 3 * * * dump\n", misfire="latest")
+    store_on_page(interfaces, "0 3 * * * dump\n", misfire="latest")
 
-    pasted(interfaces, "0 3 * * * dump\n0 4 * * * copy\n", misfire="skip")
+    store_on_page(interfaces, "0 3 * * * dump\n0 4 * * * copy\n", misfire="skip")
 
     policies = {name: job["misfire"]["policy"] for name, job in stored(interfaces, "page").items()}
     assert policies == {"dump": "latest", "copy": "skip"}
 
 
 def test_a_line_is_stored_once_for_each_machine(interfaces):
-    for host in ("web1", "web2"):
-        pasted(interfaces, "@daily backup\n", run_on=f"host={host}")
-    assert "0 new jobs" in shown(interfaces, "@daily backup\n", run_on="host=web2").text
-    assert [it["run_on"] for it in stored(interfaces, "page").values()] == [
-        "host=web1",
-        "host=web2",
-    ]
+    store_on_page(interfaces, "@daily backup\n", run_on="host=web1")
+    store_on_page(interfaces, "@daily backup\n", run_on="host=web2")
+
+    repeated = preview_on_page(interfaces, "@daily backup\n", run_on="host=web2")
+
+    machines = [job["run_on"] for job in stored(interfaces, "page").values()]
+    assert "0 new jobs" in repeated.text
+    assert machines == ["host=web1", "host=web2"]
 
 
-def test_a_line_that_was_imported_from_a_file_is_not_doubled(interfaces):
+def test_a_line_that_was_imported_from_a_file_is_not_doubled(cli, interfaces):
     Path("tab").write_text("@daily date\n")
-    assert interfaces.cli("import", "crontab", "tab", "--project", "page") == 0
-    assert "exists already" in shown(interfaces, "@daily date\n").text
-    assert "was imported from the same crontab" in shown(interfaces, "@hourly date\n").text
-    pasted(interfaces, "@hourly date\n", take_over="yes")
-    assert [it["schedule"] for it in stored(interfaces, "page").values()] == ["@hourly"]
+    assert cli("import", "crontab", "tab", "--project", "page") == EXIT_OK
+
+    same_line = preview_on_page(interfaces, "@daily date\n")
+    changed_line = preview_on_page(interfaces, "@hourly date\n")
+    store_on_page(interfaces, "@hourly date\n", take_over="yes")
+
+    schedules = [job["schedule"] for job in stored(interfaces, "page").values()]
+    assert "exists already" in same_line.text
+    assert "was imported from the same crontab" in changed_line.text
+    assert schedules == ["@hourly"]
 
 
 @pytest.mark.parametrize(
@@ -239,8 +307,13 @@ def test_a_key_of_one_project_gets_no_account(interfaces, text, typed):
     interfaces.start_node(is_alone=False)
     actor = Actor(name="dev", scopes=("read", "write", "exec"), project_id=interfaces.ids["page"])
     interfaces.person = interfaces.run(Visitor(interfaces.app).sign_in(interfaces.services, actor))
-    assert "credential of one project can't" in shown(interfaces, text, **typed).text
-    pasted(interfaces, "@daily id")
+
+    # A line for root is refused.
+    refusal = preview_on_page(interfaces, text, **typed)
+    assert "credential of one project can't" in refusal.text
+
+    # A line without a user is stored, with nothing from this machine.
+    store_on_page(interfaces, "@daily id")
     job = stored(interfaces, "page")["id"]
     assert job["action"]["user"] is None
     assert job["action"]["cwd"] is None
@@ -249,21 +322,26 @@ def test_a_key_of_one_project_gets_no_account(interfaces, text, typed):
     assert set(job["action"]["env"]) == {"SHELL", "PATH"}
 
 
-def test_an_import_warns_about_programs_and_a_repeated_one_about_new_boot_lines(
-    interfaces, imported
-):
+def test_an_import_warns_about_programs_and_a_repeated_one_about_new_boot_lines(cli, run_import):
     lines = "@daily cd /srv && if test -d a; then LANG=C dbdump 2>&1 | cat; fi\n"
     lines += "@daily . ~/.profile; report\n@reboot /bin/true\n"
-    assert imported(lines) == 0
-    assert interfaces.cli.err.count("warning") == 1
-    assert imported(f"{lines}@reboot /bin/false\n") == 0
-    boot, program = re.findall(r"warning: (.*)", interfaces.cli.err)
+
+    # The first import only warns about `dbdump`.
+    assert run_import(lines) == EXIT_OK
+    assert cli.err.count("warning") == 1
+
+    # The second also warns about its new line.
+    assert run_import(f"{lines}@reboot /bin/false\n") == EXIT_OK
+    boot, program = re.findall(r"warning: (.*)", cli.err)
     assert boot == "`false` is a new job for an @reboot line, so its command may start twice"
     assert program.endswith("won't find `dbdump` on its PATH, which is /usr/bin:/bin")
 
 
-def test_of_identical_lines_the_one_with_the_variables_of_a_job_exists(interfaces, imported):
+def test_of_identical_lines_the_one_with_the_variables_of_a_job_exists(interfaces, run_import):
     old = "DB=old\n@daily date\n"
-    assert imported(old, project="api") == 0
-    [job] = previewed(interfaces, f"DB=new\n@daily date\n{old}")["jobs"]
-    assert job["action"]["env"]["DB"] == "new"
+    assert run_import(old, project="api") == EXIT_OK
+
+    preview = preview_by_api(interfaces, f"DB=new\n@daily date\n{old}")
+
+    [new_job] = preview["jobs"]
+    assert new_job["action"]["env"]["DB"] == "new"

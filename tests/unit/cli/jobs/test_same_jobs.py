@@ -1,5 +1,8 @@
 """`job create`, `apply`, the API and the form give the same jobs, errors and warnings.
 
+Each interface creates the job `j` in its own project: `command`, `file`, `api` or `form`. The API
+is the reference for the others.
+
 A new field of a job is tried with its example from ``support.callers.job_values``, if that is a
 string or a number, and the option and the input are named like the field. Any other field needs a
 case in ``GOOD``, or a reason in ``LACKING``.
@@ -13,6 +16,7 @@ from typing import NamedTuple, get_args
 import msgspec
 import pytest
 
+from everbell.cli.messages import EXIT_OK, EXIT_USAGE
 from everbell.domain.run_input import RunInput, input_problems
 from everbell.shapes.job import JobIn, as_body
 from support.callers.interfaces import Interfaces, plain, warnings_in
@@ -25,17 +29,19 @@ KEY = "${secret.db-key}"
 
 
 class Case(NamedTuple):
-    """A job for the API and files, as options, and as fields of the form; None = it can't be."""
+    """One job, as each interface takes it. None = that interface can't express the job."""
 
-    body: dict
-    options: str | None
-    form: dict | None
+    body: dict  # for the API and files
+    options: str | None  # for `job create`
+    form: dict | None  # what is typed into the form
+    warnings: tuple[str, ...] = ()  # a part of each expected warning
 
 
-def command(options, form, **body):
-    """Return a case whose action is `true`."""
+def command(options, form, *, warnings=(), **body):
+    """Return a case whose action is `true`. The other keywords are fields of the job."""
     words = None if options is None else f"{options} -- true"
-    return Case({"action": TRUE} | body, words, None if form is None else {"argv": "true"} | form)
+    typed = None if form is None else {"argv": "true"} | form
+    return Case({"action": TRUE} | body, words, typed, tuple(warnings))
 
 
 def process(kind, own, options, form):
@@ -47,8 +53,10 @@ def process(kind, own, options, form):
     return Case({"action": action | own}, options, form | {"background": "keep"})
 
 
-def action(options, form, **fields):
-    return Case({"action": fields}, options, form and form | {"kind": fields["kind"]})
+def action(options, form, *, warnings=(), **fields):
+    """Return a case that only has an action. The other keywords are fields of the action."""
+    typed = None if form is None else form | {"kind": fields["kind"]}
+    return Case({"action": fields}, options, typed, tuple(warnings))
 
 
 GOOD = {
@@ -162,35 +170,45 @@ GOOD = {
 }
 SECRET = "echo ${secret.db-key}"
 WARNED = {
-    "is never retried": command(
+    "retries at most once": command(
         "--retries 1 --delivery at-most-once",
         {"retries": "1", "delivery": "at_most_once"},
         retry={"max": 1},
         delivery="at_most_once",
+        warnings=["is never retried"],
     ),
-    "fails with exit code 0": command(
+    "good codes without 0": command(
         "--ok-code 1",
         {"codes": "1"},
         expect={"codes": [1], "min_duration": None, "text": None, "no_text": None},
+        warnings=["fails with exit code 0"],
     ),
-    "not read as a pattern": command(
+    "a text like a pattern": command(
         "--fail-on-text ERROR|FATAL",
         {"no_text": "ERROR|FATAL"},
         expect={"codes": None, "min_duration": None, "text": None, "no_text": ["ERROR|FATAL"]},
+        warnings=["not read as a pattern"],
     ),
-    "should run after": command(
+    "an unknown follower": command(
         "--then laod:failure:5m",
         {"then": "laod on failure after 5m"},
         then=[{"job": "laod", "on": "failure", "delay": 300}],
+        warnings=["should run after"],
     ),
-    "needs, doesn't exist": command(
+    "an unknown needed job": command(
         "--schedule @daily --needs stock --needs-wait 1h",
         {"when": "cron", "cron": "@daily", "needs": "stock", "needs_wait": "1h"},
         schedule="@daily",
         needs={"jobs": ["stock"], "wait": 3600},
+        warnings=["needs, doesn't exist"],
     ),
-    "no running node has": command("--run-on host=w9", {"run_on": "host=w9"}, run_on="host=w9"),
-    "containers=yes; set containers.socket": action(
+    "an unknown machine": command(
+        "--run-on host=w9",
+        {"run_on": "host=w9"},
+        run_on="host=w9",
+        warnings=["no running node has"],
+    ),
+    "a service without a socket": action(
         "--service shop/db --cwd /none --user pg --env A=b -- ./dump -a",
         {"service": "shop/db", "cwd": "/none", "user": "pg", "env": "A=b", "argv": "./dump -a"},
         kind="container",
@@ -199,23 +217,34 @@ WARNED = {
         user="pg",
         env={"A": "b"},
         argv=["./dump", "-a"],
+        warnings=["containers=yes; set containers.socket"],
     ),
-    "set containers.socket on one": action(
-        "--container batch", {"container": "batch"}, kind="container", container="batch"
+    "a container without a socket": action(
+        "--container batch",
+        {"container": "batch"},
+        kind="container",
+        container="batch",
+        warnings=["set containers.socket on one"],
     ),
-    "runs with sh": action(
-        "--script perl.pl", {"text": "#!/usr/bin/perl\r\n"}, kind="script", text="#!/usr/bin/perl\n"
+    "a Perl script": action(
+        "--script perl.pl",
+        {"text": "#!/usr/bin/perl\r\n"},
+        kind="script",
+        text="#!/usr/bin/perl\n",
+        warnings=["runs with sh"],
     ),
-    'db_key=${secret.db-key} (env), and write "$db_key"': action(
+    "a secret in a shell line": action(
         f"-- env A=b sh -c '{SECRET}'",
         {"argv": f"env A=b sh -c '{SECRET}'"},
         kind="command",
         argv=["env", "A=b", "sh", "-c", SECRET],
+        warnings=['db_key=${secret.db-key} (env), and write "$db_key"'],
     ),
-    "the check of job j has ${secret.db-key}": command(
+    "a secret in a check": command(
         f"--check \"sh -c '{SECRET}'\"",
         {"check": f"sh -c '{SECRET}'"},
         check={"kind": "command", "argv": ["sh", "-c", SECRET]},
+        warnings=["the check of job j has ${secret.db-key}"],
     ),
 }
 BAD = {
@@ -276,6 +305,7 @@ LACKING = {
 
 
 def structs(kind):
+    """Return the structs in a type, such as the members of a union."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         return [kind]
     return [it for one in get_args(kind) for it in structs(one)]
@@ -318,18 +348,36 @@ def cases_from_examples():
 
 
 CASES = GOOD | WARNED | cases_from_examples()
+BODIES_TRIED_BY = {
+    "job create": [case.body for case in CASES.values() if case.options is not None],
+    "form": [case.body for case in CASES.values() if case.form is not None],
+}
 
 
-@pytest.mark.parametrize(("interface", "way"), [("job create", "options"), ("form", "form")])
-def test_each_field_is_tried_or_listed_with_a_reason(interface, way):
-    tried = {"name", "project"}  # every case has them
-    for case in CASES.values():
-        tried |= set(values_of(case.body)) if getattr(case, way) is not None else set()
-    listed = {it for where, names in LACKING.values() if interface in where for it in names.split()}
-    left = {
-        it.partition(".")[0] if it.partition(".")[0] in listed else it for it in fields_of(JobIn)
-    }
-    assert left - tried == listed
+def listed_fields(interface):
+    """Return the fields that LACKING lists for an interface."""
+    lists = [names for lacking_in, names in LACKING.values() if interface in lacking_in]
+    return set(" ".join(lists).split())
+
+
+def untried_fields(interface):
+    """Return the fields that no case gives to an interface. A listed kind counts as one field."""
+    listed = listed_fields(interface)
+    fields = set()
+    for field in fields_of(JobIn):
+        kind, _, _ = field.partition(".")
+        fields.add(kind if kind in listed else field)
+    tried = {field for body in BODIES_TRIED_BY[interface] for field in values_of(body)}
+    return fields - tried - {"name", "project"}  # every case gets these two
+
+
+@pytest.mark.parametrize("interface", BOTH)
+def test_each_field_is_tried_or_listed_with_a_reason(interface):
+    untried = untried_fields(interface)
+    listed = listed_fields(interface)
+
+    assert untried - listed == set(), "add a case to GOOD, or a reason to LACKING"
+    assert listed - untried == set(), "remove these from LACKING"
 
 
 @pytest.fixture
@@ -339,92 +387,148 @@ def interfaces(cli):
     Path("everbell.toml").write_text('[queues]\ndrivers = ["mail"]\n')
     with Interfaces(cli, ("api", "file", "command", "form")) as it:
         for project in it.projects:
-            assert it.api("PUT", f"/secrets/db-key?project={project}", {"value": "x"}).status < 300
+            it.set_secrets(project, ["db-key"])
         yield it
 
 
-def give(interfaces, case):
-    """Give a job to each interface, in a project of its own. Return what they said."""
-    body, cli = case.body | {"name": "j"}, interfaces.cli
-    said = {"api": interfaces.api("POST", "/jobs", body | {"project": "api"}).json()}
-    Path("jobs.json").write_text(json.dumps({"jobs": [body]}))
-    words = {
-        "plan": ["apply", "-f", "jobs.json", "--plan", "--project", "file", "--json"],
-        "file": ["apply", "-f", "jobs.json", "--project", "file", "--json"],
-        "file again": ["apply", "-f", "jobs.json", "--project", "file", "--json"],
-    }
-    if case.options is not None:
-        words["command"] = ["job", "create", "j", "--project", "command", "--json"]
-        words["command"] += shlex.split(case.options)
-    for way, arguments in words.items():
-        is_refused = cli(*arguments) == 2
-        said[way] = {"text": cli.err} if is_refused else json.loads(cli.out)
-    if case.form is None:
-        return said, None
+FILE_STEPS = {"plan": ["--plan"], "apply": [], "apply again": []}
+
+
+def create_by_api(interfaces, case):
+    return interfaces.api("POST", "/jobs", case.body | {"name": "j", "project": "api"}).json()
+
+
+def apply_file(cli, case, options):
+    Path("jobs.json").write_text(json.dumps({"jobs": [case.body | {"name": "j"}]}))
+    return cli("apply", "-f", "jobs.json", *options, "--project", "file", "--json")
+
+
+def create_by_command(cli, case):
+    return cli("job", "create", "j", "--project", "command", "--json", *shlex.split(case.options))
+
+
+def create_by_form(interfaces, case):
     interfaces.open("jobs/new")
     typed = {"name": "j", "project": "form", "when": "none", "kind": "command"} | case.form
-    return said, interfaces.press("Create job", **typed)
+    return interfaces.press("Create job", **typed)
 
 
-@pytest.mark.parametrize("name", CASES)
+def stored(interfaces, project):
+    return as_body(interfaces.jobs(project)["j"])
+
+
+def printed_notes(cli):
+    return json.loads(cli.out).get("notes", [])
+
+
+def assert_job_has_values(job, body):
+    stored_values, given_values = values_of(job), values_of(body)
+    for field in given_values.keys() - {"check"}:  # a stored check also has its defaults
+        assert stored_values[field] == given_values[field], field
+
+
+@pytest.mark.parametrize("case", CASES.values(), ids=list(CASES))
 @pytest.mark.system
-def test_jobs_and_warnings_are_the_same(interfaces, name):
-    case = CASES[name]
+def test_jobs_and_warnings_are_the_same(interfaces, cli, case):
     interfaces.start_node()
-    said, page = give(interfaces, case)
-    notes = said["api"].get("notes", [])
-    assert [name in plain(it) for it in notes] == ([True] if name in WARNED else []), said["api"]
-    assert {way: it.get("notes", []) for way, it in said.items()} == dict.fromkeys(said, notes)
-    stored = {
-        way: as_body(interfaces.jobs(way)["j"])
-        for way in interfaces.projects
-        if interfaces.jobs(way)
-    }
-    assert len(stored) == 2 + (case.options is not None) + (case.form is not None), page.text
-    assert stored == dict.fromkeys(stored, stored["api"])
-    wanted, found = values_of(case.body), values_of(stored["api"])
-    assert {key: found[key] for key in wanted if key != "check"}.items() <= wanted.items()
+
+    # The API stores the given values, and returns the expected warnings as its notes.
+    answer = create_by_api(interfaces, case)
+    api_notes = answer.get("notes", [])
+    assert len(api_notes) == len(case.warnings), answer
+    for warning, note in zip(case.warnings, api_notes, strict=True):
+        assert warning in plain(note)
+    api_job = stored(interfaces, "api")
+    assert_job_has_values(api_job, case.body)
+
+    # A file gives the same notes at each step, and the same job.
+    for step, options in FILE_STEPS.items():
+        assert apply_file(cli, case, options) != EXIT_USAGE, cli.err
+        assert printed_notes(cli) == api_notes, step
+    assert stored(interfaces, "file") == api_job
+
     if case.options is not None:
-        again = [word for word in shlex.split(case.options) if word != "--disabled"]
-        assert interfaces.cli("job", "edit", "j", "--project", "command", *again) == 0
-        assert as_body(interfaces.jobs("command")["j"]) == stored["api"]
-    if page is not None:
-        assert warnings_in(page) == list(map(plain, notes))
-        assert interfaces.cli("job", "edit", "j", "--project", "form", "--tag", "t", "--json") == 0
-        assert json.loads(interfaces.cli.out).get("notes", []) == notes
+        # So does `job create`.
+        assert create_by_command(cli, case) == EXIT_OK, cli.err
+        assert printed_notes(cli) == api_notes
+        assert stored(interfaces, "command") == api_job
+
+        # `job edit` with the same options changes nothing.
+        options = [word for word in shlex.split(case.options) if word != "--disabled"]
+        assert cli("job", "edit", "j", "--project", "command", *options) == EXIT_OK
+        assert stored(interfaces, "command") == api_job
+
+    if case.form is not None:
+        # The form gives the same job, and shows the notes as warnings.
+        page = create_by_form(interfaces, case)
+        assert "j" in interfaces.jobs("form"), page.text
+        assert stored(interfaces, "form") == api_job
+        assert warnings_in(page) == list(map(plain, api_notes))
+
+        # An unrelated edit of that job repeats the notes.
+        assert cli("job", "edit", "j", "--project", "form", "--tag", "t", "--json") == EXIT_OK
+        assert printed_notes(cli) == api_notes
 
 
-@pytest.mark.parametrize("name", BAD)
+def assert_shows_problem(text, problem, *, project):
+    """Assert that a text has the message and the hint of the API's problem."""
+    # The command line shows a position with a caret.
+    message, _, _ = problem["message"].partition(" (at position")
+    hint = problem["hint"].replace("--project api", f"--project {project}")
+    assert plain(message) in plain(text)
+    assert plain(hint) in plain(text)
+
+
+@pytest.mark.parametrize("case", BAD.values(), ids=list(BAD))
 @pytest.mark.system
-def test_errors_are_the_same(interfaces, name):
-    said, page = give(interfaces, BAD[name])
-    [problem] = said.pop("api")["errors"]
-    texts = {way: answer["text"] for way, answer in said.items()} | {"form": page.text}
-    for way, text in texts.items():
-        project = way if way in {"command", "form"} else "file"
-        # The command line shows a position with a caret.
-        assert plain(problem["message"].partition(" (at position")[0]) in plain(text)
-        hint = problem["hint"].replace("--project api", f"--project {project}")
-        assert plain(hint) in plain(text)
+def test_errors_are_the_same(interfaces, cli, case):
+    [problem] = create_by_api(interfaces, case)["errors"]
+
+    for step, options in FILE_STEPS.items():
+        assert apply_file(cli, case, options) == EXIT_USAGE, step
+        assert_shows_problem(cli.err, problem, project="file")
+
+    assert create_by_command(cli, case) == EXIT_USAGE
+    assert_shows_problem(cli.err, problem, project="command")
+
+    page = create_by_form(interfaces, case)
+    assert_shows_problem(page.text, problem, project="form")
     assert page.status == 422
     assert len(page.invalid) == 1
-    assert not any(map(interfaces.jobs, interfaces.projects))
+
+    for project in interfaces.projects:
+        assert interfaces.jobs(project) == {}, project
 
 
-def test_an_edit_moves_no_command_into_or_out_of_a_container_by_accident(interfaces):
-    def edited(words):
-        assert interfaces.cli("job", "edit", "j", "--project", "api", *words.split()) == 0, (
-            interfaces.cli.err
-        )
-        job = as_body(interfaces.jobs("api")["j"])
-        action = job["action"]
-        return action.get("container"), action.get("service"), *action["argv"], job["run_on"]
+class Target(NamedTuple):
+    """What a job runs, and where. The defaults are those of a job in a container."""
 
-    assert interfaces.cli("job", "create", "j", "--project", "api", "--", "true") == 0
-    assert edited("--container a") == ("a", "", "true", "containers=yes")
-    assert edited("-- ./other") == ("a", "", "./other", "containers=yes")
-    assert edited("--service s/db") == ("", "s/db", "./other", "containers=yes")
-    assert edited("--no-container -- true") == (None, None, "true", "")
-    assert interfaces.cli("job", "create", "start", "--project", "api", "--container", "a") == 0
-    [problem] = input_problems(interfaces.jobs("api")["start"].definition, RunInput(args=("rm",)))
+    argv: list[str]
+    container: str | None = ""
+    service: str | None = ""
+    run_on: str = "containers=yes"
+
+
+def test_an_edit_moves_no_command_into_or_out_of_a_container_by_accident(interfaces, cli):
+    def after_edit(words):
+        assert cli("job", "edit", "j", "--project", "api", *words.split()) == EXIT_OK, cli.err
+        job = stored(interfaces, "api")
+        new = job["action"]
+        return Target(list(new["argv"]), new.get("container"), new.get("service"), job["run_on"])
+
+    assert cli("job", "create", "j", "--project", "api", "--", "true") == EXIT_OK
+    on_the_host = Target(["true"], container=None, service=None, run_on="")
+
+    assert after_edit("--container a") == Target(["true"], container="a")
+    assert after_edit("-- ./other") == Target(["./other"], container="a")
+    assert after_edit("--service s/db") == Target(["./other"], service="s/db")
+    assert after_edit("--no-container -- true") == on_the_host
+
+
+def test_a_run_can_give_no_arguments_to_a_job_that_only_starts_a_container(interfaces, cli):
+    assert cli("job", "create", "start", "--project", "api", "--container", "a") == EXIT_OK
+    definition = interfaces.jobs("api")["start"].definition
+
+    [problem] = input_problems(definition, RunInput(args=("rm",)))
+
     assert problem.pointer == "/args"

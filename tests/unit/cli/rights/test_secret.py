@@ -1,4 +1,8 @@
-"""Secrets on the command line: the value is never an argument."""
+"""Secrets on the command line: the value is never an argument.
+
+The database stores values encrypted. The keys are in the file `.everbell`, which `load_secrets`
+reads. `cli.with_stdin(data, ...)` runs a command that has these bytes on its stdin.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +16,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from everbell.cli.messages import EXIT_CONFLICT, EXIT_FAILED, EXIT_NOT_FOUND, EXIT_OK, EXIT_USAGE
 from everbell.config.secrets import load_secrets
 from everbell.domain.errors import RefusedError
 from everbell.domain.secrets.secrets import key_id, unseal
 from everbell.ports.store import Page
 from everbell.stores.sqlite import SqliteStore
+
+REKEY_LEAKED = ("secret", "rekey", "--leaked")
 
 
 class Stdin(io.StringIO):
@@ -32,184 +39,269 @@ class Stdin(io.StringIO):
 @pytest.fixture
 def cli(cli, monkeypatch):
 
-    def given(data, *args, terminal=False):
+    def with_stdin(data, *args, terminal=False):
         monkeypatch.setattr("sys.stdin", Stdin(data, terminal=terminal))
         return cli(*args)
 
-    cli.given = given
+    cli.with_stdin = with_stdin
     return cli
 
 
+def set_secret(cli, name, value, *options):
+    assert cli.with_stdin(value, "secret", "set", name, *options) == EXIT_OK, cli.err
+
+
+def data(cli, *words):
+    assert cli(*words, "--json") == EXIT_OK, cli.err
+    return json.loads(cli.out)["data"]
+
+
 def listed(cli):
-    assert cli("secret", "list", "--json") == 0, cli.err
-    return {one["name"]: one for one in json.loads(cli.out)["data"]}
+    return {secret["name"]: secret for secret in data(cli, "secret", "list")}
 
 
-def test_a_value_comes_from_stdin_a_file_or_a_hidden_answer(cli, tmp_path, monkeypatch):
-    assert cli.given(b"swordfish\n", "secret", "set", "A", "--host", "a.example") == 0
+def hosts_by_secret(cli):
+    return {name: secret["hosts"] for name, secret in listed(cli).items()}
+
+
+def decrypt(directory, name, *, keys):
+    """Read a secret directly from the database, and decrypt it with these keys."""
+
+    async def read():
+        store = await SqliteStore.open(directory / "everbell.db")
+        try:
+            (project,), _ = await store.list_projects(None, Page())
+            (secret,) = await store.read_secrets(project.id, [name])
+            return unseal(keys, secret, project.uuid)
+        finally:
+            await store.close()
+
+    return asyncio.run(read())
+
+
+def test_a_value_comes_from_stdin(cli):
+    set_secret(cli, "A", b"swordfish\n", "--host", "a.example")
+
     assert cli.err == (
         "secret `A` of project `default` set, only for callbacks to a.example\n"
         "use it in a job as ${secret.A}\n"
     )
+
+
+def test_a_value_comes_from_a_file(cli, tmp_path):
     (tmp_path / "key.pem").write_bytes(b"one\ntwo\n")
-    assert cli.given(b"", "secret", "set", "B", "--file", "key.pem") == 0
+
+    set_secret(cli, "B", b"", "--file", "key.pem")
+
+    assert hosts_by_secret(cli) == {"B": []}
+
+
+def test_a_value_comes_from_a_hidden_prompt(cli, monkeypatch):
     monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "swordfish")
-    assert cli.given(b"", "secret", "set", "C", terminal=True) == 0
+
+    assert cli.with_stdin(b"", "secret", "set", "C", terminal=True) == EXIT_OK
+
+    assert hosts_by_secret(cli) == {"C": []}
+
+
+def test_the_prompt_refuses_the_first_line_of_a_pasted_key(cli, monkeypatch):
     monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "-----BEGIN KEY-----")
-    assert cli.given(b"", "secret", "set", "FIRST_LINE", terminal=True) == 2
-    assert cli.given(b"marlin", "secret", "rotate", "A") == 0
+
+    assert cli.with_stdin(b"", "secret", "set", "FIRST_LINE", terminal=True) == EXIT_USAGE
+
+    assert "the prompt reads only one line" in cli.err
+    assert listed(cli) == {}
+
+
+def test_rotating_keeps_the_hosts(cli):
+    set_secret(cli, "A", b"swordfish\n", "--host", "a.example")
+
+    assert cli.with_stdin(b"marlin", "secret", "rotate", "A") == EXIT_OK
+
     assert "`A` of project `default` replaced, only" in cli.err
-    found = listed(cli)
-    assert {name: one["hosts"] for name, one in found.items()} == {
-        "A": ["a.example"],
-        "B": [],
-        "C": [],
-    }
-    assert cli("secret", "list") == 0
+    assert hosts_by_secret(cli) == {"A": ["a.example"]}
+
+
+def test_the_list_shows_hosts_but_no_values(cli):
+    set_secret(cli, "A", b"swordfish\n", "--host", "a.example")
+
+    assert cli("secret", "list") == EXIT_OK
+
     assert "only for hosts" in cli.out
     assert "swordfish" not in cli.out
 
 
-@pytest.mark.parametrize("data", [b"", b"\n", b" \r\n"])
-def test_an_empty_variable_is_not_a_valid_secret_value(cli, data):
-    assert cli.given(b"old", "secret", "set", "A") == 0
+EMPTY = ["stdin is empty", "is it an empty shell variable? nothing was changed"]
+
+
+@pytest.mark.parametrize(
+    ("value", "messages"),
+    [(b"", EMPTY), (b"\n", EMPTY), (b" \r\n", EMPTY), (b"\xff\xd8", ["base64"])],
+)
+def test_an_empty_or_binary_value_is_refused(cli, value, messages):
+    set_secret(cli, "A", b"old")
     before = listed(cli)
-    assert cli.given(data, "secret", "set", "A") == 2
-    assert "stdin is empty" in cli.err
-    assert "is it an empty shell variable? nothing was changed" in cli.err
-    assert cli.given(b"\xff\xd8", "secret", "set", "A") == 2
-    assert "base64" in cli.err
+
+    assert cli.with_stdin(value, "secret", "set", "A") == EXIT_USAGE
+
+    for message in messages:
+        assert message in cli.err
     assert listed(cli) == before
 
 
-def test_an_empty_name_matches_nothing(cli):
-    assert cli.given(b"old", "secret", "set", "A") == 0
-    for command in (("delete", "--yes"), ("rotate",), ("get",)):
-        assert cli.given(b"new", "secret", command[0], "", *command[1:]) != 0
-        assert cli.given(b"new", "secret", command[0], "A", "-p", "", *command[1:]) != 0
+def test_an_empty_name_or_project_matches_nothing(cli):
+    set_secret(cli, "A", b"old")
+
+    for verb, *options in (("delete", "--yes"), ("rotate",), ("get",)):
+        assert cli.with_stdin(b"new", "secret", verb, "", *options) != EXIT_OK, verb
+        assert cli.with_stdin(b"new", "secret", verb, "A", "-p", "", *options) != EXIT_OK, verb
+
     assert list(listed(cli)) == ["A"]
 
 
 def test_a_typo_is_answered_with_the_nearest_name(cli):
-    assert cli.given(b"old", "secret", "set", "API_TOKEN") == 0
-    assert cli.given(b"new", "secret", "rotate", "API_TOKN") == 5
+    set_secret(cli, "API_TOKEN", b"old")
+
+    assert cli.with_stdin(b"new", "secret", "rotate", "API_TOKN") == EXIT_NOT_FOUND
+
     assert "no secret 'API_TOKN' in project 'default'" in cli.err
     assert "did you mean 'API_TOKEN'?" in cli.err
 
 
 def test_deleting_asks_and_names_the_jobs_that_would_fail(cli):
-    assert cli.given(b"x", "secret", "set", "A") == 0
-    assert cli("job", "create", "user", "--env", "T=${secret.A}", "--", "true") == 0, cli.err
-    assert cli.given(b"", "secret", "delete", "A") == 2
+    set_secret(cli, "A", b"x")
+    assert cli("job", "create", "user", "--env", "T=${secret.A}", "--", "true") == EXIT_OK, cli.err
+
+    assert cli.with_stdin(b"", "secret", "delete", "A") == EXIT_USAGE
     assert "confirmation needed" in cli.err
-    assert cli("secret", "delete", "A", "--yes") == 0
+
+    assert cli("secret", "delete", "A", "--yes") == EXIT_OK
     assert "1 job uses secret 'A' and would fail: `user`" in cli.err
     assert "secret `A` of project `default` deleted" in cli.err
     assert listed(cli) == {}
 
 
-def test_a_backup_is_of_use_only_with_its_key(cli, tmp_path):
-    assert cli.given(b"swordfish", "secret", "set", "A") == 0
-    assert cli("backup", "a.db", "--with-secrets") == 0, cli.err
-    assert b"swordfish" not in (tmp_path / "a.db").read_bytes()
-    assert cli("restore", "a.db", "--yes") == 0, cli.err
-    key = load_secrets(tmp_path).key
+@pytest.fixture
+def restored_backup(cli, tmp_path):
+    """The bytes of a backup with the secret A, from which the database has been restored."""
+    set_secret(cli, "A", b"swordfish")
+    assert cli("backup", "a.db", "--with-secrets") == EXIT_OK, cli.err
+    backup = (tmp_path / "a.db").read_bytes()
+    assert cli("restore", "a.db", "--yes") == EXIT_OK, cli.err
+    return backup
 
-    async def value(key):
-        store = await SqliteStore.open(tmp_path / "everbell.db")
-        try:
-            (project,), _ = await store.list_projects(None, Page())
-            (secret,) = await store.read_secrets(project.id, ["A"])
-            return unseal([key], secret, project.uuid)
-        finally:
-            await store.close()
 
-    assert asyncio.run(value(key)) == "swordfish"
+def test_a_backup_is_of_use_only_with_its_key(restored_backup, tmp_path):
+    own_key = load_secrets(tmp_path).key
+
+    assert b"swordfish" not in restored_backup
+    assert decrypt(tmp_path, "A", keys=[own_key]) == "swordfish"
     with pytest.raises(RefusedError, match="another key"):
-        asyncio.run(value(b"the key of a thief"))
-    assert cli("credential", "init", "--generate", "--force", "--yes") == 0
-    assert cli("secret", "list") == 2
+        decrypt(tmp_path, "A", keys=[b"the key of a thief"])
+
+
+def test_commands_explain_that_a_new_key_does_not_fit_the_database(cli, restored_backup):
+    assert cli("credential", "init", "--generate", "--force", "--yes") == EXIT_OK
+
+    assert cli("secret", "list") == EXIT_USAGE
     assert "this database was created with another secret key" in cli.err
     assert "restore the .everbell file" in cli.err
-    assert cli("doctor") == 1
+
+    assert cli("doctor") == EXIT_FAILED
     assert "created with another secret key" in cli.out + cli.err
 
 
 def test_the_key_can_be_changed(cli, tmp_path):
-    """The new key alone decrypts the values then; the old one stays for older backups."""
-    assert cli.given(b"swordfish", "secret", "set", "A") == 0
-    assert cli("backup", "a.db") == 0, cli.err
-    (old,) = load_secrets(tmp_path).keys_of_values
+    set_secret(cli, "A", b"swordfish")
+    assert cli("backup", "a.db") == EXIT_OK, cli.err
+    [old] = load_secrets(tmp_path).keys_of_values
 
-    async def value(*keys):
-        store = await SqliteStore.open(tmp_path / "everbell.db")
-        try:
-            (project,), _ = await store.list_projects(None, Page())
-            (secret,) = await store.read_secrets(project.id, ["A"])
-            return unseal(keys, secret, project.uuid)
-        finally:
-            await store.close()
-
-    assert cli("secret", "rekey") == 0, cli.err
+    # After the change, only the new key decrypts the value.
+    assert cli("secret", "rekey") == EXIT_OK, cli.err
     assert "encrypted 1 secret with the new key" in cli.err
     new, *others = load_secrets(tmp_path).keys_of_values
     assert others == [old]
-    assert asyncio.run(value(new)) == "swordfish"
+    assert decrypt(tmp_path, "A", keys=[new]) == "swordfish"
     with pytest.raises(RefusedError, match="another key"):
-        asyncio.run(value(old))
-    # What is set from now on has the new key, and credentials still open the database.
-    assert cli.given(b"marlin", "secret", "set", "B") == 0
-    assert {one["key_id"] for one in listed(cli).values()} == {key_id(new)}
-    assert cli("restore", "a.db", "--yes") == 0, cli.err
-    assert asyncio.run(value(new, old)) == "swordfish"
+        decrypt(tmp_path, "A", keys=[old])
+
+    # A later secret has the new key too, and credentials still open the database.
+    set_secret(cli, "B", b"marlin")
+    key_ids = {secret["key_id"] for secret in listed(cli).values()}
+    assert key_ids == {key_id(new)}
+
+    # The file has kept the old key, so an older backup is still of use.
+    assert cli("restore", "a.db", "--yes") == EXIT_OK, cli.err
+    assert decrypt(tmp_path, "A", keys=[new, old]) == "swordfish"
 
 
 def leakable(cli):
     """Return what someone with the .everbell file has or can compute."""
-    assert cli("job", "get", "outside", "--json") == 0, cli.err
-    ping_url = json.loads(cli.out)["data"]["ping_url"]
-    assert cli("project", "secret", "default") == 0, cli.err
+    ping_url = data(cli, "job", "get", "outside")["ping_url"]
+    assert cli("project", "secret", "default") == EXIT_OK, cli.err
     secrets = load_secrets(".")
     return {ping_url, cli.out, secrets.cli, secrets.of_cluster("login"), *secrets.keys_of_values}
 
 
-@pytest.mark.parametrize("interrupted_at", ["", "_stored_check", "_finish"])
-def test_after_a_leak_nothing_of_the_old_file_works(cli, tmp_path, monkeypatch, interrupted_at):
-    assert cli.given(b"swordfish", "secret", "set", "A") == 0
-    assert cli("job", "create", "outside", "--every", "1h", "--external") == 0
-    assert cli("credential", "create", "--name", "intruder") == 0
-    assert cli("person", "invite", "sam", "--role", "viewer") == 0, cli.err
-    assert cli("agent", "add", "web2") == 0, cli.err
-    before, old = leakable(cli), load_secrets(tmp_path)
-    assert cli("secret", "rekey", "--leaked") == 2, "it needs a confirmation"
-    if interrupted_at:
+@pytest.mark.parametrize(
+    "crashing_steps",
+    [
+        pytest.param([], id="no crash"),
+        pytest.param(["_stored_check"], id="a crash before the database has the new key"),
+        pytest.param(["_finish"], id="a crash before the new file is in place"),
+    ],
+)
+def test_after_a_leak_nothing_of_the_old_file_works(cli, tmp_path, monkeypatch, crashing_steps):
+    # There is a secret, a job with a ping URL, a further credential, a person and an agent.
+    set_secret(cli, "A", b"swordfish")
+    assert cli("job", "create", "outside", "--every", "1h", "--external") == EXIT_OK
+    assert cli("credential", "create", "--name", "intruder") == EXIT_OK
+    assert cli("person", "invite", "sam", "--role", "viewer") == EXIT_OK, cli.err
+    assert cli("agent", "add", "web2") == EXIT_OK, cli.err
+    leaked = leakable(cli)
+    old_file = load_secrets(tmp_path)
+
+    # Replace the keys. After a crash, the user repeats the command.
+    assert cli(*REKEY_LEAKED) == EXIT_USAGE, "it needs a confirmation"
+    for step in crashing_steps:
         with monkeypatch.context() as patch:
-            patch.setattr(
-                f"everbell.cli.rights.leaked_key.{interrupted_at}", Mock(side_effect=OSError)
-            )
-            assert cli("secret", "rekey", "--leaked", "--yes") != 0
-    assert cli("secret", "rekey", "--leaked", "--yes") == 0, cli.err
+            patch.setattr(f"everbell.cli.rights.leaked_key.{step}", Mock(side_effect=OSError))
+            assert cli(*REKEY_LEAKED, "--yes") != EXIT_OK
+    assert cli(*REKEY_LEAKED, "--yes") == EXIT_OK, cli.err
     assert "new ping URL" in cli.err
-    assert not before & leakable(cli)
-    new = load_secrets(tmp_path)
-    assert listed(cli)["A"]["key_id"] == key_id(new.keys_of_values[0])
-    assert cli("credential", "list", "--json") == 0
-    valid = [one["api_key"] for one in json.loads(cli.out)["data"] if not one["archived"]]
-    assert valid == [new.cli.api_key]
-    for kind in ("person", "agent"):
-        assert cli(kind, "list", "--json") == 0
-        assert json.loads(cli.out)["data"] == []
+
+    # Each leaked value is replaced, and the secret is encrypted with the new key.
+    assert leaked & leakable(cli) == set()
+    new_file = load_secrets(tmp_path)
+    assert listed(cli)["A"]["key_id"] == key_id(new_file.keys_of_values[0])
+
+    # Only the new file's credential has access, and no temporary file is left.
+    credentials = data(cli, "credential", "list")
+    valid_keys = [one["api_key"] for one in credentials if not one["archived"]]
+    assert valid_keys == [new_file.cli.api_key]
+    assert data(cli, "person", "list") == []
+    assert data(cli, "agent", "list") == []
     assert not (tmp_path / ".everbell.new").exists()
-    min(tmp_path.glob(".everbell.old-*")).replace(tmp_path / ".everbell")
-    assert load_secrets(tmp_path).key == old.key
-    assert cli("secret", "list") == 2
+
+    # The old file was kept for older backups, but the database refuses it.
+    oldest_copy = min(tmp_path.glob(".everbell.old-*"))
+    oldest_copy.replace(tmp_path / ".everbell")
+    assert load_secrets(tmp_path).key == old_file.key
+    assert cli("secret", "list") == EXIT_USAGE
 
 
-def test_rekey_names_what_a_leaked_file_can_still_do(cli, monkeypatch):
-    assert cli("secret", "rekey") == 0
-    assert all(it in cli.err for it in ("admin credential", "ping URLs", "callbacks", "--leaked"))
+def test_a_plain_rekey_names_what_a_leaked_file_can_still_do(cli):
+    assert cli("secret", "rekey") == EXIT_OK
+
+    for words in ("admin credential", "ping URLs", "callbacks", "--leaked"):
+        assert words in cli.err
+
+
+def test_a_leaked_key_is_not_replaced_while_a_variable_sets_it(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_SECRET_KEY", load_secrets(".").secret_key)
-    assert cli("secret", "rekey", "--leaked", "--yes") == 2
+
+    assert cli(*REKEY_LEAKED, "--yes") == EXIT_USAGE
+
     assert "EVERBELL_SECRET_KEY is set" in cli.err
 
 
@@ -223,21 +315,27 @@ def test_the_key_is_not_changed_under_a_running_node(cli, tmp_path):
             " 9, 0, 0, 0, 0.0, '')"
         )
     before = load_secrets(tmp_path)
-    assert cli("secret", "rekey") == 6
+
+    assert cli("secret", "rekey") == EXIT_CONFLICT
+
     assert "stop all nodes first" in cli.err
     assert load_secrets(tmp_path) == before
 
 
 def test_an_export_holds_references_and_no_values(cli):
-    assert cli.given(b"swordfish", "secret", "set", "A") == 0
-    assert cli("job", "create", "user", "--env", "T=${secret.A}", "--", "true") == 0, cli.err
-    assert cli("export") == 0
+    set_secret(cli, "A", b"swordfish")
+    assert cli("job", "create", "user", "--env", "T=${secret.A}", "--", "true") == EXIT_OK, cli.err
+
+    assert cli("export") == EXIT_OK
+
     assert "${secret.A}" in cli.out
     assert "swordfish" not in cli.out
 
 
 def test_no_name_of_a_person_prevents_replacing_a_leaked_key(cli):
-    assert cli("person", "invite", "ops/ann", "--role", "admin") == 0
-    assert cli("secret", "rekey", "--leaked", "--yes") == 0, cli.err
-    assert cli("person", "list") == 0
+    assert cli("person", "invite", "ops/ann", "--role", "admin") == EXIT_OK
+
+    assert cli(*REKEY_LEAKED, "--yes") == EXIT_OK, cli.err
+
+    assert cli("person", "list") == EXIT_OK
     assert "ops/ann" not in cli.out

@@ -1,55 +1,110 @@
-"""Failed work, and tags with an effect, on the command line."""
+"""Failed work, and tags with an effect, on the command line.
+
+A failed run with input stays on the list of `everbell failed` until it is retried or dismissed.
+There is no terminal, so a command that needs a confirmation prints its question and fails.
+"""
 
 import json
 
 import pytest
 
+from everbell.cli.messages import EXIT_OK, EXIT_USAGE
 from everbell.usecases.runs import failed_work
 from support.callers.interfaces import Interfaces
 from support.databases.failing import end_queued
 
+LEFT_OUT = "1 left out: the job is disabled or parked; add --include stopped"
 
-def test_failed_work_is_shown_and_only_changed_after_a_confirmation(cli, monkeypatch):
-    monkeypatch.setattr(failed_work, "PAGE", 2)
+
+def fail_queued_runs(interfaces, **result):
+    services = interfaces.services
+    return interfaces.run(end_queued(services.store, services.clock.now_us(), **result))
+
+
+@pytest.fixture
+def failed_runs(cli, monkeypatch):
+    """Five failed runs of `remind`, and then one of the disabled job `off`."""
+    monkeypatch.setattr(failed_work, "PAGE", 2)  # so that commands need several pages
     with Interfaces(cli, ()) as interfaces:
         for name, number in (("remind", 5), ("off", 1)):
-            assert cli("job", "create", name, "--", "true") == 0
+            assert cli("job", "create", name, "--", "true") == EXIT_OK
             for data in range(number):
                 interfaces.api("POST", f"/jobs/{name}/runs", {"data": data})
-        first, *_ = interfaces.run(
-            end_queued(interfaces.services.store, interfaces.services.clock.now_us())
-        )
-    assert cli("job", "disable", "off") == 0
-    assert cli("status") == 0
+        runs = fail_queued_runs(interfaces)
+    assert cli("job", "disable", "off") == EXIT_OK
+    return runs
+
+
+@pytest.fixture
+def one_dismissed(cli, failed_runs):
+    """Four failed runs of `remind` are left, and that of `off`."""
+    assert cli("failed", "dismiss", failed_runs[0].id, "--yes") == EXIT_OK
+
+
+def test_status_counts_the_failed_runs(cli, failed_runs):
+    assert cli("status") == EXIT_OK
+
     assert "6 failed runs are still not done" in cli.out
-    assert cli("failed", "list", "--job", "remind", "--since", "1h", "--json") == 0
+
+
+def test_the_list_shows_the_failed_runs_of_one_job(cli, failed_runs):
+    assert cli("failed", "list", "--job", "remind", "--since", "1h", "--json") == EXIT_OK
+
     assert len(json.loads(cli.out)["data"]) == 5
 
-    assert cli("failed", "dismiss") == 2
+
+def test_nothing_is_dismissed_without_a_confirmation_or_for_an_empty_job_name(cli, failed_runs):
+    assert cli("failed", "dismiss") == EXIT_USAGE
     assert "Dismiss 6 failed runs?" in cli.err
-    assert cli("failed", "dismiss", "--job", "", "--yes") == 2
-    assert cli("failed", "dismiss", first.id, "--yes") == 0
-    for words, said in (
-        ("--dry-run", "4 failed runs to retry"),
-        ("--yes", "4 failed runs queued"),
-        ("--yes", "0 failed runs queued"),
-    ):
-        assert cli("failed", "retry", words) == 0
-        assert said in cli.out
-        assert "1 left out: the job is disabled or parked; add --include stopped" in cli.err
-    assert cli("job", "delete", "remind", "off") == 2
-    assert "has 4 waiting runs" in cli.err
-    assert "has 1 failed run," in cli.err
+    assert cli("failed", "dismiss", "--job", "", "--yes") == EXIT_USAGE
+
+    assert cli("status") == EXIT_OK
+    assert "6 failed runs are still not done" in cli.out
 
 
-def test_tags_can_be_added_and_removed_without_losing_others(cli):
-    assert cli("job", "create", "j", "--tag", "@reboot", "--tag", "old", "--", "true") == 0
-    assert cli("job", "edit", "j", "--add-tag", "prod", "--remove-tag", "old", "--json") == 0
+def test_a_retry_queues_each_run_once_and_leaves_out_a_disabled_job(cli, one_dismissed):
+    assert cli("failed", "retry", "--dry-run") == EXIT_OK
+    assert "4 failed runs to retry" in cli.out
+    assert LEFT_OUT in cli.err
+
+    assert cli("failed", "retry", "--yes") == EXIT_OK
+    assert "4 failed runs queued" in cli.out
+    assert LEFT_OUT in cli.err
+
+    assert cli("failed", "retry", "--yes") == EXIT_OK
+    assert "0 failed runs queued" in cli.out
+    assert LEFT_OUT in cli.err
+
+
+def test_deleting_jobs_asks_and_names_their_waiting_and_failed_runs(cli, one_dismissed):
+    assert cli("failed", "retry", "--yes") == EXIT_OK
+
+    assert cli("job", "delete", "remind", "off") == EXIT_USAGE
+
+    assert "has 4 waiting runs" in cli.err  # the retries of `remind`
+    assert "has 1 failed run," in cli.err  # that of `off`
+
+
+@pytest.fixture
+def boot_job(cli):
+    assert cli("job", "create", "j", "--tag", "@reboot", "--tag", "old", "--", "true") == EXIT_OK
+
+
+def test_tags_can_be_added_and_removed_without_losing_others(cli, boot_job):
+    assert cli("job", "edit", "j", "--add-tag", "prod", "--remove-tag", "old", "--json") == EXIT_OK
+
     answer = json.loads(cli.out)
     assert answer["data"]["tags"] == ["@reboot", "prod"]
     assert answer.get("notes") is None
-    assert cli("job", "edit", "j", "--tag", "a", "--add-tag", "b") == 2
-    assert cli("job", "edit", "j", "--tag", "prod") == 0
+
+
+def test_tags_can_not_be_replaced_and_added_at_once(cli, boot_job):
+    assert cli("job", "edit", "j", "--tag", "a", "--add-tag", "b") == EXIT_USAGE
+    assert "--tag replaces all tags" in cli.err
+
+
+def test_replacing_the_reboot_tag_warns(cli, boot_job):
+    assert cli("job", "edit", "j", "--tag", "prod") == EXIT_OK
     assert "no longer runs when its machine starts" in cli.err
 
 
@@ -61,12 +116,10 @@ def test_a_retry_gives_the_advice_about_429_once(cli, monkeypatch, status, times
     with Interfaces(cli, ()) as interfaces:
         for data in range(3):
             interfaces.api("POST", "/jobs/hook/runs", {"data": data})
-        interfaces.run(
-            end_queued(interfaces.services.store, interfaces.services.clock.now_us(), code=status)
-        )
+        fail_queued_runs(interfaces, code=status)
         page = interfaces.open("failed/retry")
 
-    assert cli("failed", "retry") == 0
+    assert cli("failed", "retry") == EXIT_OK
 
     assert cli.err.count("callbacks.rates") == times
     assert page.text.count("callbacks.rates") == times

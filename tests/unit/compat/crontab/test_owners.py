@@ -1,85 +1,172 @@
-"""No import touches the jobs of another crontab."""
+"""No import touches the jobs of another crontab.
+
+A job's owner is the crontab that it came from: a host, a user and a path. `assign_names` returns:
+
+- `names`: the name that each imported line gets;
+- `same`: existing jobs that seem to come from this crontab under another owner, so would run twice;
+- `adopted`: whether the import takes over jobs that an earlier version of Everbell has imported.
+"""
+
+import pytest
 
 from everbell.compat.crontab import Line, Owner, Stored, assign_names
 
-WEB = Owner("web1", "one", "/srv/one/crontab")
+WEB = Owner(host="web1", user="one", path="/srv/one/crontab")
+WEB2 = Owner(host="web2", user="one", path="stdin")
+MOVED_WEB = WEB._replace(path="/srv/new/tab")
+CRON_D = Owner(host="web1", user="", path="/etc/cron.d")
+CRON_D_FILE = CRON_D._replace(path="/etc/cron.d/tool")
+EARLIER_VERSION = "crontab:crontab"  # an earlier version stored only the file's name as the owner
 
 
-def assigned(owner, *names, user="", copy=False, **stored):
-    found = assign_names(
-        [(name, Line(("sh", "-c", name), user)) for name in names],
-        {name: Stored(str(whose), Line(("sh", "-c", name))) for name, whose in stored.items()},
-        owner,
-        copy=copy,
-    )
-    return found.names, found.adopted, found.same
+def line(command, user=""):
+    return Line(("sh", "-c", command), user)
+
+
+def import_jobs(names, *, owner, existing, line_user="", copy=False):
+    """Each job runs its own name as a command. `existing` has the stored jobs' owners by name."""
+    wanted = [(name, line(name, line_user)) for name in names]
+    stored = {name: Stored(str(its_owner), line(name)) for name, its_owner in existing.items()}
+    return assign_names(wanted, stored, owner, copy=copy)
 
 
 def test_free_names_and_own_names_stay():
-    assert assigned(WEB, "backup", "clean", clean=WEB) == (("backup", "clean"), False, ())
+    result = import_jobs(["backup", "clean"], owner=WEB, existing={"clean": WEB})
+
+    assert result.names == ("backup", "clean")
+    assert result.adopted is False
+    assert result.same == ()
 
 
-def test_a_clash_gets_the_name_of_the_host_or_of_the_user():
-    other = Owner("web2", "one", "/srv/one/crontab")
-    assert assigned(other, "backup", backup=WEB)[0] == ("backup-web2",)
-    assert assigned(other, "backup", backup="")[0] == ("backup-web2",), "made by hand"
-    assert assigned(other, "backup", backup="shop")[0] == ("backup-web2",), "of a file"
-    two = Owner("web1", "two", "stdin")
-    assert assigned(two, "backup", backup=WEB)[0] == ("backup-two",)
-    third, first = Owner("web1", "", "/srv/three/crontab"), Owner("web1", "", "/srv/one/crontab")
-    assert assigned(third, "backup", backup=first, user="three")[0] == ("backup-three",)
+@pytest.mark.parametrize(
+    "other_owner", [WEB, "", "shop"], ids=["another host", "made by hand", "a job file"]
+)
+def test_a_taken_name_gets_the_host_as_a_suffix(other_owner):
+    on_web2 = WEB._replace(host="web2")
+
+    result = import_jobs(["backup"], owner=on_web2, existing={"backup": other_owner})
+
+    assert result.names == ("backup-web2",)
 
 
-def test_a_job_keeps_its_name_when_the_one_that_it_clashed_with_is_gone():
+def test_a_name_that_is_taken_on_the_same_host_gets_the_user_as_a_suffix():
+    of_user_two = Owner(host="web1", user="two", path="stdin")
+
+    result = import_jobs(["backup"], owner=of_user_two, existing={"backup": WEB})
+
+    assert result.names == ("backup-two",)
+
+
+def test_without_a_user_the_suffix_is_the_directory_of_the_crontab():
+    one = Owner(host="web1", user="", path="/srv/one/crontab")
+    three = Owner(host="web1", user="", path="/srv/three/crontab")
+
+    result = import_jobs(["backup"], owner=three, existing={"backup": one}, line_user="three")
+
+    assert result.names == ("backup-three",)
+
+
+def test_a_job_keeps_its_suffix_when_the_one_that_it_clashed_with_is_gone():
     stored = {"backup-web1": Stored(str(WEB), Line(()))}
-    assert assign_names([("backup", Line(("sh",)))], stored, WEB).names == ("backup-web1",)
+
+    result = assign_names([("backup", Line(("sh",)))], stored, WEB)
+
+    assert result.names == ("backup-web1",)
 
 
-def test_a_new_name_is_not_one_of_the_same_import_or_of_a_third_owner():
-    other = Owner("web2", "one", "stdin")
-    names = assigned(other, "backup", "backup-web2", backup=WEB)[0]
-    assert names == ("backup-one", "backup-web2")
-    third = Owner("web3", "", "x")
-    names = assigned(other, "backup", **{"backup": WEB, "backup-web2": third, "backup-one": third})
-    assert names[0] == ("backup-web2-one",)
+def test_a_new_name_avoids_the_other_names_of_the_same_import():
+    result = import_jobs(["backup", "backup-web2"], owner=WEB2, existing={"backup": WEB})
+
+    assert result.names == ("backup-one", "backup-web2")
 
 
-def test_what_an_earlier_version_imported_is_taken_over_once():
-    assert assigned(WEB, "backup", backup="crontab:crontab") == (("backup",), True, ())
-    was = {"backup": Stored("crontab:crontab", Line(("another", "command")))}
-    found = assign_names([("backup", Line(("sh",)))], was, WEB)
-    assert found.names == ("backup-web1",)
-    assert found.adopted is False
+def test_a_new_name_avoids_the_names_of_a_third_owner():
+    third = Owner(host="web3", user="", path="x")
+    existing = {"backup": WEB, "backup-web2": third, "backup-one": third}
+
+    result = import_jobs(["backup"], owner=WEB2, existing=existing)
+
+    assert result.names == ("backup-web2-one",)
 
 
-def test_the_same_crontab_under_another_owner_is_reported():
-    folder, file = Owner("web1", "", "/etc/cron.d"), Owner("web1", "", "/etc/cron.d/tool")
-    assert assigned(file, "clean", clean=folder)[2] == ("clean",)
-    assert assigned(folder, "clean", clean=file)[2] == ("clean",)
-    assert assigned(WEB, "clean", clean=WEB._replace(user=""))[2] == ("clean",)
-    assert assigned(WEB, "clean", clean=WEB._replace(user="two"))[2] == ()
-    assert assigned(WEB, "clean", clean=WEB._replace(host="web2"))[2] == ()
+def test_a_job_that_an_earlier_version_imported_is_adopted():
+    result = import_jobs(["backup"], owner=WEB, existing={"backup": EARLIER_VERSION})
+
+    assert result.names == ("backup",)
+    assert result.adopted is True
+    assert result.same == ()
+
+
+def test_a_job_of_an_earlier_version_with_another_command_is_not_adopted():
+    stored = {"backup": Stored(EARLIER_VERSION, Line(("another", "command")))}
+
+    result = assign_names([("backup", Line(("sh",)))], stored, WEB)
+
+    assert result.names == ("backup-web1",)
+    assert result.adopted is False
+
+
+@pytest.mark.parametrize(
+    ("owner", "old_owner", "same"),
+    [
+        pytest.param(CRON_D_FILE, CRON_D, ("clean",), id="a file after its directory"),
+        pytest.param(CRON_D, CRON_D_FILE, ("clean",), id="a directory after its file"),
+        pytest.param(WEB, WEB._replace(user=""), ("clean",), id="first without a user"),
+        pytest.param(WEB, WEB._replace(user="two"), (), id="another user is another crontab"),
+        pytest.param(WEB, WEB._replace(host="web2"), (), id="another host is another crontab"),
+    ],
+)
+def test_the_same_crontab_under_another_owner_is_reported(owner, old_owner, same):
+    result = import_jobs(["clean"], owner=owner, existing={"clean": old_owner})
+
+    assert result.same == same
 
 
 def test_a_moved_crontab_is_recognized_by_its_lines():
-    moved = WEB._replace(path="/srv/new/tab")
-    assert assigned(moved, "backup", "new", backup=WEB) == (("backup", "new"), False, ("backup",))
-    assert assigned(moved, "backup", backup=WEB, user="two")[2] == (), "a crontab of another user"
-    assert assigned(moved, "backup", backup=WEB, copy=True) == (("backup-one",), False, ())
+    result = import_jobs(["backup", "new"], owner=MOVED_WEB, existing={"backup": WEB})
+
+    assert result.names == ("backup", "new")
+    assert result.adopted is False
+    assert result.same == ("backup",)
 
 
-def test_a_file_of_cron_d_may_get_another_name_and_so_another_prefix():
-    line = Line(("sh", "-c", "clean"))
-    old, new = Owner("web1", "", "/etc/cron.d/old"), Owner("web1", "", "/etc/cron.d/new")
-    found = assign_names([("new-clean", line)], {"old-clean": Stored(str(old), line)}, new)
-    assert found.names == ("old-clean",)
-    assert found.same == ("old-clean",)
-    found = assign_names([("new-clean", line)], {"old-clean": Stored(str(new), line)}, new)
-    assert found.names == ("old-clean",), "after --take-over"
-    assert found.same == (), "after --take-over"
+def test_a_line_that_runs_as_another_user_is_no_sign_of_a_move():
+    result = import_jobs(["backup"], owner=MOVED_WEB, existing={"backup": WEB}, line_user="two")
+
+    assert result.same == ()
 
 
-def test_an_owner_is_never_longer_than_a_name():
-    owners = {str(Owner("h", "", f"/{'x' * 300}/{end}")) for end in "ab"}
-    assert len(owners) == 2
-    assert max(len(owner) for owner in owners) <= 200
+def test_a_crontab_that_is_declared_a_copy_gets_its_own_jobs():
+    result = import_jobs(["backup"], owner=MOVED_WEB, existing={"backup": WEB}, copy=True)
+
+    assert result.names == ("backup-one",)
+    assert result.adopted is False
+    assert result.same == ()
+
+
+@pytest.mark.parametrize(
+    ("stored_path", "same"),
+    [
+        pytest.param("/etc/cron.d/old", ("old-clean",), id="reported at first"),
+        pytest.param("/etc/cron.d/new", (), id="not reported after --take-over"),
+    ],
+)
+def test_a_job_keeps_its_prefix_when_its_file_in_cron_d_is_renamed(stored_path, same):
+    stored = {"old-clean": Stored(str(CRON_D._replace(path=stored_path)), line("clean"))}
+    renamed = CRON_D._replace(path="/etc/cron.d/new")
+
+    result = assign_names([("new-clean", line("clean"))], stored, renamed)
+
+    assert result.names == ("old-clean",)
+    assert result.same == same
+
+
+def test_owners_with_long_paths_are_cut_to_200_characters_and_stay_distinct():
+    long_directory = "/" + "x" * 300
+
+    first = str(Owner(host="h", user="", path=f"{long_directory}/a"))
+    second = str(Owner(host="h", user="", path=f"{long_directory}/b"))
+
+    assert first != second
+    assert len(first) <= 200
+    assert len(second) <= 200

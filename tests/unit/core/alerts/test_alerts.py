@@ -1,4 +1,12 @@
-"""Whole nodes on virtual time: which messages the ends of runs cause."""
+"""Whole nodes on virtual time: which messages the ends of runs cause.
+
+An alert is a job, and each of its messages is a run. An event begins a period, here of one minute,
+which queues two messages: the first event, sent at once, and a summary, sent 2 s after the period.
+`report_runs` is the periodic check for long, late and skipped runs. Late means over 300 s.
+
+The clock starts 0.5 s after BASE_US, a full hour. `small.script` has the seconds and the outcome of
+each attempt of a job; the last one repeats.
+"""
 
 from __future__ import annotations
 
@@ -29,35 +37,59 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.projects import projects, quotas
 from support.virtual.engine_bench import passes
-from support.virtual.small_cluster import (
-    BASE_US,
-    DONE,
-    FAILED,
-    on_small_cluster,
-)
+from support.virtual.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 
 PERIOD_S = 60
+FIRST, SUMMARY = "1-first", "1-rest"  # the trigger ids of a period's two messages
+MAILTO_TAGS = ("cron-mailto-root-1",)  # marks the jobs and the alert of an imported crontab
+
+
+def send_messages_by_script(node):
+    node.engine.dependencies.executors["notify"] = node.executor
 
 
 async def make_alert(small, name="ops", project=None, **given):
     """Store an alert that sends at most two messages a minute."""
-    for life in small.cluster.lives.values():
-        life.engine.dependencies.executors["notify"] = life.executor
+    for node in small.cluster.lives.values():
+        send_messages_by_script(node)
     small.services.checks["notify"] = lambda _: None
     action = NotifyAction(**{"to": ("ops@example.com",), "per_hour": 7200 // PERIOD_S, **given})
     draft = Draft(definition=Definition(name=name, action=action), project=project)
     return (await jobs.create(small.services, LOCAL, [draft]))[0]
 
 
-async def events(small, run):
-    """Return what a message reports: the job and the event."""
-    found = await small.store.recall([scope_of(run.key)])
-    return [(event.job, event.on) for event in (decode_event(value) for _, _, value in found)]
+async def stored_events(small, message):
+    """Return all events in the period of a message."""
+    found = await small.store.recall([scope_of(message.key)])
+    return [decode_event(value) for _, _, value in found]
 
 
-async def parents(small, alert):
-    """Return the runs that caused an alert's messages, without summaries."""
-    return [run.parent for run in await small.rows(alert) if run.key.trigger_id == "1-first"]
+async def events(small, message):
+    """Return the job and the kind of each event in the period of a message."""
+    return [(event.job, event.on) for event in await stored_events(small, message)]
+
+
+async def reported_runs(small, alert):
+    """Return the ids of the runs that caused an alert's messages, without summaries."""
+    return [run.parent for run in await small.rows(alert) if run.key.trigger_id == FIRST]
+
+
+async def check_repeatedly(small, *, times, every_s):
+    for _ in range(times):
+        await passes(every_s)
+        await report_runs(small.services)
+
+
+def crash_node(small):
+    small.cluster.crash(small.cluster.lives[0], "test")
+
+
+def always_print(small, output, outcome):
+    async def run(_work, _cancel, sink):
+        sink.write("out", output)
+        return outcome
+
+    small.cluster.lives[0].executor.run = run
 
 
 @on_small_cluster()
@@ -65,53 +97,69 @@ async def test_a_failing_job_is_reported_once_and_its_recovery_too(small):
     alert = await make_alert(small)
     small.script["a", "work"] = [(0, DONE), (0, FAILED), (0, FAILED), (0, DONE), (0, DONE)]
     job = await small.job("a", schedule="@every 100s")
+
     await passes(510)
+
     runs = await small.rows(job)
     assert [run.state for run in runs] == ["succeeded", "failed", "failed"] + 2 * ["succeeded"]
-    assert await parents(small, alert) == [runs[1].id, runs[3].id]
+    _, first_failure, _, recovery, _ = runs
+    assert await reported_runs(small, alert) == [first_failure.id, recovery.id]
 
 
 @on_small_cluster()
 async def test_many_failures_cause_one_message_and_one_summary(small):
     alert = await make_alert(small)
-    made = []
+    failing = []
     for number in range(100):
         small.script[f"a{number}", "work"] = [(number / 10, FAILED)]
-        made.append(await small.job(f"a{number}"))
-    await passes(PERIOD_S - small.clock.now_us() / 1e6 % PERIOD_S - 5)
-    for job in made:
+        failing.append(await small.job(f"a{number}"))
+    # The failures take 10 s. They begin 5 s before a full minute, which must not split the period.
+    to_full_minute_s = PERIOD_S - small.clock.now_us() / 1e6 % PERIOD_S
+    await passes(to_full_minute_s - 5)
+
+    for job in failing:
         await small.start(job)
     await passes(PERIOD_S + 5)
-    first, rest = await small.rows(alert)
-    assert {first.state, rest.state} == {"succeeded"}
+
+    first, summary = await small.rows(alert)
+    assert {first.state, summary.state} == {"succeeded"}
     assert len(await events(small, first)) == 100
-    assert rest.due_us - first.key.slot_us == (PERIOD_S + 2) * 1_000_000
+    assert summary.due_us - first.key.slot_us == (PERIOD_S + 2) * 1_000_000
 
 
-@pytest.mark.parametrize("slow", ["request", "reply"])
+@pytest.mark.parametrize("is_stored_in_time", [False, True], ids=["slow request", "slow reply"])
 @on_small_cluster()
-async def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(small, slow):
+async def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(
+    small, is_stored_in_time
+):
     alert = await make_alert(small)
-    remember, scopes = small.store.remember, []
+    event = AlertEvent(on="failure", run="9-1", job_id=9, job="a", at_us=1, failures=1)
+    remember = small.store.remember
+    periods = []  # the scope of each period to which the event is written
 
-    async def slowly(scope, *args):
+    # The first write of the event takes so long that the period's summary is sent meanwhile.
+    async def remember_slowly(scope, *args):
         if scope.startswith("alert "):
-            scopes.append(scope)
-        if scopes == [scope]:
-            if slow == "reply":
+            periods.append(scope)
+        if periods == [scope]:
+            if is_stored_in_time:
                 await remember(scope, *args)
             await passes(PERIOD_S + 5)
-            await close_period(small.store, scope, small.clock.now_us())  # the summary is sent
+            await close_period(small.store, scope, small.clock.now_us())
         return await remember(scope, *args)
 
-    small.store.remember = slowly
-    event = AlertEvent(on="failure", run="9-1", job_id=9, job="a", at_us=1, failures=1)
-    await messages(small.store, small.clock, alert, event, "")
-    assert [it for one in scopes for it in await close_period(small.store, one, 1)] == [event]
+    small.store.remember = remember_slowly
+
+    await messages(small.store, small.clock, alert, event, reason="")
+
+    in_summaries = []
+    for period in periods:
+        in_summaries += await close_period(small.store, period, now_us=1)
+    assert in_summaries == [event]
 
 
 @pytest.mark.parametrize(
-    ("rules", "reported"),
+    ("rules", "is_reported"),
     [
         ({}, True),
         ({"jobs": ("a",)}, True),
@@ -123,22 +171,26 @@ async def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(sma
         ({"after": 2}, False),
         ({"project": "other"}, False),
     ],
+    ids=str,
 )
 @on_small_cluster()
-async def test_an_alert_reports_the_jobs_that_its_rules_select(small, rules, reported):
+async def test_an_alert_reports_the_jobs_that_its_rules_select(small, rules, is_reported):
     await projects.create(small.services, LOCAL, "other", "")
     alert = await make_alert(small, **rules)
     small.script["a", "work"] = [(0, FAILED)]
     job = await small.job("a", tags=("nightly",))
+
     await small.start(job)
     await passes(5)
-    assert bool(await small.rows(alert)) == reported
+
+    assert bool(await small.rows(alert)) == is_reported
 
 
-def test_an_empty_name_is_refused():
-    for rules in ({"jobs": ("",)}, {"tags": ("a", "")}):
-        [problem] = alert_problems(NotifyAction(to=("ops@example.com",), **rules))
-        assert problem.message == "has an empty name"
+@pytest.mark.parametrize("rules", [{"jobs": ("",)}, {"tags": ("a", "")}], ids=["job", "tag"])
+def test_an_empty_name_is_refused(rules):
+    [problem] = alert_problems(NotifyAction(to=("ops@example.com",), **rules))
+
+    assert problem.message == "has an empty name"
 
 
 @on_small_cluster()
@@ -146,38 +198,44 @@ async def test_a_parked_job_is_reported_as_parked(small):
     alert = await make_alert(small, after=2)
     small.script["a", "work"] = [(0, FAILED)]
     job = await small.job("a", schedule="@every 1s", on_failure=OnFailure(park_after=3))
+
     await passes(5)
+
     assert (await small.store.get_job(job.id)).parked
-    [first, _] = await small.rows(alert)
+    first, _summary = await small.rows(alert)
     assert await events(small, first) == [("a", "failure"), ("a", "parked")]
 
 
 @on_small_cluster()
 async def test_a_failed_message_causes_no_message(small):
-    alerts = [await make_alert(small, name) for name in ("ops", "boss")]
-    small.script["ops", "work"] = [(0, FAILED)]
+    ops, boss = await make_alert(small, "ops"), await make_alert(small, "boss")
+    small.script["ops", "work"] = [(0, FAILED)]  # the messages of `ops` fail
     small.script["a", "work"] = [(0, FAILED)]
+
     await small.start(await small.job("a"))
     await passes(10)
-    for alert in alerts:
-        assert len(await small.rows(alert)) == 2
+
+    # Each alert has only the two messages that the failure of `a` has queued.
+    for alert in (ops, boss):
+        queued = [message.key.trigger_id for message in await small.rows(alert)]
+        assert sorted(queued) == [FIRST, SUMMARY]
 
 
 @on_small_cluster()
 async def test_missed_runs_are_reported_with_their_number(small):
     alert = await make_alert(small, on=("missed",))
     job = await small.job("a", schedule="@every 10s")
-    small.cluster.crash(next(iter(small.cluster.lives.values())), "test")
+    crash_node(small)
     await passes(200)
-    life = small.boot()
-    life.engine.dependencies.executors["notify"] = life.executor
+
+    send_messages_by_script(small.boot())
     await passes(10)
-    missed = [run for run in await small.rows(job) if run.state == "missed"]
-    [first, _] = await small.rows(alert)
-    [value] = [value for _, _, value in await small.store.recall([scope_of(first.key)])]
-    event = decode_event(value)
+
+    missed_slots = sum(run.count for run in await small.rows(job) if run.state == "missed")
+    first, _summary = await small.rows(alert)
+    [event] = await stored_events(small, first)
     assert event.job == "a"
-    assert event.failures == sum(run.count for run in missed)
+    assert event.failures == missed_slots
 
 
 @on_small_cluster()
@@ -187,78 +245,86 @@ async def test_a_run_that_takes_much_longer_than_usual_is_reported_once(small):
     job = await small.job("a")
     await small.start(job)
     await passes(5)
-    run = await small.start(job)
-    for _ in range(4):
-        await passes(50)
-        await report_runs(small.services)
-    assert await parents(small, alert) == [run.id]
+
+    long_run = await small.start(job)
+    await check_repeatedly(small, times=4, every_s=50)
+
+    assert await reported_runs(small, alert) == [long_run.id]
 
 
 @on_small_cluster()
 async def test_a_run_that_takes_long_and_then_fails_is_reported_twice(small):
-    alert = await make_alert(small, per_hour=1)
+    alert = await make_alert(small, per_hour=1)  # so that one period has both events
     small.script["a", "work"] = [(1, DONE), (100, FAILED)]
     job = await small.job("a")
     await small.start(job)
     await passes(5)
+
     await small.start(job)
     await passes(90)
     await report_runs(small.services)
     await passes(20)
-    found = await events(small, (await small.rows(alert))[0])
-    assert sorted(found) == [("a", "failure"), ("a", "long")]
+
+    first, *_ = await small.rows(alert)
+    assert sorted(await events(small, first)) == [("a", "failure"), ("a", "long")]
 
 
 @on_small_cluster()
 async def test_a_job_that_stays_late_is_reported_once(small):
     alert = await make_alert(small, on=("late",))
-    small.script["a", "work"] = [(450, DONE), (0, DONE)]
+    small.script["a", "work"] = [(450, DONE), (0, DONE)]  # later runs queue up behind the first
     job = await small.job("a", schedule="@every 40s", overlap="queue")
-    for _ in range(12):
-        await passes(45)
-        await report_runs(small.services)
-    first, waited, *_ = await small.rows(job)
-    assert first.state == "succeeded"
-    assert waited.state == "succeeded"
-    assert await parents(small, alert) == [waited.id]
+
+    await check_repeatedly(small, times=12, every_s=45)
+
+    slow, first_late, *_ = await small.rows(job)
+    assert slow.state == "succeeded"
+    assert first_late.state == "succeeded"
+    assert await reported_runs(small, alert) == [first_late.id]
 
 
-@pytest.mark.parametrize("is_watched", [True, False])
+@pytest.mark.parametrize("checks_in_outage", [1, 0])
 @on_small_cluster()
-async def test_a_run_after_an_outage_is_late_and_reported_once(small, is_watched):
+async def test_a_run_after_an_outage_is_late_and_reported_once(small, checks_in_outage):
     alert = await make_alert(small, on=("late",))
     job = await small.job("a", schedule="@every 400s")
-    small.cluster.crash(small.cluster.lives[0], "test")
-    await passes(710)
-    if is_watched:
+    crash_node(small)
+    await passes(400 + 310)
+    for _ in range(checks_in_outage):
         await report_runs(small.services)
-    life = small.boot()
-    life.engine.dependencies.executors["notify"] = life.executor
+
+    send_messages_by_script(small.boot())
     await passes(5)
+
     [run] = await small.rows(job)
     assert run.state == "succeeded"
-    assert await parents(small, alert) == [run.id]
+    assert await reported_runs(small, alert) == [run.id]
 
 
 @on_small_cluster()
-async def test_runs_that_are_skipped_because_of_others_are_reported_on_request(small):
+async def test_of_runs_that_are_skipped_because_of_others_the_first_is_reported(small):
     alert = await make_alert(small, on=("skipped",))
     small.script["a", "work"] = [(35, DONE), (0, DONE), (35, DONE), (0, DONE)]
     job = await small.job("a", schedule="@every 10s")
-    for _ in range(5):
-        await passes(21)
-        await report_runs(small.services)
-    assert [run.state for run in await small.rows(job)].count("skipped") == 6
-    assert await parents(small, alert) == [(await small.rows(job))[1].id]
+
+    await check_repeatedly(small, times=5, every_s=21)
+
+    runs = await small.rows(job)
+    _slow, first_skipped, *_ = runs
+    states = [run.state for run in runs]
+    assert states.count("skipped") == 6  # three for each run of 35 s
+    assert await reported_runs(small, alert) == [first_skipped.id]
 
 
 @on_small_cluster()
 async def test_messages_of_an_alert_that_was_just_deleted_are_left_out(small):
     alert = await make_alert(small)
     event = AlertEvent(on="missed", run="7-1", job_id=7, job="a", at_us=0, failures=1)
-    queued = await messages(small.store, small.clock, alert, event, "test")
+    prepared = await messages(small.store, small.clock, alert, event, "test")
     await jobs.delete(small.services, LOCAL, alert.id)
-    await enqueue(small.store, small.clock, queued)
+
+    await enqueue(small.store, small.clock, prepared)
+
     assert await small.rows(alert) == []
 
 
@@ -268,17 +334,21 @@ async def test_an_overdue_slot_means_that_jobs_do_not_start_on_time(small):
     await small.job("of a machine that is off", schedule="@every 10s", run_on="host=laptop")
     await passes(60)
     assert await starts_on_time(small.services)
-    small.cluster.crash(next(iter(small.cluster.lives.values())), "test")
+
+    crash_node(small)
     await passes(60)
+
     assert not await starts_on_time(small.services)
 
 
 @pytest.mark.parametrize(
     ("rules", "on_success", "on_failure"),
     [
-        ({}, None, None),
-        ({"on": ("failure", "output")}, "output", None),
-        ({"on": ("failure", "output"), "tags": ("cron-mailto-root-1",)}, "output", "failure"),
+        pytest.param({}, None, None, id="default"),
+        pytest.param({"on": ("failure", "output")}, "output", None, id="on request"),
+        pytest.param(
+            {"on": ("failure", "output"), "tags": MAILTO_TAGS}, "output", "failure", id="MAILTO"
+        ),
     ],
 )
 def test_output_is_reported_on_request_and_that_of_every_failure_as_by_cron(
@@ -286,75 +356,94 @@ def test_output_is_reported_on_request_and_that_of_every_failure_as_by_cron(
 ):
     action = NotifyAction(to=("ops@example.com",), **rules)
     alert = SimpleNamespace(definition=Definition(name="ops", action=action))
+
     assert output_event(alert, "succeeded") == on_success
     assert output_event(alert, "failed") == on_failure
 
 
 @on_small_cluster()
 async def test_the_mailto_of_a_crontab_gets_the_output_of_every_failed_run(small):
-    tags = ("cron-mailto-root-1",)
-    alert = await make_alert(small, on=("output", "failure"), tags=tags, per_hour=600)
+    alert = await make_alert(small, on=("output", "failure"), tags=MAILTO_TAGS, per_hour=600)
+    always_print(small, b"disk full", FAILED)
+    job = await small.job("check", schedule="@every 1m", tags=MAILTO_TAGS)
 
-    async def complain(_work, _cancel, sink):
-        sink.write("out", b"disk full")
-        return FAILED
-
-    small.cluster.lives[0].executor.run = complain
-    job = await small.job("check", schedule="@every 1m", tags=tags)
     await passes(190)
-    assert await parents(small, alert) == [run.id for run in await small.rows(job)]
+
+    all_runs = [run.id for run in await small.rows(job)]
+    assert await reported_runs(small, alert) == all_runs
 
 
 @pytest.mark.parametrize(
-    ("at", "sent"),
-    [("20:30", ["20:30", "20:36"]), ("21:58", ["21:58", "07:00"]), ("23:00", ["07:00"])],
+    ("event_at", "sent_at"),
+    [
+        pytest.param("20:30", ["20:30", "20:36"], id="the default period of 6 minutes"),
+        pytest.param("21:58", ["21:58", "07:00"], id="the summary waits"),
+        pytest.param("23:00", ["07:00"], id="only a summary"),
+    ],
 )
 @on_small_cluster()
-async def test_nothing_is_sent_in_quiet_hours(small, at, sent):
+async def test_nothing_is_sent_in_quiet_hours(small, event_at, sent_at):
     rules = NotifyAction(to=("ops@example.com",), quiet="22:00-07:00")
     definition = Definition(name="ops", action=rules, timezone="Asia/Tokyo")
     small.services.checks["notify"] = lambda _: None
     [alert] = await jobs.create(small.services, LOCAL, [Draft(definition=definition)])
-    now = datetime.fromisoformat(f"2026-03-01T{at}+09:00")
+    now = datetime.fromisoformat(f"2026-03-01T{event_at}+09:00")
     now_us = int(now.timestamp()) * 1_000_000
     event = AlertEvent(on="failure", run="7-1", job_id=7, job="a", at_us=now_us, failures=1)
     clock = SimpleNamespace(now_us=lambda: now_us)
+
     queued = await messages(small.store, clock, alert, event, "test")
-    due = [datetime.fromtimestamp(run.due_us / 1e6, now.tzinfo) for run in queued]
-    assert [f"{one:%H:%M}" for one in due] == sent
+
+    due_at = [f"{datetime.fromtimestamp(run.due_us / 1e6, now.tzinfo):%H:%M}" for run in queued]
+    assert due_at == sent_at
 
 
 @on_small_cluster()
 async def test_the_alert_of_the_settings_follows_them(small):
     small.services.checks["notify"] = lambda _: None
-    for to in ((), ("a@example.com",), ("b@example.com",), ()):
+
+    async def addresses_of_alerts_with_setting(*to):
         rules = replace(small.services.settings.notifications, to=to)
         settings = replace(small.services.settings, notifications=rules)
         await sync_configured_alert(dataclasses.replace(small.services, settings=settings))
-        found, _ = await small.store.list_jobs(JobFilter(notifies=True), Page())
-        assert [job.definition.action.to for job in found if job.enabled] == [to] * bool(to)
+        alerts, _ = await small.store.list_jobs(JobFilter(notifies=True), Page())
+        return [alert.definition.action.to for alert in alerts if alert.enabled]
+
+    assert await addresses_of_alerts_with_setting() == []
+    assert await addresses_of_alerts_with_setting("a@example.com") == [("a@example.com",)]
+    assert await addresses_of_alerts_with_setting("b@example.com") == [("b@example.com",)]
+    assert await addresses_of_alerts_with_setting() == []
 
 
 @pytest.mark.parametrize(
-    ("others", "tried"), [(["https://example.com"], 2), (["b@example.com"], 2), ([], 1)]
+    ("other_addresses", "tried_count"),
+    [(["https://example.com"], 2), (["b@example.com"], 2), ([], 1)],
 )
 @on_small_cluster()
-async def test_messages_wait_for_earlier_ones_only_if_there_is_one_address(small, others, tried):
-    await make_alert(small, to=("a@example.com", *others))
+async def test_a_summary_waits_for_a_failing_first_message_only_if_there_is_one_address(
+    small, other_addresses, tried_count
+):
+    await make_alert(small, to=("a@example.com", *other_addresses))
     small.script["ops", "work"] = small.script["a", "work"] = [(0, FAILED)]
+
     await small.start(await small.job("a"))
     await passes(PERIOD_S + 10)
-    assert len({work.run.id for work in small.given if work.job_name == "ops"}) == tried
+
+    tried_messages = {work.run.id for work in small.given if work.job_name == "ops"}
+    assert len(tried_messages) == tried_count
 
 
 @on_small_cluster()
 async def test_a_new_alert_reports_a_job_that_was_already_failing_once(small):
     small.script["a", "work"] = [(0, FAILED)]
     job = await small.job("a", schedule="@every 10s")
-    await passes(25)
+    await passes(25)  # two runs fail
+
     alert = await make_alert(small, per_hour=3600)
     await passes(30)
-    assert await parents(small, alert) == [(await small.rows(job))[2].id]
+
+    _, _, third_run, *_ = await small.rows(job)
+    assert await reported_runs(small, alert) == [third_run.id]
 
 
 @on_small_cluster()
@@ -362,65 +451,109 @@ async def test_runs_that_fail_together_do_not_hide_a_failing_job(small):
     alert = await make_alert(small, after=2, per_hour=3600)
     small.script["a", "work"] = [(1, FAILED)]
     job = await small.job("a", overlap="allow")
-    for together in (9, 1, 1):
-        for _ in range(together):
+
+    for simultaneous_runs in (9, 1, 1):
+        for _ in range(simultaneous_runs):
             await small.start(job)
         await passes(10)
-    assert len(await parents(small, alert)) == 1
+
+    assert len(await reported_runs(small, alert)) == 1
 
 
 @on_small_cluster()
 async def test_the_name_of_a_job_on_each_machine_selects_its_copies(small):
     alert = await make_alert(small, jobs=("a",))
-    job = await small.job("a@web1")
-    assert reports(alert, replace(job, copy_of=7))
-    assert not reports(alert, job)
+    unrelated = await small.job("a@web1")
+    copy = replace(unrelated, copy_of=7)
+
+    assert reports(alert, copy)
+    assert not reports(alert, unrelated)
 
 
 @on_small_cluster()
-async def test_many_alerts_of_one_project_do_not_hide_those_of_another(small):
+async def test_1000_alerts_of_one_project_do_not_hide_those_of_another(small):
     action = NotifyAction(to=("a@example.com",))
     drafts = [Draft(definition=Definition(name=f"a{n}", action=action)) for n in range(999)]
     await make_alert(small)
     await jobs.create(small.services, LOCAL, drafts)
     await projects.create(small.services, LOCAL, "other", "")
-    alert = await make_alert(small, project="other")
-    assert alert.id in {it.id for it in await read_alerts(small.store, None)}
+    of_other_project = await make_alert(small, project="other")
+
+    found_ids = {alert.id for alert in await read_alerts(small.store, project_ids=None)}
+
+    assert of_other_project.id in found_ids
 
 
 @on_small_cluster()
-async def test_a_run_that_waits_for_its_retry_shows_the_last_error(small):
+async def test_a_message_that_waits_for_its_retry_shows_the_last_error(small):
     alert = await make_alert(small)
     small.script["ops", "work"] = [(0, replace(FAILED, error="wrong password"))]
+
     await small.start(alert)
     await passes(45)
-    [run] = await small.rows(alert)
-    assert "wrong password" in await why_run(small.services, run, alert)
+
+    [message] = await small.rows(alert)
+    assert "wrong password" in await why_run(small.services, message, alert)
     assert await unsent(small.store) == [("ops", "wrong password")]
 
 
-@pytest.mark.parametrize("outages", [0, 1])
-@on_small_cluster()
-async def test_all_runs_that_end_while_the_alerts_are_read_are_reported(small, outages):
-    made = []
-    for number in range(3):
-        small.script[f"a{number}", "work"] = [(20, FAILED), (20, DONE)]
-        made.append(await small.job(f"a{number}", schedule="@every 100s", anchor_us=BASE_US))
-    await passes(205)
-    alert = await make_alert(small)
-    errors = [StoreUnavailable("away")] * outages
+def intercept_reads_of_alerts(small, before_read):
+    """Let the node await `before_read()` whenever it reads the list of alerts."""
 
-    async def slowly(where, *args):
+    async def list_jobs(where, *args):
         if where.notifies:
-            await passes(1)
-            if errors:
-                raise errors.pop()
+            await before_read()
         return await small.store.list_jobs(where, *args)
 
-    small.cluster.lives[0].engine.dependencies.store.list_jobs = slowly
+    small.cluster.lives[0].engine.dependencies.store.list_jobs = list_jobs
+
+
+@pytest.mark.parametrize("failed_reads", [0, 1])
+@on_small_cluster()
+async def test_all_runs_that_end_while_the_alerts_are_read_are_reported(small, failed_reads):
+    # Three jobs fail at 120 s, and recover together at 220 s. By then there is an alert, and the
+    # node's cache of alerts has expired, so it reads them again.
+    for name in ("a0", "a1", "a2"):
+        small.script[name, "work"] = [(20, FAILED), (20, DONE)]
+        await small.job(name, schedule="@every 100s", anchor_us=BASE_US)
+    await passes(205)
+    alert = await make_alert(small)
+    errors = [StoreUnavailable("away")] * failed_reads
+
+    async def take_a_second_and_maybe_fail():
+        await passes(1)
+        if errors:
+            raise errors.pop()
+
+    intercept_reads_of_alerts(small, take_a_second_and_maybe_fail)
     await passes(30)
-    found = [it for run in await small.rows(alert) for it in await events(small, run)]
-    assert set(found) == {(job.name, "recovered") for job in made}
+
+    reported = set()
+    for message in await small.rows(alert):
+        reported.update(await events(small, message))
+    assert reported == {("a0", "recovered"), ("a1", "recovered"), ("a2", "recovered")}
+
+
+@pytest.mark.parametrize("outcome", [DONE, FAILED], ids=["succeeded", "failed"])
+@on_small_cluster()
+async def test_a_run_that_has_ended_and_waits_for_the_alerts_does_not_skip_the_next_slot(
+    small, outcome
+):
+    # The first run ends at 18 s. The next slot is at 20 s, while the alerts still can't be read.
+    small.script["a", "work"] = [(8, outcome)]
+    job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
+    await passes(17)
+
+    async def fail_until_21_s():
+        if small.clock.monotonic() < 21:
+            raise StoreUnavailable("away")
+
+    intercept_reads_of_alerts(small, fail_until_21_s)
+    await passes(12)
+
+    first, second, *_ = await small.rows(job)
+    assert first.state == outcome.state
+    assert second.started_us is not None
 
 
 @on_small_cluster()
@@ -428,77 +561,58 @@ async def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them
     small, monkeypatch
 ):
     monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
-
     other = await projects.create(small.services, LOCAL, "other")
     first, job = await make_alert(small, "first"), await small.job("a")
     action = first.definition.action
-    drafts = [Draft(definition=Definition(name=name, action=action)) for name in "bc"]
+    alert_b, alert_c = (Draft(definition=Definition(name=name, action=action)) for name in "bc")
+
+    # There is room for one more alert, but not for two.
     with pytest.raises(LimitError, match="more than 2 alerts"):
-        await jobs.create(small.services, LOCAL, drafts)
+        await jobs.create(small.services, LOCAL, [alert_b, alert_c])
     await make_alert(small, "second")
+
+    # At the limit, an ordinary job can't become an alert.
     with pytest.raises(LimitError, match="more than 2 alerts"):
-        await jobs.change(small.services, LOCAL, job.id, lambda _: drafts[0])
-    await jobs.change(small.services, LOCAL, first.id, lambda _: drafts[0])
+        await jobs.change(small.services, LOCAL, job.id, lambda _: alert_b)
+
+    # An alert can still be edited, and another project can still get one.
+    await jobs.change(small.services, LOCAL, first.id, lambda _: alert_b)
     await make_alert(small, "third", project=other.id)
 
 
 @on_small_cluster()
 async def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(small, monkeypatch):
     monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
-
     await make_alert(small)
     add_jobs = small.store.add_jobs
 
-    async def slowly(*args):
+    async def add_jobs_slowly(*args):
         await passes(1)
         return await add_jobs(*args)
 
     monkeypatch.setattr("everbell.usecases.jobs.jobs.audited_store", lambda *_: small.store)
-    small.store.add_jobs = slowly
+    small.store.add_jobs = add_jobs_slowly
+
     await asyncio.gather(*(make_alert(small, name) for name in "abc"), return_exceptions=True)
-    assert len(await read_alerts(small.store, None)) == 2
 
-
-@pytest.mark.parametrize("outcome", [DONE, FAILED])
-@on_small_cluster()
-async def test_a_run_that_has_ended_and_waits_for_the_alerts_does_not_skip_the_next_slot(
-    small, outcome
-):
-    small.script["a", "work"] = [(8, outcome)]
-    job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
-    await passes(17)
-
-    async def away(where, *args):
-        if where.notifies and small.clock.monotonic() < 21:
-            raise StoreUnavailable("away")
-        return await small.store.list_jobs(where, *args)
-
-    small.cluster.lives[0].engine.dependencies.store.list_jobs = away
-    await passes(12)
-    first, second, *_ = await small.rows(job)
-    assert first.state == outcome.state
-    assert second.started_us is not None
+    assert len(await read_alerts(small.store, project_ids=None)) == 2
 
 
 @on_small_cluster()
 async def test_an_alert_that_is_created_just_after_the_start_reports_successful_runs(small):
     """A node stores the alert of its configuration at that moment."""
-
-    async def prints(work, cancel, sink):
-        sink.write("out", b"hello")
-        return DONE
-
     alert = await make_alert(small, on=("output",))
-    small.cluster.lives[0].executor.run = prints
+    always_print(small, b"hello", DONE)
+
     run = await small.start(await small.job("a"))
     await passes(3)
-    assert [message.parent for message in await small.rows(alert)][:1] == [run.id]
+
+    first, *_ = await small.rows(alert)
+    assert first.parent == run.id
 
 
-@pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
-@on_small_cluster()
-async def test_a_run_that_a_shutdown_cuts_off_is_repeated_or_reported(small, delivery):
-    alert = await make_alert(small)
+async def cut_off_by_a_shutdown(small, delivery):
+    """Restart the node during a run of 600 s. Return that run once it has ended."""
     small.script["backup", "work"] = [(600, DONE), (0, DONE)]
     job = await small.job("backup", delivery=delivery)
     await small.start(job)
@@ -506,11 +620,27 @@ async def test_a_run_that_a_shutdown_cuts_off_is_repeated_or_reported(small, del
     await small.cluster.stop(small.cluster.lives[0], 1)
     small.boot()
     [run] = await small.ended(job)
-    if delivery == "at_least_once":
-        assert run.state == "succeeded"
-        assert run.attempt == 2
-        assert await small.rows(alert) == []
-    else:
-        assert run.state == "failed"
-        assert run.error == "its node shut down before the run ended"
-        assert await parents(small, alert) == [run.id]
+    return run
+
+
+@on_small_cluster()
+async def test_a_run_that_a_shutdown_cuts_off_is_repeated_or_reported(small):
+    """This run must not be repeated, so it is reported. The next test has the other case."""
+    alert = await make_alert(small)
+
+    run = await cut_off_by_a_shutdown(small, delivery="at_most_once")
+
+    assert run.state == "failed"
+    assert run.error == "its node shut down before the run ended"
+    assert await reported_runs(small, alert) == [run.id]
+
+
+@on_small_cluster()
+async def test_a_run_that_is_repeated_after_a_shutdown_is_not_reported(small):
+    alert = await make_alert(small)
+
+    run = await cut_off_by_a_shutdown(small, delivery="at_least_once")
+
+    assert run.state == "succeeded"
+    assert run.attempt == 2
+    assert await small.rows(alert) == []

@@ -1,4 +1,10 @@
-"""Whole nodes on virtual time: the slot and the period that an action receives."""
+"""Whole nodes on virtual time: the slot and the period that an action receives.
+
+A slot is a planned time of a job, and its period runs from the previous slot to this one. The job
+`export` puts both ends into its URL. Periods adjoin if each starts where the previous one ends.
+`small.given` has the request of each attempt. `small.script` has the seconds and the outcome of
+each attempt; the last repeats, and an HTTP action counts as "check".
+"""
 
 from __future__ import annotations
 
@@ -43,24 +49,31 @@ async def edit(small, job, **fields):
 
 
 async def move_next_run(small, job):
+    """Do what `job run-instead` does: skip the next slot, and run its work now."""
     current = await small.store.get_job(job.id)
     return (await skip(small.services, LOCAL, current, SkipRequest(instead=True))).run
 
 
 def period(action):
+    """Return the start and the end of the period in a URL that was filled in."""
     query = parse_qs(urlsplit(action.url).query)
     return datetime.fromisoformat(query["from"][0]), datetime.fromisoformat(query["to"][0])
 
 
+def periods_by_slot(requests):
+    return {request.slot_us: period(request.action) for request in requests}
+
+
 def assert_adjoin(periods):
-    assert all(start < end for start, end in periods)
-    assert all(first[1] == second[0] for first, second in pairwise(sorted(set(periods))))
+    for start, end in periods:
+        assert start < end
+    for (_, previous_end), (start, _) in pairwise(sorted(set(periods))):
+        assert start == previous_end
 
 
-@pytest.mark.parametrize("seed", range(6 * EFFORT))
-@on_small_cluster()
-async def test_the_periods_of_all_kinds_of_run_adjoin(small, seed):
-    chance = random.Random(seed)
+async def cause_all_kinds_of_run(small, chance):
+    """Create a job with a random schedule, and run each of its slots in one way or another."""
+    # Scheduled runs. The first one fails, and is retried automatically.
     small.script["export", "check"] = [(0, FAILED), (0, DONE)]
     job = await create(
         small,
@@ -72,39 +85,58 @@ async def test_the_periods_of_all_kinds_of_run_adjoin(small, seed):
         retry=Retry(max=1),
     )
     await passes(45)
+
+    # An outage. Only its latest slot is caught up, and the others are missed.
     small.cluster.crash(small.cluster.lives[0], "test")
     await passes(100)
     small.boot()
     await passes(30)
+
+    # A moved run, and a manual retry of it.
     moved = await move_next_run(small, job)
     await passes(3)
     await runs.retry(small.services, LOCAL, moved.id)
     await passes(80)
+
+    # A backfill of the missed slots.
     request = BackfillRequest(from_us=job.created_us, to_us=small.clock.now_us() - 5 * US)
     await backfill(small.services, LOCAL, await small.store.get_job(job.id), request)
     await passes(10)
+    return job
 
-    assert {work.run.trigger for work in small.given} >= {"schedule", "backfill", "retry"}
+
+@pytest.mark.parametrize("seed", range(6 * EFFORT))
+@on_small_cluster()
+async def test_the_periods_of_all_kinds_of_run_adjoin_and_survive_edits(small, seed):
+    chance = random.Random(seed)
+
+    job = await cause_all_kinds_of_run(small, chance)
+
+    # The periods leave no gap, and only the automatic and the manual retry repeat one.
+    original_runs = [work.run for work in small.given]
+    triggers = {run.trigger for run in original_runs}
     periods = [period(work.action) for work in small.given]
+    assert triggers >= {"schedule", "backfill", "retry"}
     assert_adjoin(periods)
-    assert len(periods) == len(set(periods)) + 2  # the automatic and the manual retry
+    assert len(periods) == len(set(periods)) + 2
 
-    period_by_slot = {work.slot_us: period(work.action) for work in small.given}
-    earlier_runs = [work.run for work in small.given]
+    # After each of two edits of the schedule, a retry of any run has that run's original period.
+    original_periods = periods_by_slot(small.given)
     for schedule in chance.sample(["@every 7s", "*/5 * * * * *", "0 5 1 * *"], 2):
         await edit(small, job, schedule=schedule, timezone=chance.choice(ZONES))
         small.given.clear()
-        for run in earlier_runs:
+        for run in original_runs:
             await runs.retry(small.services, LOCAL, run.id)
         await passes(20)
 
         retries = [work for work in small.given if work.run.trigger == "retry"]
-        assert {work.slot_us: period(work.action) for work in retries} == period_by_slot
+        assert periods_by_slot(retries) == original_periods
 
 
 @on_small_cluster()
 async def test_a_backfill_from_before_the_job_follows_the_edited_schedule(small):
-    job = await edit(small, await create(small, schedule="0 * * * *"), schedule="0 2 * * *")
+    hourly = await create(small, schedule="0 * * * *")
+    job = await edit(small, hourly, schedule="0 2 * * *")
     request = BackfillRequest(from_us=job.created_us - DAY_US, to_us=job.created_us)
 
     await backfill(small.services, LOCAL, job, request)
@@ -132,13 +164,15 @@ async def test_a_retry_whose_schedule_is_gone_sends_nothing(small):
     job = await create(small, schedule="@every 20s")
     await passes(25)
     await edit(small, job, schedule="0 5 1 * *")
-    del small.store._data.versions[job.id][0]
+    del small.store._data.versions[job.id][0]  # the job's first version, with the old schedule
+    [original] = small.given
 
-    retry = await runs.retry(small.services, LOCAL, small.given[0].run.id)
+    retry = await runs.retry(small.services, LOCAL, original.run.id)
     await passes(5)
 
-    assert len(small.given) == 1
-    assert "period is unknown" in (await small.store.get_run(retry.key)).error
+    ended_retry = await small.store.get_run(retry.key)
+    assert small.given == [original]
+    assert "period is unknown" in ended_retry.error
 
 
 @pytest.mark.parametrize("seed", range(3 * EFFORT))
@@ -159,6 +193,7 @@ async def test_periods_adjoin_from_the_first_slot_across_clock_changes_and_holid
 ):
     chance = random.Random(f"{text} {seed}")
     start_us = small.clock.now_us() + chance.randrange(300 * DAY_US)
+    # The holidays are 20 of the job's first 90 days.
     job = await create(
         small,
         replace(EXPORT, body="${run.slot:date} ${run.slot:unix} ${run.slot:day_before}"),
@@ -168,13 +203,15 @@ async def test_periods_adjoin_from_the_first_slot_across_clock_changes_and_holid
         start_us=start_us,
         exclude=tuple(iso(start_us + day * DAY_US)[:10] for day in chance.sample(range(90), 20)),
     )
-    slots_us = compile_schedule(job.definition, job.uuid, job.created_us).slots_us(0, 300)
+    schedule = compile_schedule(job.definition, job.uuid, job.created_us)
+    slots_us = schedule.slots_us(0, 300)  # the first 300
 
     actions = [with_run_values(job, slot_us, "id").action for slot_us in slots_us]
 
     assert_adjoin([period(action) for action in actions])
     for action in actions:
-        slot = period(action)[1].astimezone(ZoneInfo(job.definition.timezone))
+        _, end = period(action)
+        slot = end.astimezone(ZoneInfo(job.definition.timezone))
         day_before = date.fromordinal(slot.toordinal() - 1)
         assert action.body == f"{slot.date()} {int(slot.timestamp())} {day_before}"
 
@@ -183,35 +220,52 @@ async def test_periods_adjoin_from_the_first_slot_across_clock_changes_and_holid
 async def test_a_moved_run_its_retries_and_all_followers_receive_the_original_slot(small):
     last = await small.job("last")
     await small.job("second", then=(Then(job="last"),))
-    job = await small.job("first", schedule="0 2 * * *", then=(Then(job="second"),))
+    first = await small.job("first", schedule="0 2 * * *", then=(Then(job="second"),))
 
-    moved = await move_next_run(small, job)
-    [follower] = await small.ended(last)
-    for run in (moved, follower):
-        await runs.retry(small.services, LOCAL, run.id)
-    await small.ended(last, 3)
+    # The moved run and its retry each run all three jobs. The retry of `last` runs only that job.
+    moved = await move_next_run(small, first)
+    [run_of_last] = await small.ended(last)
+    await runs.retry(small.services, LOCAL, moved.id)
+    await runs.retry(small.services, LOCAL, run_of_last.id)
+    await small.ended(last, count=3)
 
-    assert [work.slot_us for work in small.given] == [job.next_slot_us] * 7
+    received_slots = [work.slot_us for work in small.given]
+    assert received_slots == [first.next_slot_us] * (3 + 3 + 1)
 
 
-@pytest.mark.parametrize("template", [True, False])
-@on_small_cluster()
-async def test_only_a_template_is_filled_and_only_its_url_is_encoded(small, template):
-    text = "${run.slot}/${run.work_id}/${run.!slot}/${other}"
-    action = HttpAction(
-        url=f"https://a.example/{text}", headers={"x-a": text}, body=text, template=template
-    )
-    job = await create(small, action, data=text)
+TEMPLATE = "${run.slot}/${run.work_id}/${run.!slot}/${other}"  # `!` escapes a placeholder
 
+
+async def send_template_everywhere(small, *, template):
+    """Run a job with TEMPLATE in its URL, header, body and data. Return the run and its request."""
+    url = f"https://a.example/{TEMPLATE}"
+    action = HttpAction(url=url, headers={"x-a": TEMPLATE}, body=TEMPLATE, template=template)
+    job = await create(small, action, data=TEMPLATE)
     run = await small.start(job)
     await small.ended(job)
-
-    filled = f"{iso(run.key.slot_us)}/{run.id}/${{run.slot}}/${{other}}" if template else text
     [work] = small.given
+    return run, work
+
+
+@on_small_cluster()
+async def test_a_template_is_filled_in_but_not_the_data_and_only_the_url_is_encoded(small):
+    run, work = await send_template_everywhere(small, template=True)
+
+    filled = f"{iso(run.key.slot_us)}/{run.id}/" + "${run.slot}/${other}"
     assert work.action.body == filled
     assert work.action.headers == {"x-a": filled}
-    assert work.data == text
+    assert work.data == TEMPLATE
     assert work.action.url == "https://a.example/" + filled.replace(":", "%3A")
+
+
+@on_small_cluster()
+async def test_an_action_that_is_not_a_template_is_sent_unchanged(small):
+    _, work = await send_template_everywhere(small, template=False)
+
+    assert work.action.body == TEMPLATE
+    assert work.action.headers == {"x-a": TEMPLATE}
+    assert work.data == TEMPLATE
+    assert work.action.url == f"https://a.example/{TEMPLATE}"
 
 
 @pytest.mark.parametrize(
@@ -230,7 +284,9 @@ async def test_only_a_template_is_filled_and_only_its_url_is_encoded(small, temp
 async def test_a_template_that_can_not_be_filled_is_refused(small, changes, schedule, expected):
     with pytest.raises(ValidationError) as refused:
         await create(small, replace(EXPORT, **changes), schedule=schedule)
-    assert expected in " ".join(f"{it.message} {it.hint}" for it in refused.value.problems)
+
+    explanation = " ".join(f"{it.message} {it.hint}" for it in refused.value.problems)
+    assert expected in explanation
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,9 @@
-"""Whole nodes on virtual time: only a success or a person ends a job's problem."""
+"""Whole nodes on virtual time: only a success or a person ends a job's problem.
+
+Each test watches a job `a` with an alert. Work is overdue after 600 s. The job is then stalled,
+which the alert reports as "missed". No node runs a job with `run_on="host=off"`, so the test ends
+its runs. `small.script` has the seconds and the outcome of each attempt; the last one repeats.
+"""
 
 from __future__ import annotations
 
@@ -27,375 +32,452 @@ from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 DAY_US = 86_400 * US
+OVERDUE_S = 600
 STATE_CHANGES = ("failure", "missed", "recovered")
+HOURLY_WITHOUT_CATCH_UP = {"schedule": "@every 1h", "misfire": Misfire(policy="skip")}
+
+
+async def watch(small, on=STATE_CHANGES, after=1, **job_fields):
+    """Create an alert with `on` and `after`, and the job `a`."""
+    node = small.cluster.lives[0]
+    node.engine.dependencies.executors["notify"] = node.executor
+    small.services.checks["notify"] = lambda _: None
+    action = NotifyAction(to=("ops@example.com",), on=on, after=after, per_hour=3600)
+    draft = Draft(definition=Definition(name="ops", action=action))
+    [alert] = await jobs.create(small.services, LOCAL, [draft])
+    return Watched(small, alert, await small.job("a", **job_fields))
 
 
 class Watched:
-    """A job with an alert. A job that is bound to ``host=off`` only has the runs of ``ends``."""
+    """A job and its alert: what happens to the job, and what a person gets to see of that."""
 
-    def __init__(self, small):
-        self.small, self.store, self.services, self.told = small, small.store, small.services, {}
-        self.now = small.clock.now_us
-
-    async def create(self, on=STATE_CHANGES, after=1, **given):
-        self.small.cluster.lives[0].engine.dependencies.executors["notify"] = (
-            self.small.cluster.lives[0].executor
-        )
-        self.services.checks["notify"] = lambda _: None
-        action = NotifyAction(to=("ops@example.com",), on=on, after=after, per_hour=3600)
-        draft = Draft(definition=Definition(name="ops", action=action))
-        [self.alert] = await jobs.create(self.services, LOCAL, [draft])
-        self.job = await self.small.job("a", **given)
-        return self
+    def __init__(self, small, alert, job):
+        self.small, self.alert, self.job = small, alert, job
+        self.store, self.services, self.now = small.store, small.services, small.clock.now_us
+        self.events = {}  # kept here, because a purge deletes them from the store
 
     async def enqueue(self, key, trigger="manual"):
-        job = self.job
-        new = NewRun(
-            key=key, project_id=job.project_id, version=1, trigger=trigger, due_us=self.now()
-        )
+        project_id = self.job.project_id
+        new = NewRun(key=key, project_id=project_id, version=1, trigger=trigger, due_us=self.now())
         await self.store.enqueue(new, self.now())
-        return key
 
-    async def ends(self, state, key=None, trigger="manual"):
-        """End a run as a node does."""
+    async def claim_new_run(self, key=None, trigger="manual"):
         await passes(1)
-        key = await self.enqueue(key or RunKey(self.now(), self.job.id, "m"), trigger)
+        key = key or RunKey(self.now(), self.job.id, "m")
+        await self.enqueue(key, trigger)
         [run] = await self.store.take_queued("other", self.now(), 1, [key])
-        failures = {"succeeded": "reset", "lost": "keep"}.get(state, "count")
+        return run
+
+    async def end_run(self, state, key=None, trigger="manual"):
+        """End a new run as a node does, with its messages. Return the time of that end."""
+        run = await self.claim_new_run(key, trigger)
+        failures = {"succeeded": "reset", "lost": "keep", "failed": "count"}[state]
         successors = self.small.cluster.lives[0].engine.parts.successors
-        end = RetryDecision(state=state, failures=failures)
-        for message in await successors.find(run, self.job, end, self.now()):
+        decision = RetryDecision(state=state, failures=failures)
+        for message in await successors.find(run, self.job, decision, self.now()):
             await self.store.enqueue(message, self.now())
-        times = {"started_us": self.now(), "finished_us": self.now()}
-        await self.store.finish(
-            [Finish(run=run, state=state, failures=failures, **times)], self.now()
-        )
+        now_us = self.now()
+        end = Finish(run=run, state=state, failures=failures, started_us=now_us, finished_us=now_us)
+        await self.store.finish([end], now_us)
         return self.now()
 
-    async def check(self):
-        """Run the periodic check; return all events so far."""
-        await passes(11)
+    async def end_run_without_message(self, state, *, has_started=True, reason=""):
+        """End a new run as a node does that keeps no alert states."""
+        run = await self.claim_new_run()
+        now_us = self.now()
+        started_us = now_us if has_started else None
+        end = Finish(run=run, state=state, started_us=started_us, finished_us=now_us, reason=reason)
+        await self.store.finish([end], now_us)
+
+    async def miss_a_slot(self):
+        """Move the next slot so far into the past that it is overdue."""
+        behind = replace(self.job, next_slot_us=self.now() - (OVERDUE_S + 100) * US)
+        await self.store.change_job(behind, expected_version=1, now_us=self.job.created_us)
+
+    async def purge_history(self):
+        await passes(5)
+        await self.store.purge(self.now() + DAY_US, 1000)
+
+    async def reported(self):
+        """Run the periodic checks, and return all events that the alert has reported so far."""
+        await passes(11)  # the checks leave a change alone for 10 s
         await report_runs(self.services)
         await health_alerts.report_health(self.services)
         await health_alerts.check_failing(self.services)
         scopes = {scope_of(run.key) for run in await self.small.rows(self.alert)}
-        self.told |= {it: decode_event(it) for _, _, it in await self.store.recall(scopes)}
-        return [it.on for it in sorted(self.told.values(), key=lambda it: it.at_us)]
-
-    async def purge(self):
-        await passes(5)
-        await self.store.purge(self.now() + DAY_US, 1000)
+        self.events |= {it: decode_event(it) for _, _, it in await self.store.recall(scopes)}
+        return [event.on for event in sorted(self.events.values(), key=lambda it: it.at_us)]
 
     async def problem(self):
-        """Return the job's problem, on which all views must agree."""
+        """Return the job's problem or None. The search, list, details and doctor must agree."""
         job, services = await self.store.get_job(self.job.id), self.services
-        own = (await Examiner(self.store, self.now()).problems(job))[:1]
-        found = await job_health.search(self.store, self.now())
-        listed, _ = await jobs.list_all(services, LOCAL, JobFilter(failing=True), Page())
-        [shown] = await job_details.show(services, LOCAL, [job], ["attention"])
-        is_named = any("1 failing: a" in it.found for it in await examine(services, LOCAL))
-        assert found.total == len(own)
-        assert found.problems == own
-        assert bool(listed) == bool(own)
-        assert bool(shown.attention) == bool(own)
-        assert is_named == bool(own)
-        return own[0] if own else None
+        problems = (await Examiner(self.store, self.now()).problems(job))[:1]
+        search = await job_health.search(self.store, self.now())
+        failing_jobs, _ = await jobs.list_all(services, LOCAL, JobFilter(failing=True), Page())
+        [details] = await job_details.show(services, LOCAL, [job], ["attention"])
+        doctor_names_job = any("1 failing: a" in it.found for it in await examine(services, LOCAL))
+        assert search.total == len(problems)
+        assert search.problems == problems
+        assert bool(failing_jobs) == bool(problems)
+        assert bool(details.attention) == bool(problems)
+        assert doctor_names_job == bool(problems)
+        return problems[0] if problems else None
+
+    async def remembered(self):
+        """Return the stored health records, and the job's alert states."""
+        return await self.store.recall([ATTENTION, alert_state_scope(self.job.id)])
 
 
 @pytest.mark.parametrize("state", ["lost", "failed"])
 @on_small_cluster()
 async def test_retention_ends_no_failure_and_repeats_no_alert(small, state):
-    it = await Watched(small).create(run_on="host=off")
-    first_us = await it.ends(state)
-    for count in (1, 2):
-        assert await it.check() == ["failure"]
-        await it.purge()
-        problem = await it.problem()
+    watched = await watch(small, run_on="host=off")
+    first_failure_us = await watched.end_run(state)
+
+    async def assert_failure_outlasts_a_purge(failures):
+        assert await watched.reported() == ["failure"]
+        await watched.purge_history()
+        problem = await watched.problem()
         assert problem.code == state
-        assert problem.since_us == first_us
-        assert problem.failures == count
+        assert problem.since_us == first_failure_us
+        assert problem.failures == failures
         assert problem.run is None
-        assert problem.hint != f"everbell logs {it.job.name}"
-        said = await why(small.services, problem.job)
-        assert f"the job {problem.text}" in said.facts
-        await it.ends(state if count == 1 else "succeeded")
-    assert await it.check() == ["failure", "recovered"]
-    assert await it.problem() is None
-    await it.purge()
-    assert not await small.store.recall([ATTENTION, alert_state_scope(it.job.id)])
+        assert problem.hint != "everbell logs a"  # the logs are gone
+        explanation = await why(small.services, problem.job)
+        assert f"the job {problem.text}" in explanation.facts
+
+    await assert_failure_outlasts_a_purge(failures=1)
+    await watched.end_run(state)
+    await assert_failure_outlasts_a_purge(failures=2)
+
+    # A success ends the problem, and the next purge leaves nothing of it.
+    await watched.end_run("succeeded")
+    assert await watched.reported() == ["failure", "recovered"]
+    assert await watched.problem() is None
+    await watched.purge_history()
+    assert not await watched.remembered()
 
 
 @on_small_cluster()
 async def test_a_missed_slot_outlasts_its_row_until_a_person_accepts_it(small):
-    it = await Watched(small).create(schedule="@every 1h", misfire=Misfire(policy="skip"))
-    missed = replace(it.job, next_slot_us=it.now() - 700 * US)
-    await small.store.change_job(missed, 1, it.job.created_us)
-    assert await it.check() == ["missed"]
-    await it.purge()
-    assert (await it.problem()).code == "missed"
-    await jobs.resolve(small.services, LOCAL, it.job.id)
-    assert await it.problem() is None
-    assert await it.check() == ["missed"]
-    await small.start(it.job)
-    assert await it.check() == ["missed", "recovered"]
+    watched = await watch(small, **HOURLY_WITHOUT_CATCH_UP)
+    await watched.miss_a_slot()
+    assert await watched.reported() == ["missed"]
+
+    await watched.purge_history()
+    assert (await watched.problem()).code == "missed"
+
+    # A person ends the problem, but only a success is reported as a recovery.
+    await jobs.resolve(small.services, LOCAL, watched.job.id)
+    assert await watched.problem() is None
+    assert await watched.reported() == ["missed"]
+    await small.start(watched.job)
+    assert await watched.reported() == ["missed", "recovered"]
 
 
 @on_small_cluster()
 async def test_a_miss_that_release_1_0_reported_is_not_reported_again(small, monkeypatch):
-    it = await Watched(small).create(schedule="@every 1h", misfire=Misfire(policy="skip"))
+    watched = await watch(small, **HOURLY_WITHOUT_CATCH_UP)
 
     async def without_alert_state(*_):
         """That release remembers nothing about its message."""
 
     monkeypatch.setattr("everbell.engine.run_loop.report_missed", without_alert_state)
     await passes(1)
-    missed = replace(it.job, next_slot_us=it.now() - 700 * US)
-    await small.store.change_job(missed, 1, it.job.created_us)
-    assert await it.check() == []
-    assert (await it.problem()).code == "missed"
+
+    await watched.miss_a_slot()
+
+    assert await watched.reported() == []
+    assert (await watched.problem()).code == "missed"
 
 
 @on_small_cluster()
 async def test_missed_slots_from_before_a_recovery_are_no_news(small):
-    it = await Watched(small).create(schedule="@every 1h", misfire=Misfire(policy="skip"))
-    for state in ("failed", "succeeded"):
-        await it.ends(state)
-    job = await small.store.get_job(it.job.id)
-    await small.store.change_job(replace(job, next_slot_us=it.now() - 400 * US), 1, it.now())
-    assert await it.check() == ["failure", "recovered"]
+    watched = await watch(small, **HOURLY_WITHOUT_CATCH_UP)
+    await watched.end_run("failed")
+    await watched.end_run("succeeded")
+    job = await small.store.get_job(watched.job.id)
+
+    behind = replace(job, next_slot_us=watched.now() - 400 * US)
+    await small.store.change_job(behind, expected_version=1, now_us=watched.now())
+
+    assert await watched.reported() == ["failure", "recovered"]
     assert "missed" in {run.state for run in await small.rows(job)}
 
 
 @on_small_cluster()
 async def test_a_long_series_of_failures_keeps_its_beginning(small):
-    it = await Watched(small).create(run_on="host=off")
+    watched = await watch(small, run_on="host=off")
+
+    # Two series, each longer than the 20 latest results that a check always reads.
     for _ in range(2):
-        await it.ends("succeeded")
-        first_us, *_ = [await it.ends("failed") for _ in range(25)]
-        assert (await it.problem()).since_us == first_us
-        await it.check()
-    await it.purge()
-    assert (await it.problem()).since_us == first_us
+        await watched.end_run("succeeded")
+        first_failure_us, *_ = [await watched.end_run("failed") for _ in range(25)]
+        assert (await watched.problem()).since_us == first_failure_us
+        await watched.reported()  # the check records the series
+
+    await watched.purge_history()
+    assert (await watched.problem()).since_us == first_failure_us
 
 
 @on_small_cluster()
 async def test_a_run_of_an_old_slot_counts_behind_many_newer_ones(small):
-    it = await Watched(small).create(run_on="host=off")
-    old_us = it.now() - 5 * US
-    for _ in range(22):
-        await it.ends("succeeded")
-    await it.ends("lost", RunKey(old_us, it.job.id, "backfill1"), "backfill")
-    assert (await it.problem()).code == "lost"
-    await it.ends("lost")
-    await it.ends("succeeded", RunKey(old_us, it.job.id, "backfill2"), "backfill")
-    assert await it.check() == ["failure", "recovered"]
-    assert await it.problem() is None
+    watched = await watch(small, run_on="host=off")
+    old_slot_us = watched.now() - 5 * US
+    for _ in range(22):  # a check always reads the 20 latest results
+        await watched.end_run("succeeded")
+
+    await watched.end_run("lost", RunKey(old_slot_us, watched.job.id, "backfill1"), "backfill")
+    assert (await watched.problem()).code == "lost"
+
+    await watched.end_run("lost")
+    await watched.end_run("succeeded", RunKey(old_slot_us, watched.job.id, "backfill2"), "backfill")
+    assert await watched.reported() == ["failure", "recovered"]
+    assert await watched.problem() is None
+
+
+async def resolve_the_job(watched):
+    await jobs.resolve(watched.services, LOCAL, watched.job.id)
+
+
+async def move_the_job_to_each_machine_and_back(watched):
+    for run_on in ("each", "host=off"):
+        draft = Draft(definition=replace(watched.job.definition, run_on=run_on))
+        await jobs.change(watched.services, LOCAL, watched.job.id, lambda _, draft=draft: draft)
+        assert await watched.problem() is None
 
 
 @pytest.mark.parametrize("state", ["lost", "failed"])
-@pytest.mark.parametrize("how", ["resolve", "each"])
+@pytest.mark.parametrize("intervene", [resolve_the_job, move_the_job_to_each_machine_and_back])
 @on_small_cluster()
-async def test_a_person_ends_a_failure(small, how, state):
-    it = await Watched(small).create(run_on="host=off", schedule="@every 1h")
-    await it.ends(state)
-    await it.check()
-    if how == "resolve":
-        await jobs.resolve(small.services, LOCAL, it.job.id)
-    for run_on in ("each", "host=off") if how == "each" else ():
-        draft = Draft(definition=replace(it.job.definition, run_on=run_on))
-        await jobs.change(small.services, LOCAL, it.job.id, lambda _, draft=draft: draft)
-        assert await it.problem() is None
-    assert await it.check() == ["failure"]
-    assert await it.problem() is None
-    await it.ends(state)
-    assert await it.check() == ["failure"] * 2
-    assert (await it.problem()).failures == 1
+async def test_a_person_ends_a_failure_so_that_the_next_one_is_new(small, intervene, state):
+    watched = await watch(small, run_on="host=off", schedule="@every 1h")
+    await watched.end_run(state)
+    await watched.reported()
+
+    await intervene(watched)
+    assert await watched.reported() == ["failure"]
+    assert await watched.problem() is None
+
+    await watched.end_run(state)
+    assert await watched.reported() == ["failure", "failure"]
+    assert (await watched.problem()).failures == 1
 
 
 @on_small_cluster()
 async def test_the_record_of_a_deleted_job_goes_too(small):
-    it = await Watched(small).create(run_on="host=off")
-    await it.ends("lost")
-    await it.check()
-    await jobs.delete(small.services, LOCAL, it.job.id)
-    await health_alerts.keep_stopped_in_view(small.store, it.now())
-    assert not await small.store.recall([ATTENTION, alert_state_scope(it.job.id)])
+    watched = await watch(small, run_on="host=off")
+    await watched.end_run("lost")
+    await watched.reported()
+
+    await jobs.delete(small.services, LOCAL, watched.job.id)
+    await health_alerts.keep_stopped_in_view(small.store, watched.now())
+
+    assert not await watched.remembered()
 
 
 @on_small_cluster()
-async def test_a_disabled_job_is_in_every_view_while_its_run_waits(small):
-    it = await Watched(small).create(run_on="host=off")
-    await small.start(it.job)
-    await jobs.set_enabled(small.services, LOCAL, it.job.id, enabled=False)
-    await passes(310)
-    assert await it.problem() is None
-    assert {one.level for one in await examine(small.services, LOCAL)} <= {"ok", "warn"}
+async def test_a_disabled_job_is_in_every_view_once_its_waiting_run_is_overdue(small):
+    watched = await watch(small, run_on="host=off")
+    await small.start(watched.job)
+    await jobs.set_enabled(small.services, LOCAL, watched.job.id, enabled=False)
+
+    await passes(310)  # not overdue yet
+    assert await watched.problem() is None
+    assert {finding.level for finding in await examine(small.services, LOCAL)} <= {"ok", "warn"}
+
     await passes(300)
-    assert await it.check() == ["missed"]
-    assert (await it.problem()).code == "no_machine"
-    job = await jobs.resolve(small.services, LOCAL, it.job.id)
+    assert await watched.reported() == ["missed"]
+    assert (await watched.problem()).code == "no_machine"
+
+    job = await jobs.resolve(small.services, LOCAL, watched.job.id)
     [warning] = await job_warnings.of_resolved(small.services, LOCAL, job)
     assert "`a` still is stalled" in warning
 
 
 @on_small_cluster()
 async def test_a_success_beside_hanging_runs_is_no_recovery(small):
-    it = await Watched(small).create(overlap="allow")
-    small.script["a", "work"] = [(0, DONE), *[(800, DONE)] * 3, (0, DONE)]
+    # After a quick run, three runs hang for 800 s.
+    watched = await watch(small, overlap="allow")
+    small.script["a", "work"] = [(0, DONE), (800, DONE), (800, DONE), (800, DONE), (0, DONE)]
     for _ in range(4):
-        await small.start(it.job)
+        await small.start(watched.job)
         await passes(1)
-    await passes(610)
-    assert await it.check() == ["missed"]
-    await small.start(it.job)
-    assert await it.check() == ["missed"]
-    assert (await it.problem()).code == "hanging"
+    await passes(OVERDUE_S + 10)
+    assert await watched.reported() == ["missed"]
+
+    # Neither a success nor a hold is a recovery.
+    await small.start(watched.job)
+    assert await watched.reported() == ["missed"]
+    assert (await watched.problem()).code == "hanging"
     hold = await holds.add(small.services, LOCAL, "job", "a")
-    assert await it.check() == ["missed"]
+    assert await watched.reported() == ["missed"]
     await holds.release(small.services, LOCAL, hold.id, "skip")
-    await passes(160)
-    assert await it.check() == ["missed", "recovered"]
-    assert await it.problem() is None
+
+    await passes(160)  # the three runs end
+    assert await watched.reported() == ["missed", "recovered"]
+    assert await watched.problem() is None
 
 
 @on_small_cluster()
 async def test_a_stall_that_changes_its_cause_is_not_reported_again(small):
-    it = await Watched(small).create(run_on="host=off")
-    first = await small.start(it.job)
-    await passes(600)
-    assert await it.check() == ["missed"]
-    [run] = await small.store.take_queued("other", it.now(), 1, [first.key])
-    times = {"started_us": it.now(), "finished_us": it.now(), "next_due_us": it.now() + US}
-    await small.store.finish([Finish(run=run, state="failed", **times)], it.now())
-    await passes(650)
-    assert (await it.problem()).since_us > first.key.slot_us + 600 * US
-    assert await it.check() == ["missed"]
+    watched = await watch(small, run_on="host=off")
+    first = await small.start(watched.job)
+    await passes(OVERDUE_S)
+    assert await watched.reported() == ["missed"]
+
+    # An attempt fails at last. Its retry then waits until it is overdue too.
+    now_us = watched.now()
+    [run] = await small.store.take_queued("other", now_us, 1, [first.key])
+    times = {"started_us": now_us, "finished_us": now_us, "next_due_us": now_us + US}
+    await small.store.finish([Finish(run=run, state="failed", **times)], now_us)
+    await passes(OVERDUE_S + 50)
+
+    assert (await watched.problem()).since_us > first.key.slot_us + OVERDUE_S * US
+    assert await watched.reported() == ["missed"]
 
 
 @on_small_cluster()
 async def test_cancelling_one_of_the_waiting_runs_repeats_no_alert(small):
-    it = await Watched(small).create(run_on="host=off")
-    first = await small.start(it.job)
-    await passes(600)
-    assert await it.check() == ["missed"]
+    watched = await watch(small, run_on="host=off")
+    first = await small.start(watched.job)
+    await passes(OVERDUE_S)
+    assert await watched.reported() == ["missed"]
     await passes(1)
-    await small.start(it.job)
-    await passes(600)
-    await small.store.request_cancel(first.key, it.now())
-    assert await it.check() == ["missed"]
-    assert (await it.problem()).is_stall is True
+    await small.start(watched.job)
+    await passes(OVERDUE_S)
+
+    await small.store.request_cancel(first.key, watched.now())
+
+    assert await watched.reported() == ["missed"]
+    assert (await watched.problem()).is_stall is True
 
 
-@pytest.mark.parametrize("park_after", [1, 2])
+@pytest.mark.parametrize(
+    ("park_after", "after_first_failure", "once_parked"),
+    [(1, ["parked"], ["parked"]), (2, ["failure"], ["failure", "parked"])],
+)
 @on_small_cluster()
 async def test_a_parked_job_is_reported_once_and_works_again_only_when_it_is_resolved(
-    small, park_after
+    small, park_after, after_first_failure, once_parked
 ):
-    it = await Watched(small).create(
-        ("parked", *STATE_CHANGES), on_failure=OnFailure(park_after=park_after)
-    )
-    ends = [FAILED, FAILED, DONE] * 2
-    small.script["a", "work"] = [(0, end) for end in ends]
-    told = ["failure", "parked"][-park_after:]
-    for number in range(1, len(ends) + 1):
-        await small.start(it.job)
-        assert await it.check() == told[:number]
-    await jobs.resolve(small.services, LOCAL, it.job.id)
-    assert await it.check() == [*told, "recovered"]
+    parking = OnFailure(park_after=park_after)
+    watched = await watch(small, on=("parked", *STATE_CHANGES), on_failure=parking)
+    small.script["a", "work"] = [(0, FAILED), (0, FAILED), (0, DONE)] * 2
+
+    await small.start(watched.job)
+    assert await watched.reported() == after_first_failure
+
+    # The second run leaves the job parked. No later failure or success is news.
+    for run_number in (2, 3, 4, 5, 6):
+        await small.start(watched.job)
+        assert await watched.reported() == once_parked, run_number
+
+    await jobs.resolve(small.services, LOCAL, watched.job.id)
+    assert await watched.reported() == [*once_parked, "recovered"]
 
 
-@pytest.mark.parametrize(("then", "since_s"), [("once", 4000), ("skip", 7200)])
+@pytest.mark.parametrize(
+    ("then", "due_s"),
+    [
+        pytest.param("once", 4000, id="the held slot is due at the end of the hold"),
+        pytest.param("skip", 7200, id="the held slot is skipped, so the next one is due"),
+    ],
+)
 @on_small_cluster()
-async def test_a_hold_that_no_node_ends_hides_no_stall(small, then, since_s):
+async def test_a_hold_that_no_node_ends_hides_no_stall(small, then, due_s):
+    # Slots are at 3600 s and 7200 s. A hold from 0 s should end at 4000 s, but stays in the store.
     job = await small.job("a", schedule="0 * * * *")
     start_us = job.next_slot_us - 3600 * US
     hold = replace(making.hold("job", job.id), created_us=start_us, then=then)
     await small.store.add_hold(replace(hold, until_us=start_us + 4000 * US))
-    for after_s, wanted in ((599, []), (600, [start_us + since_s * US])):
-        found = await job_health.search(small.store, start_us + (since_s + after_s) * US)
-        assert [it.since_us for it in found.problems] == wanted
+    due_us = start_us + due_s * US
+
+    almost_overdue = await job_health.search(small.store, due_us + (OVERDUE_S - 1) * US)
+    overdue = await job_health.search(small.store, due_us + OVERDUE_S * US)
+
+    assert almost_overdue.problems == []
+    [stall] = overdue.problems
+    assert stall.since_us == due_us
 
 
 @on_small_cluster()
 async def test_a_slow_search_is_repeated_before_its_old_result_is_shown(small, monkeypatch):
     search = job_health.search
 
-    async def slowly(*args):
+    async def search_slowly(*args):
         await passes(0.7)
         return await search(*args)
 
-    monkeypatch.setattr(job_health, "search", slowly)
+    monkeypatch.setattr(job_health, "search", search_slowly)
+    watched = await watch(small, run_on="host=off")
 
-    it = await Watched(small).create(run_on="host=off")
+    # The first caller doesn't wait for the end of the search. A later one gets its result.
     assert await job_health.attention(small.services, LOCAL) is None
     await passes(1)
     assert (await job_health.attention(small.services, LOCAL)).total == 0
-    await it.ends("failed")
-    await passes(10)
+
+    await watched.end_run("failed")
+    await passes(10)  # an older result is never shown
     assert (await job_health.attention(small.services, LOCAL)).total == 1
 
 
 @on_small_cluster()
 async def test_lateness_counts_from_the_release_of_a_hold(small):
-    it = await Watched(small).create(on=("late",), schedule="@every 1m")
+    watched = await watch(small, on=("late",), schedule="@every 1m")
     hold = await holds.add(small.services, LOCAL, "job", "a")
-    await passes(420)
+    await passes(420)  # without a hold, a run is late after 300 s
+
     await holds.release(small.services, LOCAL, hold.id, "each")
-    assert await it.check() == []
-    assert [run.state for run in await small.rows(it.job)][:6] == ["succeeded"] * 6
+
+    assert await watched.reported() == []
+    states = [run.state for run in await small.rows(watched.job)]
+    assert states[:6] == ["succeeded"] * 6
 
 
 @pytest.mark.system
 @on_small_cluster()
 async def test_requested_runs_that_take_turns_are_late_once(small):
-    it = await Watched(small).create(on=("late",))
+    watched = await watch(small, on=("late",))
     small.script["a", "work"] = [(110, DONE)]
+
+    # Six runs are requested for the same time. The last three wait over 300 s, so they are late.
     for number in range(6):
-        await it.enqueue(later_key(it.now(), it.job.id, Rights.ANY_USER, f"{number:08}"))
+        key = later_key(watched.now(), watched.job.id, Rights.ANY_USER, unique=f"{number:08}")
+        await watched.enqueue(key)
     await passes(680)
-    assert await it.check() == ["late"]
 
-
-async def end_without_message(watched, state, *, has_started=True, reason=""):
-    """End a run as a node does that keeps no alert states."""
-    await passes(1)
-    key = await watched.enqueue(RunKey(watched.now(), watched.job.id, "m"))
-    now_us = watched.now()
-    [run] = await watched.store.take_queued("other", now_us, 1, [key])
-    started_us = now_us if has_started else None
-    end = Finish(run=run, state=state, started_us=started_us, finished_us=now_us, reason=reason)
-    await watched.store.finish([end], now_us)
+    assert await watched.reported() == ["late"]
 
 
 @on_small_cluster()
 async def test_the_check_reports_only_the_recovery_of_a_run_that_gave_up(small):
-    watched = await Watched(small).create(run_on="host=off")
-    await end_without_message(watched, "failed", has_started=False, reason="needs")
-    assert await watched.check() == []
+    watched = await watch(small, run_on="host=off")
+    await watched.end_run_without_message("failed", has_started=False, reason="needs")
+    assert await watched.reported() == []
 
-    await end_without_message(watched, "succeeded")
+    await watched.end_run_without_message("succeeded")
 
-    assert await watched.check() == ["recovered"]
+    assert await watched.reported() == ["recovered"]
 
 
 @on_small_cluster()
 async def test_the_check_waits_for_as_many_lost_runs_as_the_alert_asks_for(small):
-    watched = await Watched(small).create(run_on="host=off", after=2)
-    await end_without_message(watched, "lost")
-    assert await watched.check() == []
+    watched = await watch(small, run_on="host=off", after=2)
+    await watched.end_run_without_message("lost")
+    assert await watched.reported() == []
 
-    await end_without_message(watched, "lost")
+    await watched.end_run_without_message("lost")
 
-    assert await watched.check() == ["failure"]
+    assert await watched.reported() == ["failure"]
 
 
 @on_small_cluster()
 async def test_the_check_reports_the_recovery_from_a_recorded_miss(small):
-    watched = await Watched(small).create(schedule="@every 1h", misfire=Misfire(policy="skip"))
-    missed = replace(watched.job, next_slot_us=watched.now() - 700 * US)
-    await small.store.change_job(missed, 1, watched.job.created_us)
-    assert await watched.check() == ["missed"]
+    watched = await watch(small, **HOURLY_WITHOUT_CATCH_UP)
+    await watched.miss_a_slot()
+    assert await watched.reported() == ["missed"]
 
-    await end_without_message(watched, "succeeded")
+    await watched.end_run_without_message("succeeded")
 
-    assert await watched.check() == ["missed", "recovered"]
+    assert await watched.reported() == ["missed", "recovered"]

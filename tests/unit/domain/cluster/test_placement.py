@@ -1,11 +1,15 @@
-"""Placement: even, steady, and the same for all who compute it."""
+"""Placement: even, steady, and the same for all who compute it.
+
+Jobs are grouped into 1,024 shards, by their id. `loads` has the work of each shard, and `owners`
+the id of its node. `place` makes the next owners from the previous ones. It only rebalances in a
+call in which no node has joined or left. `ratio` divides the highest load of a node by the lowest.
+"""
 
 from __future__ import annotations
 
 import math
 import random
 from collections import Counter, defaultdict
-from itertools import pairwise
 
 import msgspec
 import pytest
@@ -33,7 +37,10 @@ from support.effort import EFFORT
 pytestmark = pytest.mark.slow
 
 NOW = 1_700_000_000 * US
-NEEDS_A_SWAP = 345
+JUST_STARTED = {"started_us": NOW - US // 2, "heartbeat_us": NOW}
+NO_OWNERS = ()
+EVEN_ENOUGH = 1.3
+SEED_THAT_NEEDS_A_SWAP = 345
 THREE = [NodeCapacity(id=f"n{i}", name=f"name{i}", capacity=10.0) for i in range(3)]
 
 PERIODS = (1, 2, 5, 10, 15, 30, 60, 60, 300, 600, 900, 3600, 3600, 86_400)
@@ -64,8 +71,12 @@ def node(**changes: object) -> Node:
     return msgspec.structs.replace(base, **changes)
 
 
-def mixed(seed: int, jobs: int = 100) -> dict[int, float]:
-    """Jobs as people have them: many small ones, some long, none heavier than a fair share."""
+def equal_nodes(count: int) -> list[NodeCapacity]:
+    return [NodeCapacity(id=f"n{i}", name=f"m{i}", capacity=8.0) for i in range(count)]
+
+
+def mixed_loads(seed: int, jobs: int = 100) -> dict[int, float]:
+    """Return the loads of jobs as people have them: many small ones, and some long ones."""
     chance = random.Random(seed)
     weights: list[float] = []
     while len(weights) < jobs:
@@ -79,28 +90,48 @@ def mixed(seed: int, jobs: int = 100) -> dict[int, float]:
     return dict(loads)
 
 
-def moved(before: tuple[str, ...], after: tuple[str, ...]) -> list[int]:
+def place_and_rebalance(nodes, loads):
+    return place(nodes, loads, place(nodes, loads, NO_OWNERS))
+
+
+def join_one_by_one(nodes, loads):
+    owners = NO_OWNERS
+    for count in range(1, len(nodes) + 1):
+        owners = place(nodes[:count], loads, owners)
+    return owners
+
+
+def load_by_node(nodes, loads, owners):
+    return {node_id: load for node_id, (_, load) in spread(nodes, loads, owners).items()}
+
+
+def capacity_by_node(*nodes):
+    return {entry.id: entry.capacity for entry in capacities_of(nodes, NOW)}
+
+
+def moved_shards(before, after):
     return [shard for shard in range(SHARDS) if before[shard] != after[shard]]
+
+
+# --- weights and capacities -----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("period_s", "mean_s", "expected"),
     [
-        (3600.0, 10.0, 10.0),
-        (60.0, 2.0, 120.0),
-        (1.0, None, 3600 * UNKNOWN_S),
-        (1.0, 0.0001, 3600 * MIN_DURATION_S),
-        (0.0, 1.0, 3_600_000.0),
+        pytest.param(3600.0, 10.0, 10.0, id="hourly"),
+        pytest.param(60.0, 2.0, 120.0, id="every minute"),
+        pytest.param(1.0, None, 3600 * UNKNOWN_S, id="an unknown duration"),
+        pytest.param(1.0, 0.0001, 3600 * MIN_DURATION_S, id="a very short duration"),
+        pytest.param(0.0, 1.0, 3_600_000.0, id="a period counts as at least 1 ms"),
     ],
 )
-def test_weight_is_seconds_of_work_an_hour(
-    period_s: float, mean_s: float | None, expected: float
-) -> None:
+def test_weight_is_seconds_of_work_an_hour(period_s, mean_s, expected) -> None:
     assert weight(period_s, mean_s) == pytest.approx(expected)
 
 
-def test_frequency_alone_counts() -> None:
-    assert weight(1, 0.0) == pytest.approx(60 * weight(60, 0.0))
+def test_runs_that_take_no_time_weigh_by_their_frequency() -> None:
+    assert weight(period_s=1, mean_s=0.0) == pytest.approx(60 * weight(period_s=60, mean_s=0.0))
 
 
 @pytest.mark.parametrize(
@@ -118,62 +149,112 @@ def test_nodes_that_take_nothing_have_no_capacity(changes: dict[str, object]) ->
     assert capacity(node(**changes)) == 0
 
 
-def test_capacity_grows_with_workers_cores_idle_and_memory() -> None:
-    base = capacity(node())
-    assert base == pytest.approx(20.0)
-    assert capacity(node(workers=400)) == pytest.approx(2 * base)
-    assert capacity(node(cores=16)) == pytest.approx(2 * base)
-    assert capacity(node(machine_cpu=95.0)) < capacity(node(machine_cpu=80.0)) < base
-    assert capacity(node(memory_free_bytes=10)) < capacity(node(memory_free_bytes=100)) < base
-    assert capacity(node(memory_total_bytes=0, memory_free_bytes=0)) == base
+def test_capacity_is_the_square_root_of_workers_times_cores() -> None:
+    assert capacity(node(workers=100, cores=4)) == pytest.approx(20.0)
+    assert capacity(node(workers=400, cores=4)) == pytest.approx(40.0)
+    assert capacity(node(workers=100, cores=16)) == pytest.approx(40.0)
+
+
+def test_capacity_shrinks_with_a_busy_cpu_or_little_memory_but_not_with_unknown_memory() -> None:
+    usual = capacity(node())
+
+    assert capacity(node(machine_cpu=95.0)) < capacity(node(machine_cpu=80.0)) < usual
+    assert capacity(node(memory_free_bytes=10)) < capacity(node(memory_free_bytes=100)) < usual
+    assert capacity(node(memory_total_bytes=0, memory_free_bytes=0)) == usual
 
 
 def test_noise_changes_no_capacity() -> None:
-    quiet = {capacity(node(machine_cpu=cpu)) for cpu in (0.0, 3.0, 17.0, 33.0, 49.0)}
-    assert len(quiet) == 1
-    assert len({capacity(node(memory_free_bytes=free)) for free in (300, 500, 900)}) == 1
+    with_any_cpu = {capacity(node(machine_cpu=cpu)) for cpu in (0.0, 3.0, 17.0, 33.0, 49.0)}
+    with_any_memory = {capacity(node(memory_free_bytes=free)) for free in (300, 500, 900)}
+
+    assert len(with_any_cpu) == 1
+    assert len(with_any_memory) == 1
 
 
 def test_a_killed_node_makes_room_for_its_successor_before_its_lease_is_over() -> None:
-    old = node(id="old", started_us=NOW - 60 * US, heartbeat_us=NOW - 3 * US)
-    new = node(id="new", started_us=NOW - US)
-    assert [(it.id, it.capacity > 0) for it in capacities_of([new, old], NOW)] == [
-        ("new", True),
-        ("old", False),
-    ]
-    twin = msgspec.structs.replace(old, heartbeat_us=NOW)
-    assert all(it.capacity > 0 for it in capacities_of([new, twin], NOW))
+    killed = node(id="old", name="one", heartbeat_us=NOW - 3 * US)
+    successor = node(id="new", name="one", started_us=NOW - US)
+
+    capacities = capacity_by_node(successor, killed)
+
+    assert list(capacities) == ["new", "old"]
+    assert capacities["new"] > 0
+    assert capacities["old"] == 0
+
+
+def test_a_node_that_still_sends_heartbeats_keeps_its_capacity_beside_one_of_its_name() -> None:
+    older = node(id="old", name="one", heartbeat_us=NOW)
+    newer = node(id="new", name="one", started_us=NOW - US)
+
+    capacities = capacity_by_node(newer, older)
+
+    assert capacities["new"] > 0
+    assert capacities["old"] > 0
 
 
 def test_a_node_whose_lease_is_over_has_no_capacity() -> None:
-    assert capacities_of([node(lease_until_us=NOW - 1)], NOW)[0].capacity == 0
+    assert capacity_by_node(node(id="a", lease_until_us=NOW - 1)) == {"a": 0}
+
+
+def test_nodes_of_one_host_use_the_mean_cpu_of_those_that_are_up_and_not_just_started() -> None:
+    capacities = capacity_by_node(
+        node(id="a", name="a", machine_cpu=96.0),
+        node(id="b", name="b", machine_cpu=88.0),
+        node(id="new", name="new", machine_cpu=0.0, **JUST_STARTED),
+        node(id="far", name="far", host="far", machine_cpu=0.0),
+        node(id="dead", name="dead", state="dead", machine_cpu=0.0),
+    )
+
+    at_mean = capacity(node(machine_cpu=92.0))
+    when_idle = capacity(node(machine_cpu=0.0))
+    assert capacities == {"a": at_mean, "b": at_mean, "new": at_mean, "far": when_idle, "dead": 0}
+
+
+def test_nodes_that_all_just_started_count_as_idle_whatever_they_measured() -> None:
+    capacities = capacity_by_node(
+        node(id="a", name="a", machine_cpu=0.0, **JUST_STARTED),
+        node(id="b", name="b", machine_cpu=50.0, **JUST_STARTED),
+        node(id="c", name="c", machine_cpu=100.0, **JUST_STARTED),
+    )
+
+    when_idle = capacity(node(machine_cpu=0.0))
+    assert capacities == {"a": when_idle, "b": when_idle, "c": when_idle}
+
+
+def test_a_lack_of_memory_counts_even_for_a_node_that_just_started() -> None:
+    short = node(id="a", machine_cpu=100.0, memory_free_bytes=1, **JUST_STARTED)
+
+    assert capacity_by_node(short)["a"] < capacity(node())
+
+
+# --- owners ---------------------------------------------------------------------------------------
 
 
 def test_no_shard_has_an_owner_without_capacity() -> None:
-    assert place([], {}, ()) == ()
-    assert place([NodeCapacity(id="a", name="a", capacity=0)], {1: 2.0}, ("a",) * SHARDS) == ()
+    without_capacity = NodeCapacity(id="a", name="a", capacity=0)
+
+    assert place([], loads={}, previous=NO_OWNERS) == NO_OWNERS
+    assert place([without_capacity], loads={1: 2.0}, previous=("a",) * SHARDS) == NO_OWNERS
 
 
 def test_one_node_owns_all() -> None:
-    assert set(place(THREE[:1], mixed(1), ())) == {"n0"}
+    owners = place(THREE[:1], mixed_loads(seed=1), NO_OWNERS)
+
+    assert set(owners) == {"n0"}
 
 
-@pytest.mark.parametrize("seed", sorted({*range(40 * EFFORT), NEEDS_A_SWAP}))
-def test_hundred_mixed_jobs_on_three_nodes_are_even_as_far_as_jobs_can_be_divided(
-    seed: int,
-) -> None:
-    """At most 1.3; a job that alone is heavier than a fair share has a node for itself."""
-    loads = mixed(seed)
-    owners: tuple[str, ...] = ()
-    for count in (1, 2, 3):  # as nodes come in practice: one after the other
-        owners = place(THREE[:count], loads, owners)
-    owners = place(THREE, loads, owners)
-    fair = sum(loads.values()) / 3
-    if max(loads.values()) <= fair:
-        assert ratio(THREE, loads, owners) <= 1.3
-    else:
-        heaviest = max(load for _, load in spread(THREE, loads, owners).values())
-        assert heaviest == pytest.approx(max(loads.values()))
+@pytest.mark.parametrize("seed", sorted({*range(40 * EFFORT), SEED_THAT_NEEDS_A_SWAP}))
+def test_hundred_mixed_jobs_on_three_nodes_are_even_as_far_as_jobs_can_be_divided(seed) -> None:
+    loads = mixed_loads(seed)
+    heaviest_job, fair_share = max(loads.values()), sum(loads.values()) / 3
+
+    owners = place(THREE, loads, join_one_by_one(THREE, loads))
+
+    if heaviest_job <= fair_share:
+        assert ratio(THREE, loads, owners) <= EVEN_ENOUGH
+    else:  # that job has a node for itself
+        busiest_load = max(load_by_node(THREE, loads, owners).values())
+        assert busiest_load == pytest.approx(heaviest_job)
 
 
 SOME_LOADS = st.dictionaries(
@@ -184,181 +265,177 @@ SOME_NODES = st.lists(st.floats(0.5, 50), min_size=1, max_size=6).map(
 )
 
 
-def equal(count: int) -> list[NodeCapacity]:
-    return [NodeCapacity(id=f"n{i}", name=f"m{i}", capacity=8.0) for i in range(count)]
-
-
 @settings(deadline=None, max_examples=30 * EFFORT)
 @given(count=st.integers(2, 6), loads=SOME_LOADS)
-def test_equal_nodes_are_even_up_to_the_lightest_shard_of_the_most_loaded(
-    count: int, loads: dict[int, float]
-) -> None:
-    nodes = equal(count)
-    owners = place(nodes, loads, ())
-    owners = place(nodes, loads, owners)
-    have = spread(nodes, loads, owners)
-    most = max(have, key=lambda it: have[it][1])
-    least = min(load for _, load in have.values())
-    lightest = min((load for s, load in loads.items() if owners[s] == most), default=0.0)
-    mean = sum(loads.values()) / count
-    bound = max(lightest, 0.05 * mean, (UNEVEN - 1) * least)
-    assert have[most][1] - least <= bound + 1e-6
+def test_equal_nodes_only_differ_by_a_gap_that_is_not_worth_a_move(count, loads) -> None:
+    nodes = equal_nodes(count)
+
+    owners = place_and_rebalance(nodes, loads)
+
+    node_loads = load_by_node(nodes, loads, owners)
+    busiest = max(node_loads, key=node_loads.get)
+    lowest_load = min(node_loads.values())
+    gap = node_loads[busiest] - lowest_load
+    # A gap may stay for three reasons: the busiest node has no lighter shard to give, moves would
+    # gain less than 5 % of the mean load, or the ratio is within `UNEVEN`.
+    shards_of_busiest = [load for shard, load in loads.items() if owners[shard] == busiest]
+    lightest_shard = min(shards_of_busiest, default=0.0)
+    least_gain = 0.05 * (sum(loads.values()) / count)
+    tolerated = (UNEVEN - 1) * lowest_load
+    rounding = 1e-6
+    assert gap <= max(lightest_shard, least_gain, tolerated) + rounding
 
 
 @settings(deadline=None, max_examples=30 * EFFORT)
 @given(nodes=SOME_NODES, loads=SOME_LOADS)
-def test_the_same_input_gives_the_same_owners_and_again_nothing_moves(
-    nodes: list[NodeCapacity], loads: dict[int, float]
-) -> None:
-    owners = place(nodes, loads, ())
-    assert owners == place(list(reversed(nodes)), dict(reversed(loads.items())), ())
+def test_the_same_input_gives_the_same_owners_and_again_nothing_moves(nodes, loads) -> None:
+    node_ids = {entry.id for entry in nodes}
+
+    # Each shard gets one of the nodes, in whichever order nodes and loads are given.
+    owners = place(nodes, loads, NO_OWNERS)
+    from_reversed_input = place(nodes[::-1], dict(reversed(loads.items())), NO_OWNERS)
+    assert from_reversed_input == owners
     assert len(owners) == SHARDS
-    assert set(owners) <= {it.id for it in nodes}
+    assert set(owners) <= node_ids
+
+    # After one rebalancing, further calls move nothing.
     settled = place(nodes, loads, owners)
     for _ in range(3):
-        again = place(nodes, loads, settled)
-        assert again == settled
-        settled = again
+        assert place(nodes, loads, settled) == settled
 
 
 @settings(deadline=None, max_examples=30 * EFFORT)
 @given(nodes=SOME_NODES, size=st.floats(0.5, 50), loads=SOME_LOADS)
-def test_a_node_that_comes_gets_at_most_its_fair_share_and_others_trade_nothing(
-    nodes: list[NodeCapacity], size: float, loads: dict[int, float]
-) -> None:
-    before = place(nodes, loads, ())
-    more = [*nodes, NodeCapacity(id="new", name="new", capacity=size)]
-    after = place(more, loads, before)
-    changed = moved(before, after)
-    assert all(after[shard] == "new" for shard in changed)
-    fair = SHARDS * size / sum(it.capacity for it in more)
-    assert len(changed) <= math.floor(fair)
-    assert len(changed) >= math.floor(fair) - len(loads)
+def test_a_new_node_gets_at_most_its_fair_share_and_others_trade_nothing(nodes, size, loads):
+    before = place(nodes, loads, NO_OWNERS)
+    with_new = [*nodes, NodeCapacity(id="new", name="new", capacity=size)]
+    fair_count = math.floor(SHARDS * size / sum(entry.capacity for entry in with_new))
+
+    after = place(with_new, loads, before)
+
+    moved = moved_shards(before, after)
+    receivers = {after[shard] for shard in moved}
+    assert receivers <= {"new"}
+    assert len(moved) <= fair_count
+    assert len(moved) >= fair_count - len(loads)  # only shards with a load may be unfit to move
 
 
 @settings(deadline=None, max_examples=30 * EFFORT)
-@given(count=st.integers(2, 6), loads=SOME_LOADS, gone=st.integers(0, 5))
-def test_a_node_that_goes_moves_only_its_own_shards(
-    count: int, loads: dict[int, float], gone: int
-) -> None:
-    nodes = equal(count)
-    before = place(nodes, loads, ())
-    lost = nodes[gone % count].id
-    after = place([it for it in nodes if it.id != lost], loads, before)
-    assert lost not in after
-    assert all(before[shard] == lost for shard in moved(before, after))
+@given(count=st.integers(2, 6), loads=SOME_LOADS, index=st.integers(0, 5))
+def test_a_node_that_leaves_moves_only_its_own_shards(count, loads, index) -> None:
+    nodes = equal_nodes(count)
+    before = place(nodes, loads, NO_OWNERS)
+
+    gone = nodes.pop(index % count)
+    after = place(nodes, loads, before)
+
+    donors = {before[shard] for shard in moved_shards(before, after)}
+    assert gone.id not in after
+    assert donors <= {gone.id}
 
 
 @settings(deadline=None, max_examples=20 * EFFORT)
 @given(loads=SOME_LOADS, noise=st.randoms(use_true_random=False))
 def test_small_changes_of_load_move_nothing(loads: dict[int, float], noise: random.Random) -> None:
-    nodes = equal(3)
-    owners = place(nodes, loads, ())
-    owners = place(nodes, loads, owners)
+    nodes = equal_nodes(3)
+    owners = place_and_rebalance(nodes, loads)
     if ratio(nodes, loads, owners) > 1.05:
-        return
-    shaken = {shard: load * noise.uniform(0.95, 1.05) for shard, load in loads.items()}
-    assert place(nodes, shaken, owners) == owners
+        return  # noise could lift such a ratio above `UNEVEN`
+
+    with_noise = {shard: load * noise.uniform(0.95, 1.05) for shard, load in loads.items()}
+
+    assert place(nodes, with_noise, owners) == owners
 
 
 def test_a_restarted_node_gets_its_shards_back() -> None:
-    loads = mixed(5)
-    before = place(THREE, loads, ())
-    reborn = NodeCapacity(id="n9", name="name1", capacity=10.0)
+    loads = mixed_loads(seed=5)
+    before = place(THREE, loads, NO_OWNERS)
     dead = NodeCapacity(id="n1", name="name1", capacity=0.0)
-    after = place([THREE[0], dead, THREE[2], reborn], loads, before)
-    assert after == tuple("n9" if owner == "n1" else owner for owner in before)
+    restarted = NodeCapacity(id="n9", name="name1", capacity=10.0)
+
+    after = place([THREE[0], dead, THREE[2], restarted], loads, before)
+
+    n9_instead_of_n1 = tuple("n9" if owner == "n1" else owner for owner in before)
+    assert after == n9_instead_of_n1
 
 
-def test_a_node_gets_its_shards_back_after_a_longer_absence() -> None:
-    loads = mixed(6)
-    before = place(THREE, loads, ())
-    without = place([THREE[0], THREE[2]], loads, before)
+def test_a_node_gets_nearly_all_its_shards_back_after_a_longer_absence() -> None:
+    loads = mixed_loads(seed=6)
+    others = [THREE[0], THREE[2]]
+    before = place(THREE, loads, NO_OWNERS)
+    during_absence = place(others, loads, before)
     homes = {shard: "name1" for shard, owner in enumerate(before) if owner == "n1"}
-    reborn = NodeCapacity(id="n9", name="name1", capacity=10.0)
-    after = place([THREE[0], THREE[2], reborn], loads, without, homes)
-    back = sum(1 for shard in homes if after[shard] == "n9")
-    assert back >= 0.97 * len(homes)
-    assert ratio([THREE[0], THREE[2], reborn], loads, after) <= 1.3
+    nodes = [*others, NodeCapacity(id="n9", name="name1", capacity=10.0)]
+
+    after = place(nodes, loads, during_absence, homes)
+
+    returned = [shard for shard in homes if after[shard] == "n9"]
+    assert len(returned) >= 0.97 * len(homes)
+    assert ratio(nodes, loads, after) <= EVEN_ENOUGH
 
 
-def test_capacity_decides_the_parts() -> None:
-    nodes = [
-        NodeCapacity(id="a", name="a", capacity=10),
-        NodeCapacity(id="b", name="b", capacity=30),
-    ]
+def test_a_quarter_of_the_capacity_gets_a_quarter_of_the_shards_and_of_the_load() -> None:
+    small = NodeCapacity(id="a", name="a", capacity=10)
+    large = NodeCapacity(id="b", name="b", capacity=30)
     loads = dict.fromkeys(range(400), 1.0)
-    owners = place(nodes, loads, ())
-    have = spread(nodes, loads, owners)
-    assert [have["a"][0], have["b"][0]] == [256, 768]
-    assert have["a"][1] == pytest.approx(100, abs=2)
+
+    owners = place([small, large], loads, NO_OWNERS)
+
+    shares = spread([small, large], loads, owners)
+    shards_of_small, load_of_small = shares["a"]
+    shards_of_large, _ = shares["b"]
+    assert shards_of_small == 256
+    assert shards_of_large == 768
+    assert load_of_small == pytest.approx(100, abs=2)
 
 
-def test_new_load_on_one_node_is_spread_when_it_is_uneven_enough() -> None:
-    nodes = equal(3)
-    owners = place(nodes, {}, ())
-    mine = [shard for shard, owner in enumerate(owners) if owner == "n0"][:30]
-    loads = dict.fromkeys(mine, 10.0)
-    after = place(nodes, loads, owners)
+def test_new_load_on_one_node_is_spread_with_few_moves() -> None:
+    nodes = equal_nodes(3)
+    before = place(nodes, loads={}, previous=NO_OWNERS)
+    shards_of_n0 = [shard for shard, owner in enumerate(before) if owner == "n0"]
+    loads = dict.fromkeys(shards_of_n0[:30], 10.0)
+
+    after = place(nodes, loads, before)
+
+    shard_counts = Counter(after).values()
     assert ratio(nodes, loads, after) <= 1.1
-    assert len(moved(owners, after)) <= 20
-    assert set(Counter(after).values()) <= set(range(300, 400))
+    assert len(moved_shards(before, after)) <= 20  # ten of the thirty to each other node
+    assert min(shard_counts) >= 300  # each node keeps about a third of all shards, which is 341
+    assert max(shard_counts) < 400
 
 
 def test_one_heavy_job_moves_nothing() -> None:
-    nodes = equal(3)
-    owners = place(nodes, {}, ())
-    assert place(nodes, {7: 1e6}, owners) == owners
+    nodes = equal_nodes(3)
+    owners = place(nodes, loads={}, previous=NO_OWNERS)
+
+    assert place(nodes, loads={7: 1e6}, previous=owners) == owners
 
 
 def test_shards_without_load_are_assigned_by_count() -> None:
-    counts = Counter(place(equal(3), {}, ()))
-    assert max(counts.values()) - min(counts.values()) <= 1
+    owners = place(equal_nodes(3), loads={}, previous=NO_OWNERS)
+
+    assert sorted(Counter(owners).values()) == [341, 341, 342]
 
 
-def test_many_nodes_one_after_the_other_stay_even() -> None:
-    loads = mixed(11, jobs=2000)
-    nodes = equal(12)
-    owners: tuple[str, ...] = ()
-    for count in range(1, 13):
-        owners = place(nodes[:count], loads, owners)
-    for _ in range(3):
+def test_many_nodes_that_join_one_by_one_become_even_and_stay_so() -> None:
+    loads = mixed_loads(seed=11, jobs=2000)
+    nodes = equal_nodes(12)
+    owners = join_one_by_one(nodes, loads)
+
+    for _ in range(3):  # rebalance
         owners = place(nodes, loads, owners)
-    assert ratio(nodes, loads, owners) <= 1.3
-    steps = [place(nodes, loads, owners), owners]
-    assert all(one == two for one, two in pairwise(steps))
+
+    assert ratio(nodes, loads, owners) <= EVEN_ENOUGH
+    assert place(nodes, loads, owners) == owners
 
 
-def test_nodes_of_one_host_share_what_they_measured_and_a_new_one_believes_the_others() -> None:
-    old = node(id="a", name="a", machine_cpu=96.0)
-    other = node(id="b", name="b", machine_cpu=88.0)
-    new = node(id="c", name="c", machine_cpu=0.0, started_us=NOW - US // 2, heartbeat_us=NOW)
-    far = node(id="d", name="d", host="far", machine_cpu=0.0)
-    dead = node(id="e", name="e", state="dead", machine_cpu=0.0)
-    found = {it.id: it.capacity for it in capacities_of([old, other, new, far, dead], NOW)}
-    assert found["a"] == found["b"]
-    assert found["b"] == found["c"]
-    assert found["c"] == capacity(node(machine_cpu=92.0))
-    assert found["d"] == capacity(node(machine_cpu=0.0))
-    assert found["e"] == 0
-
-
-def test_nodes_that_all_just_started_are_equal_whatever_they_measured() -> None:
-    young = {"started_us": NOW - US // 2, "heartbeat_us": NOW}
-    nodes = [
-        node(id=name, name=name, machine_cpu=cpu, **young)
-        for name, cpu in (("a", 0.0), ("b", 50.0), ("c", 100.0))
-    ]
-    assert {it.capacity for it in capacities_of(nodes, NOW)} == {capacity(node(machine_cpu=0.0))}
-    short = node(machine_cpu=100.0, memory_free_bytes=1, **young)
-    assert capacities_of([short], NOW)[0].capacity < capacity(node())
-
-
-def test_jobs_that_are_new_are_on_all_nodes_although_these_came_one_after_the_other() -> None:
-    owners: tuple[str, ...] = ()
+def test_jobs_with_consecutive_ids_are_spread_over_nodes_that_joined_one_by_one() -> None:
+    """With 30 new jobs per node, each node has from half to one and a half times that many."""
+    owners = NO_OWNERS
     for count in range(1, 6):
-        owners = place(equal(count), {}, owners)
-        for first in (0, 1, 500):
-            found = Counter(owners[first : first + 30 * count])
-            assert max(found.values()) <= 30 * 1.5, (count, first, found)
-            assert min(found.values()) >= 30 * 0.5, (count, first, found)
+        owners = place(equal_nodes(count), loads={}, previous=owners)
+
+        for first_id in (0, 1, 500):
+            jobs_per_node = Counter(owners[first_id : first_id + 30 * count]).values()
+            assert min(jobs_per_node) >= 15, f"{count} nodes, ids from {first_id}"
+            assert max(jobs_per_node) <= 45, f"{count} nodes, ids from {first_id}"

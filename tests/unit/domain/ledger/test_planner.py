@@ -1,9 +1,15 @@
+"""The planner claims, queues, skips or misses a job's slots, and moves its cursor.
+
+Times are seconds after T0, 2027-01-15 08:00 UTC. By default, the job is due every second, and its
+cursor (its first undecided slot) is at 0. A slot can be claimed 0.5 s early, and is late after 1 s.
+A *release* is the end of a hold, and chooses which held slots run: `skip`, `once` or `each`.
+"""
+
 from __future__ import annotations
 
 import itertools
 from collections import Counter
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,9 +25,15 @@ from everbell.domain.schedule import parse_schedule
 from support.costs.cpu import cpu_cost
 
 T0 = 1_800_000_000 * US
-LIMITS = PlannerOptions(look_ahead_us=500_000, grace_us=1_000_000)
+HOUR = 3600
+DAY = 24 * HOUR
+OPTIONS = PlannerOptions(look_ahead_us=500_000, grace_us=1_000_000)
 EVERY_S = parse_schedule("@every 1s", "UTC", anchor_us=T0)
 MINUTES = parse_schedule("* * * * *", "UTC")
+
+
+def at(seconds: float) -> int:
+    return T0 + round(seconds * US)
 
 
 def definition(**changes) -> Definition:
@@ -33,350 +45,427 @@ def due(cursor_us: int = T0, **changes) -> DueJob:
     return DueJob(id=1, version=1, project_id=1, next_slot_us=cursor_us, **changes)
 
 
-def decide(now_s: float, job: Definition | None = None, schedule=EVERY_S, **of_due) -> SlotPlan:
-    now = T0 + round(now_s * US)
-    return plan(due(**of_due), job or definition(), schedule, now, LIMITS)
+def decide(now_s, job=None, schedule=EVERY_S, options=OPTIONS, **of_due) -> SlotPlan:
+    """Plan once. `of_due` has the job's cursor, releases, and numbers of active or queued runs."""
+    return plan(due(**of_due), job or definition(), schedule, at(now_s), options)
 
 
-def seconds(instants) -> list[float]:
-    return [(one - T0) / US for one in instants]
-
-
-def released(*holds) -> tuple[Release, ...]:
-    """Return releases from (began, ended, choice), in seconds."""
-    return tuple(
-        Release(from_us=T0 + begin * US, until_us=T0 + end * US, choice=choice)
-        for begin, end, choice in holds
-    )
+def held(begin_s: int, end_s: int, choice: str, **fields) -> Release:
+    """Return the release of a hold. The slot at `end_s` itself isn't held."""
+    return Release(from_us=at(begin_s), until_us=at(end_s), choice=choice, **fields)
 
 
 def claims(made: SlotPlan) -> list[float]:
-    assert made.decision is not None
-    return seconds(one.slot_us for one in made.decision.claims)
+    return [(claim.slot_us - T0) / US for claim in made.decision.claims]
 
 
-def unclaimed_slots(made: SlotPlan) -> list[tuple[float, str, str]]:
-    assert made.decision is not None
-    return [
-        ((one.slot_us - T0) / US, one.state, one.reason) for one in made.decision.unclaimed_slots
-    ]
+def triggers(made: SlotPlan) -> set[str]:
+    return {claim.trigger for claim in made.decision.claims}
+
+
+def unclaimed(made: SlotPlan) -> list[tuple[float, str, str]]:
+    """Return the slot, the state and the reason of each row that isn't a claim."""
+    rows = made.decision.unclaimed_slots
+    return [((row.slot_us - T0) / US, row.state, row.reason) for row in rows]
 
 
 def test_a_slot_inside_the_look_ahead_is_claimed_for_its_time():
     made = decide(-0.4)
+
     assert claims(made) == [0]
-    assert made.decision.claims[0].due_us == T0
+    assert made.decision.claims[0].due_us == at(0)
     assert made.decision.claims[0].trigger == "schedule"
-    assert made.decision.next_slot_us == T0 + US
-    assert made.decision.cursor_us == T0
+    assert made.decision.next_slot_us == at(1)
+    assert made.decision.cursor_us == at(0)
 
 
 def test_a_job_without_a_schedule_loses_its_cursor():
     made = decide(0, schedule=None)
+
     assert made.decision.next_slot_us is None
     assert not made.decision.claims
 
 
 def test_the_last_slot_leaves_no_cursor():
     once = parse_schedule("@every 1s", "UTC", anchor_us=T0, end_us=T0)
+
     assert decide(0, schedule=once).decision.next_slot_us is None
 
 
-LATE = [0, 1, 2, 3, 4, 5]
+def test_a_decision_carries_what_it_was_made_on():
+    changed = replace(due(), version=9, project_id=4)
+
+    decision = plan(changed, definition(), EVERY_S, T0, OPTIONS).decision
+
+    assert decision.job_id == 1
+    assert decision.version == 9
+    assert decision.project_id == 4
+
+
+# --- late and held slots --------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("misfire", "run", "missed"),
     [
-        (Misfire(policy="skip"), [], LATE),
-        (Misfire(policy="latest"), [5], LATE[:5]),
-        (Misfire(policy="all"), LATE, []),
-        (Misfire(policy="all", max_catch_up=2), [4, 5], LATE[:4]),
-        (Misfire(policy="all", window_s=62.5), [4, 5], LATE[:4]),
-        (Misfire(policy="latest", window_s=1), [], LATE),
-        (Misfire(policy="all", max_catch_up=0), [], LATE),
+        (Misfire(policy="skip"), [], [0, 1, 2, 3, 4, 5]),
+        (Misfire(policy="latest"), [5], [0, 1, 2, 3, 4]),
+        (Misfire(policy="all"), [0, 1, 2, 3, 4, 5], []),
+        (Misfire(policy="all", max_catch_up=2), [4, 5], [0, 1, 2, 3]),
+        (Misfire(policy="all", window_s=62.5), [4, 5], [0, 1, 2, 3]),  # it reaches back to 3.5
+        (Misfire(policy="latest", window_s=1), [], [0, 1, 2, 3, 4, 5]),
+        (Misfire(policy="all", max_catch_up=0), [], [0, 1, 2, 3, 4, 5]),
     ],
 )
 def test_misfire_policy_decides_on_late_slots(misfire, run, missed):
-    six = parse_schedule("@every 1s", "UTC", anchor_us=T0, end_us=T0 + 5 * US)
-    made = decide(66, definition(misfire=misfire, overlap="allow"), six)
+    until_5 = parse_schedule("@every 1s", "UTC", anchor_us=T0, end_us=at(5))
+
+    made = decide(66, definition(misfire=misfire, overlap="allow"), until_5)
+
     assert claims(made) == run
-    assert unclaimed_slots(made) == [(slot, "missed", "misfire") for slot in missed]
-    assert all(one.trigger == "catch_up" for one in made.decision.claims)
+    assert unclaimed(made) == [(slot, "missed", "misfire") for slot in missed]
+    assert triggers(made) <= {"catch_up"}
 
 
-def test_a_daily_job_whose_machine_was_off_for_the_night_runs_when_it_is_back():
-    """The default, as with anacron; of a frequent job only the latest missed slot runs."""
-    hour = 3600
-    daily = parse_schedule("@every 24h", "UTC", anchor_us=T0)
-    assert claims(decide(9 * hour, schedule=daily)) == [0]
-    weekly = parse_schedule("@every 168h", "UTC", anchor_us=T0)
-    assert claims(decide(6 * 24 * hour, schedule=weekly)) == [0]
-    frequent = parse_schedule("@every 10m", "UTC", anchor_us=T0)
-    made = decide(9 * hour + 300, schedule=frequent)
-    assert claims(made) == [9 * hour]
-    assert sum(mark.count for mark in made.decision.unclaimed_slots) == 9 * 6
+@pytest.mark.parametrize(("text", "off_s"), [("@every 24h", 9 * HOUR), ("@every 168h", 6 * DAY)])
+def test_by_default_a_job_whose_machine_was_off_runs_when_it_is_back(text, off_s):
+    made = decide(off_s, schedule=parse_schedule(text, "UTC", anchor_us=T0))
+
+    assert claims(made) == [0]
+
+
+def test_by_default_a_frequent_job_runs_only_its_latest_missed_slot():
+    made = decide(9 * HOUR + 300, schedule=parse_schedule("@every 10m", "UTC", anchor_us=T0))
+
+    missed = sum(row.count for row in made.decision.unclaimed_slots)
+    assert claims(made) == [9 * HOUR]
+    assert missed == 9 * 6
 
 
 def test_a_slot_inside_the_grace_is_not_late_and_supersedes_latest():
     made = decide(10.5, definition(misfire=Misfire(policy="latest"), overlap="allow"))
+
     assert claims(made) == [10, 11]
-    assert unclaimed_slots(made) == [(slot, "missed", "misfire") for slot in range(10)]
-    assert {one.trigger for one in made.decision.claims} == {"schedule"}
+    assert unclaimed(made) == [(slot, "missed", "misfire") for slot in range(10)]
+    assert triggers(made) == {"schedule"}
 
 
 @pytest.mark.parametrize(
-    ("choice", "run"), [("skip", []), ("once", [4]), ("each", [0, 1, 2, 3, 4])]
+    ("choice", "run", "skipped"),
+    [("skip", [5], [0, 1, 2, 3, 4]), ("once", [4, 5], [0, 1, 2, 3]), ("each", [*range(6)], [])],
 )
-def test_a_release_decides_what_was_held(choice, run):
-    made = decide(5.2, definition(overlap="allow"), releases=released((0, 5, choice)))
-    assert claims(made) == [*run, 5]
-    held_back = [slot for slot in range(5) if slot not in run]
-    assert unclaimed_slots(made) == [(slot, "skipped", "held") for slot in held_back]
+def test_a_release_decides_what_was_held(choice, run, skipped):
+    made = decide(5.2, definition(overlap="allow"), releases=(held(0, 5, choice),))
+
+    assert claims(made) == run
+    assert unclaimed(made) == [(slot, "skipped", "held") for slot in skipped]
 
 
 @pytest.mark.parametrize(
-    ("releases", "run"),
+    ("releases", "run", "skipped"),
     [
         # One hold after another: each choice is for what passed until then.
-        ([(0, 3, "each"), (3, 6, "skip")], [0, 1, 2]),
-        ([(0, 3, "skip"), (3, 6, "each")], [3, 4, 5]),
-        ([(0, 3, "once"), (3, 6, "once")], [2, 5]),
-        # A release of 1.5 also decides what passed before its hold.
-        ([(2, 3, "each"), (5, 6, "skip")], [0, 1, 2]),
+        ((held(0, 3, "each"), held(3, 6, "skip")), [0, 1, 2, 6], [3, 4, 5]),
+        ((held(0, 3, "skip"), held(3, 6, "each")), [3, 4, 5, 6], [0, 1, 2]),
+        ((held(0, 3, "once"), held(3, 6, "once")), [2, 5, 6], [0, 1, 3, 4]),
+        # By default, a release also decides the undecided slots from before its hold.
+        ((held(2, 3, "each"), held(5, 6, "skip")), [0, 1, 2, 6], [3, 4, 5]),
         # Released during another hold: nothing could run yet, so that one's release decides.
-        ([(0, 3, "skip"), (2, 6, "each")], [0, 1, 2, 3, 4, 5]),
-        ([(2, 3, "skip"), (0, 6, "each")], [0, 1, 2, 3, 4, 5]),
-        ([(0, 1, "each"), (2, 4, "skip"), (3, 6, "once")], [0, 5]),
+        ((held(0, 3, "skip"), held(2, 6, "each")), [0, 1, 2, 3, 4, 5, 6], []),
+        ((held(2, 3, "skip"), held(0, 6, "each")), [0, 1, 2, 3, 4, 5, 6], []),
+        ((held(0, 1, "each"), held(2, 4, "skip"), held(3, 6, "once")), [0, 5, 6], [1, 2, 3, 4]),
     ],
 )
-def test_each_release_decides_what_passed_until_the_job_could_run_again(releases, run):
-    made = decide(6.2, definition(overlap="allow"), releases=released(*releases))
-    assert claims(made) == [*run, 6]
-    held_back = [slot for slot in range(6) if slot not in run]
-    assert unclaimed_slots(made) == [(slot, "skipped", "held") for slot in held_back]
+def test_each_release_decides_what_passed_until_the_job_could_run_again(releases, run, skipped):
+    made = decide(6.2, definition(overlap="allow"), releases=releases)
+
+    assert claims(made) == run
+    assert unclaimed(made) == [(slot, "skipped", "held") for slot in skipped]
 
 
 def test_slots_after_a_release_are_for_the_misfire_policy():
     job = definition(overlap="allow", misfire=Misfire(policy="skip"))
-    made = decide(6.2, job, releases=released((0, 3, "each")))
+
+    made = decide(6.2, job, releases=(held(0, 3, "each"),))
+
     assert claims(made) == [0, 1, 2, 6]
-    assert unclaimed_slots(made) == [(slot, "missed", "misfire") for slot in (3, 4, 5)]
+    assert unclaimed(made) == [(slot, "missed", "misfire") for slot in (3, 4, 5)]
 
 
-@pytest.mark.parametrize(
-    ("until_s", "run"),
-    [
-        (1000, [4, 5, 6]),  # The clock was ahead when the hold was released.
-        (5, [5, 6]),  # It was behind after that, and is right again.
-    ],
-)
-def test_a_release_of_the_future_decides_what_had_passed_when_the_clock_was_set_back(until_s, run):
-    [release] = released((0, until_s, "skip"))
-    job = definition(overlap="allow", misfire=Misfire(policy="all", max_catch_up=9))
-    made = decide(6.2, job, releases=(replace(release, set_back_us=T0 + 4 * US),))
-    assert claims(made) == run
+CATCHES_UP = definition(overlap="allow", misfire=Misfire(policy="all", max_catch_up=9))
+
+
+def test_a_release_in_the_future_ends_at_the_time_to_which_the_clock_was_set_back():
+    made = decide(6.2, CATCHES_UP, releases=(held(0, 1000, "skip", set_back_us=at(4)),))
+
+    assert claims(made) == [4, 5, 6]
+
+
+def test_a_release_keeps_its_end_once_a_clock_that_was_set_back_has_passed_it_again():
+    made = decide(6.2, CATCHES_UP, releases=(held(0, 5, "skip", set_back_us=at(4)),))
+
+    assert claims(made) == [5, 6]
+
+
+# --- long backlogs: a pass decides at most 20,000 slots -------------------------------------------
+
+
+def decide_backlog(now_s, job, **of_due) -> list[SlotPlan]:
+    """Plan until the cursor has passed `now_s`, and return the plan of each pass."""
+    passes, cursor_us = [], T0
+    while cursor_us <= at(now_s):
+        made = decide(now_s, job, cursor_us=cursor_us, **of_due)
+        passes.append(made)
+        cursor_us = made.decision.next_slot_us
+    return passes
+
+
+def all_claims(passes):
+    return [slot for made in passes for slot in claims(made)]
+
+
+def unclaimed_by_reason(passes):
+    counts = Counter()
+    for made in passes:
+        for row in made.decision.unclaimed_slots:
+            counts[row.reason] += row.count
+    return counts
 
 
 def test_of_a_long_backlog_each_release_decides_its_part():
-    now = T0 + 50_000 * US
     job = definition(overlap="allow", misfire=Misfire(policy="skip"))
-    releases = released((0, 10_000, "once"), (10_000, 40_000, "skip"))
-    ran, reasons, cursor = [], Counter(), T0
-    while cursor <= now:
-        made = plan(due(cursor, releases=releases), job, EVERY_S, now, LIMITS)
-        ran += claims(made)
-        reasons.update({one.reason: one.count for one in made.decision.unclaimed_slots})
-        cursor = made.decision.next_slot_us
-    assert ran == [9_999, 49_999, 50_000]
-    assert reasons == {"held": 39_999, "misfire": 9_999}
+    releases = (held(0, 10_000, "once"), held(10_000, 40_000, "skip"))
+
+    passes = decide_backlog(50_000, job, releases=releases)
+
+    # `once` runs the last slot of its hold. After the holds, only the last two slots aren't late.
+    assert all_claims(passes) == [9_999, 49_999, 50_000]
+    assert unclaimed_by_reason(passes) == {
+        "held": 39_999,  # 0 to 39,999, except 9,999
+        "misfire": 9_999,  # 40,000 to 49,998
+    }
 
 
-def test_a_release_of_each_keeps_the_newest_that_fit_the_queue_over_a_long_backlog():
-    slots = 20_600
-    now = T0 + slots * US
+def test_a_release_of_each_runs_as_many_slots_of_a_long_backlog_as_fit_the_queue():
+    held_slots = 20_600
     job = definition(overlap="allow", misfire=Misfire(max_catch_up=1))
-    held = {"releases": (Release(from_us=T0, until_us=now - 1, choice="each"),)}
-    made = plan(due(**held), job, EVERY_S, now, LIMITS)
-    ran, skipped = 0, 0
-    while made.decision is not None:
-        ran += sum(one.trigger == "catch_up" for one in made.decision.claims)
-        skipped += sum(one.count for one in made.decision.unclaimed_slots)
-        if made.decision.next_slot_us > now:
-            break
-        made = plan(due(made.decision.next_slot_us, **held), job, EVERY_S, now, LIMITS)
-    assert ran == QUEUE_MAX
-    assert ran + skipped == slots
+    release = Release(from_us=T0, until_us=at(held_slots) - 1, choice="each")
+
+    passes = decide_backlog(held_slots, job, releases=(release,))
+
+    runs_by_trigger = Counter(claim.trigger for made in passes for claim in made.decision.claims)
+    assert runs_by_trigger["catch_up"] == QUEUE_MAX
+    assert unclaimed_by_reason(passes).total() == held_slots - QUEUE_MAX
+
+
+def test_a_longer_backlog_takes_several_passes_and_ends():
+    job = definition(misfire=Misfire(policy="skip"), overlap="allow")
+
+    passes = decide_backlog(200_000, job)
+
+    decided = len(all_claims(passes)) + unclaimed_by_reason(passes).total()
+    assert decided == 200_001  # the slots 0 to 200,000
+    assert len(passes) < 20
+
+
+def decide_ten_thousand_minutes(options=OPTIONS):
+    """Plan the minutes 1 to 10,000, which are late, and minute 10,001, which is due now."""
+    job = definition(misfire=Misfire(policy="latest"))
+    return decide(10_001 * 60, job, MINUTES, options, cursor_us=at(60))
+
+
+def test_ten_thousand_missed_minutes_cost_little():
+    assert cpu_cost(decide_ten_thousand_minutes) < 60  # about 0.2 s on a fast machine
+
+
+def test_ten_thousand_missed_minutes_make_one_range():
+    made = decide_ten_thousand_minutes()
+
+    [row] = made.decision.unclaimed_slots
+    assert row.slot_us == at(60)
+    assert row.until_us == at(10_000 * 60)
+    assert row.count == 10_000
+    assert row.state == "missed"
+    assert claims(made) == [10_001 * 60]
+
+
+def test_without_ranges_each_missed_minute_gets_its_row():
+    made = decide_ten_thousand_minutes(replace(OPTIONS, ranges=False))
+
+    minutes = [slot / 60 for slot, _, _ in unclaimed(made)]
+    assert minutes == list(range(1, 10_001))
+
+
+# --- jobs that are busy ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("overlap", "active", "queued", "mark", "replace"),
+    ("overlap", "runs", "state", "replaces"),
     [
-        ("skip", 1, 0, "skipped", False),
-        ("queue", 1, 0, "queued", False),
-        ("queue", 0, 1, "queued", False),
-        ("replace", 1, 0, "queued", True),
+        ("skip", {"active": 1}, "skipped", False),
+        ("queue", {"active": 1}, "queued", False),
+        ("queue", {"queued": 1}, "queued", False),
+        ("replace", {"active": 1}, "queued", True),
     ],
 )
-def test_overlap_decides_when_the_job_is_busy(overlap, active, queued, mark, replace):
-    made = decide(0, definition(overlap=overlap), active=active, queued=queued)
+def test_overlap_decides_when_the_job_is_busy(overlap, runs, state, replaces):
+    made = decide(0, definition(overlap=overlap), **runs)
+
+    [row] = made.decision.unclaimed_slots
     assert claims(made) == []
-    assert unclaimed_slots(made)[0][:2] == (0, mark)
-    assert made.replace is replace
+    assert row.slot_us == at(0)
+    assert row.state == state
+    assert made.replace is replaces
 
 
 @pytest.mark.parametrize(
-    ("job", "active", "queued", "reason"),
+    ("job", "runs", "reason"),
     [
-        ({"overlap": "queue"}, 1, 0, "overlap"),
-        ({"overlap": "queue"}, 1, 3, "overlap"),
-        ({"overlap": "queue"}, 0, 1, "queue"),
-        ({"overlap": "replace"}, 1, 0, "overlap"),
-        ({"limits": ("db",)}, 0, 0, "limit"),
-        ({"limits": ("db",), "overlap": "allow"}, 9, 9, "limit"),
-        ({"limits": ("db",), "overlap": "queue"}, 1, 0, "overlap"),
-        ({"limits": ("db",), "overlap": "queue"}, 0, 1, "queue"),
+        ({"overlap": "queue"}, {"active": 1}, "overlap"),
+        ({"overlap": "queue"}, {"active": 1, "queued": 3}, "overlap"),
+        ({"overlap": "queue"}, {"queued": 1}, "queue"),
+        ({"overlap": "replace"}, {"active": 1}, "overlap"),
+        ({"limits": ("db",)}, {}, "limit"),
+        ({"limits": ("db",), "overlap": "allow"}, {"active": 9, "queued": 9}, "limit"),
+        ({"limits": ("db",), "overlap": "queue"}, {"active": 1}, "overlap"),
+        ({"limits": ("db",), "overlap": "queue"}, {"queued": 1}, "queue"),
     ],
 )
-def test_a_slot_that_waits_says_for_what(job, active, queued, reason):
-    made = decide(0, definition(**job), active=active, queued=queued)
+def test_a_slot_that_waits_says_for_what(job, runs, reason):
+    made = decide(0, definition(**job), **runs)
+
     assert claims(made) == []
-    assert unclaimed_slots(made) == [(0, "queued", reason)]
+    assert unclaimed(made) == [(0, "queued", reason)]
 
 
 def test_a_run_that_only_waits_for_a_shared_limit_replaces_nothing():
     job = definition(limits=("db",), overlap="replace", max_running=2)
+
     assert not decide(0, job, active=1).replace
     assert decide(0, job, active=2).replace
     assert decide(0, job, active=1, queued=1).replace
 
 
-def test_overlap_skips_a_job_with_a_shared_limit_only_when_the_same_job_is_running():
-    job = definition(limits=("db",))
-    assert unclaimed_slots(decide(0, job, active=1)) == [(0, "skipped", "overlap")]
-    assert unclaimed_slots(decide(0, job, queued=1)) == [(0, "skipped", "backlog")]
+@pytest.mark.parametrize(
+    ("job", "runs", "reason"),
+    [
+        ({"limits": ("db",)}, {"active": 1}, "overlap"),
+        ({"limits": ("db",)}, {"queued": 1}, "backlog"),
+        ({}, {"active": 1}, "overlap"),
+        ({}, {"active": 1, "waiting": 1}, "backlog"),  # `waiting`: active, but not started
+        ({"max_running": 2}, {"active": 2, "waiting": 1}, "overlap"),
+    ],
+)
+def test_a_slot_is_skipped_as_overlap_if_a_run_has_started_and_else_as_backlog(job, runs, reason):
+    made = decide(0, definition(**job), **runs)
+
+    assert unclaimed(made) == [(0, "skipped", reason)]
 
 
-def test_a_slot_is_skipped_as_backlog_while_the_run_before_it_has_not_started():
-    assert unclaimed_slots(decide(0, definition(), active=1)) == [(0, "skipped", "overlap")]
-    assert unclaimed_slots(decide(0, definition(), active=1, waiting=1)) == [
-        (0, "skipped", "backlog")
-    ]
-    two = definition(max_running=2)
-    assert unclaimed_slots(decide(0, two, active=2, waiting=1)) == [(0, "skipped", "overlap")]
+RUNS_NOTHING = replace(OPTIONS, waits=Wait.NODE)
 
 
-def hand_on(now_s: float, job: Definition | None = None, **of_due) -> SlotPlan:
-    limits = replace(LIMITS, waits=Wait.NODE)
-    return plan(due(**of_due), job or definition(), EVERY_S, T0 + round(now_s * US), limits)
+def test_a_node_that_runs_nothing_does_not_look_ahead():
+    made = decide(-0.1, options=RUNS_NOTHING)
+
+    assert made.decision is None
+    assert made.wait_until_us == at(0)
 
 
-def test_a_node_that_runs_nothing_queues_slots_at_their_instant():
-    early, made = hand_on(-0.1), hand_on(0)
-    assert early.decision is None
-    assert early.wait_until_us == T0
+def test_a_node_that_runs_nothing_queues_a_slot_at_its_time():
+    made = decide(0, options=RUNS_NOTHING)
+
     assert claims(made) == []
-    assert unclaimed_slots(made) == [(0, "queued", "worker")]
-    assert made.decision.next_slot_us == T0 + US
+    assert unclaimed(made) == [(0, "queued", "worker")]
+    assert made.decision.next_slot_us == at(1)
 
 
 @pytest.mark.parametrize(
-    ("job", "counts", "expected"),
+    ("job", "runs", "state", "reason"),
     [
-        ({}, {"active": 1}, ("skipped", "overlap")),
-        ({}, {"queued": 1}, ("skipped", "backlog")),
-        ({"max_running": 2}, {"active": 1}, ("queued", "worker")),
-        ({"max_running": 2}, {"active": 1, "queued": 1}, ("skipped", "overlap")),
-        ({"overlap": "allow"}, {"active": 9, "queued": 9}, ("queued", "worker")),
-        ({"overlap": "queue"}, {"active": 1}, ("queued", "overlap")),
-        ({"limits": ("db",)}, {}, ("queued", "limit")),
+        ({}, {"active": 1}, "skipped", "overlap"),
+        ({}, {"queued": 1}, "skipped", "backlog"),
+        ({"max_running": 2}, {"active": 1}, "queued", "worker"),
+        ({"max_running": 2}, {"active": 1, "queued": 1}, "skipped", "overlap"),
+        ({"overlap": "allow"}, {"active": 9, "queued": 9}, "queued", "worker"),
+        ({"overlap": "queue"}, {"active": 1}, "queued", "overlap"),
+        ({"limits": ("db",)}, {}, "queued", "limit"),
     ],
 )
-def test_overlap_holds_also_for_what_is_handed_on(job, counts, expected):
-    assert unclaimed_slots(hand_on(0, definition(**job), **counts)) == [(0, *expected)]
+def test_a_node_that_runs_nothing_still_applies_overlap(job, runs, state, reason):
+    made = decide(0, definition(**job), options=RUNS_NOTHING, **runs)
+
+    assert unclaimed(made) == [(0, state, reason)]
 
 
 def test_overlap_allow_never_waits():
-    assert claims(decide(0, definition(overlap="allow"), active=99)) == [0]
+    made = decide(0, definition(overlap="allow"), active=99)
+
+    assert claims(made) == [0]
 
 
 def test_max_running_bounds_the_claims_and_is_handed_to_the_store():
     made = decide(0.9, definition(max_running=2), active=1)
-    assert claims(made) == [0]
+
+    assert claims(made) == [0]  # slot 1 is inside the look-ahead too
     assert made.decision.claims[0].max_active == 2
-    assert made.wait_until_us == T0 + US
-    assert made.decision.next_slot_us == T0 + US
+    assert made.wait_until_us == at(1)
+    assert made.decision.next_slot_us == at(1)
 
 
 def test_a_busy_job_is_not_decided_before_the_slots_time():
     made = decide(-0.3, active=1)
+
     assert made.decision is None
-    assert made.wait_until_us == T0
+    assert made.wait_until_us == at(0)
 
 
-def test_catch_up_runs_wait_in_the_queue_also_when_overlap_skips():
+def test_catch_up_runs_wait_in_the_queue_even_if_overlap_skips():
     made = decide(5.9, definition(misfire=Misfire(policy="all")), active=1)
-    states = {slot: state for slot, state, _ in unclaimed_slots(made)}
+
+    states = {slot: state for slot, state, _ in unclaimed(made)}
     assert states == {0: "queued", 1: "queued", 2: "queued", 3: "queued", 4: "queued", 5: "skipped"}
 
 
 def test_a_full_queue_skips():
     made = decide(0, definition(overlap="queue"), active=1, queued=QUEUE_MAX)
-    assert unclaimed_slots(made) == [(0, "skipped", "queue_full")]
+
+    assert unclaimed(made) == [(0, "skipped", "queue_full")]
 
 
-def test_ten_thousand_missed_minutes_cost_little_and_make_one_range():
-    first = MINUTES.next_us(T0)
-    now = first + 10_000 * 60 * US
-    job = definition(misfire=Misfire(policy="latest"))
-    assert cpu_cost(lambda: plan(due(first), job, MINUTES, now, LIMITS)) < 60
-    made = plan(due(first), job, MINUTES, now, LIMITS)
-    [mark] = made.decision.unclaimed_slots
-    assert mark.slot_us == first
-    assert mark.count == 10_000
-    assert mark.state == "missed"
-    assert mark.until_us == now - 60 * US
-    assert [one.slot_us for one in made.decision.claims] == [now]
-    singles = plan(
-        due(first), job, MINUTES, now, replace(LIMITS, ranges=False)
-    ).decision.unclaimed_slots
-    assert [one.slot_us for one in singles] == list(range(first, now, 60 * US))
+# --- the due slots of a job that is being disabled ------------------------------------------------
 
 
-def test_undecided_slots_are_marked_up_to_now():
-    first = MINUTES.next_us(T0)
-    now = first + 120 * US
-    unclaimed_slots = skipped_slots(
-        due_slots(first, MINUTES, now, ranges=True), "disabled", ranges=True
-    )
-    assert [(one.slot_us, one.state, one.reason) for one in unclaimed_slots] == [
-        (first + minute * 60 * US, "skipped", "disabled") for minute in range(3)
-    ]
-    for nothing in ((first, MINUTES, first - 1), (None, MINUTES, now), (first, None, now)):
-        assert due_slots(*nothing, ranges=True) == []
+def test_undecided_slots_are_skipped_up_to_now():
+    slots = due_slots(cursor_us=at(60), schedule=MINUTES, now_us=at(180), ranges=True)
+
+    rows = skipped_slots(slots, "disabled", ranges=True)
+
+    shown = [(row.slot_us, row.state, row.reason) for row in rows]
+    assert shown == [(at(second), "skipped", "disabled") for second in (60, 120, 180)]
 
 
-def test_more_slots_than_can_be_marked_are_refused():
+def test_no_slot_is_due_before_the_cursor_or_without_a_cursor_or_a_schedule():
+    assert due_slots(cursor_us=at(60), schedule=MINUTES, now_us=at(60) - 1, ranges=True) == []
+    assert due_slots(cursor_us=None, schedule=MINUTES, now_us=at(180), ranges=True) == []
+    assert due_slots(cursor_us=at(60), schedule=None, now_us=at(180), ranges=True) == []
+
+
+def test_many_undecided_slots_are_skipped_as_one_range():
+    slots = due_slots(T0, EVERY_S, at(50_000), ranges=True)
+
+    [row] = skipped_slots(slots, "disabled", ranges=True)
+
+    assert row.count == 50_001
+
+
+@pytest.mark.parametrize(("now_s", "ranges"), [(2_000_000, True), (50_000, False)])
+def test_over_a_million_undecided_slots_are_refused_or_over_20_000_without_ranges(now_s, ranges):
     with pytest.raises(LimitError, match="undecided"):
-        due_slots(T0, EVERY_S, T0 + 2_000_000 * US, ranges=True)
-    due = due_slots(T0, EVERY_S, T0 + 50_000 * US, ranges=True)
-    [whole] = skipped_slots(due, "disabled", ranges=True)
-    assert whole.count == 50_001
-    with pytest.raises(LimitError, match="undecided"):
-        due_slots(T0, EVERY_S, T0 + 50_000 * US, ranges=False)
+        due_slots(T0, EVERY_S, at(now_s), ranges=ranges)
 
 
-def test_a_longer_backlog_takes_several_passes_and_ends():
-    cursor, now, counted, passes = T0, T0 + 200_000 * US, 0, 0
-    job = definition(misfire=Misfire(policy="skip"), overlap="allow")
-    while cursor <= now:
-        made = plan(due(cursor), job, EVERY_S, now, LIMITS)
-        counted += sum(one.count for one in made.decision.unclaimed_slots) + len(
-            made.decision.claims
-        )
-        cursor, passes = made.decision.next_slot_us, passes + 1
-    assert counted == 200_001
-    assert passes < 20
+# --- random situations ----------------------------------------------------------------------------
 
 
 @st.composite
@@ -419,79 +508,106 @@ def situations(draw):
 @given(situations())
 def test_every_slot_is_decided_exactly_once_or_left(situation):
     job_due, job, schedule, now = situation
-    made = plan(job_due, job, schedule, now, LIMITS)
-    horizon = now + LIMITS.look_ahead_us
+    horizon = now + OPTIONS.look_ahead_us
     slots = [job_due.next_slot_us, *schedule.slots_us(job_due.next_slot_us, 10_000, horizon)]
+
+    made = plan(job_due, job, schedule, now, OPTIONS)
+
+    # The planner may only decide nothing if it waits for a first slot in the future.
     if made.decision is None:
-        assert made.wait_until_us == slots[0] > now
+        assert made.wait_until_us == slots[0]
+        assert slots[0] > now
         return
-    decided = [one.slot_us for one in made.decision.claims]
-    for mark in made.decision.unclaimed_slots:
-        until = mark.slot_us if mark.until_us is None else mark.until_us
-        covered = [slot for slot in slots if mark.slot_us <= slot <= until]
-        assert len(covered) == mark.count
+
+    # Each unclaimed row counts the slots that it covers, and the rows are in order.
+    decided = [claim.slot_us for claim in made.decision.claims]
+    for row in made.decision.unclaimed_slots:
+        covered = [slot for slot in slots if row.slot_us <= slot <= (row.until_us or row.slot_us)]
+        assert len(covered) == row.count
         decided += covered
+    row_slots = [row.slot_us for row in made.decision.unclaimed_slots]
+    assert row_slots == sorted(row_slots)
+
+    # Each slot before the new cursor is decided exactly once.
     cursor = made.decision.next_slot_us
-    assert sorted(decided) == [slot for slot in slots if cursor is None or slot < cursor]
+    before_cursor = [slot for slot in slots if cursor is None or slot < cursor]
+    assert sorted(decided) == before_cursor
     assert len(decided) == len(set(decided))
-    left = [slot for slot in slots if cursor is not None and slot >= cursor]
-    assert all(slot > now for slot in left), "only what lies ahead may wait"
-    assert cursor == (left[0] if left else schedule.next_us(slots[-1]))
-    room = None if job.overlap == "allow" else max(job.max_running - job_due.active, 0)
-    assert room is None or len(made.decision.claims) <= room
-    times = [one.slot_us for one in made.decision.unclaimed_slots]
-    assert times == sorted(times)
+
+    # Only future slots are left, and the cursor is the first undecided slot.
+    left = slots[len(before_cursor) :]
+    left_although_due = [slot for slot in left if slot <= now]
+    first_undecided = left[0] if left else schedule.next_us(slots[-1])
+    assert left_although_due == []
+    assert cursor == first_undecided
+
+    # The claims respect `max_running`.
+    if job.overlap != "allow":
+        room = max(job.max_running - job_due.active, 0)
+        assert len(made.decision.claims) <= room
 
 
 @given(situations())
 def test_the_same_situation_gives_the_same_plan(situation):
-    assert plan(*situation, LIMITS) == plan(*situation, LIMITS)
+    assert plan(*situation, OPTIONS) == plan(*situation, OPTIONS)
 
 
-def test_a_decision_carries_what_it_was_made_on():
-    changed = msgspec.structs.replace(due(), version=9, project_id=4)
-    decision = plan(changed, definition(), EVERY_S, T0, LIMITS).decision
-    assert decision.job_id == 1
-    assert decision.version == 9
-    assert decision.project_id == 4
+# --- a time zone's rules change, which we imitate by changing from UTC+6 to another zone ----------
+
+OLD_ZONE = "Etc/GMT-6"
+STORED_SLOT = at(19 * HOUR)  # 2027-01-16 09:00 in the old zone
+END = at(2 * DAY)
+AT_NINE = ["0 9 * * *", "0,30 9 * * *", "0 9,10 * * *", "@at 2027-01-16T09:00"]
 
 
-@pytest.mark.parametrize(
-    "text", ["0 9 * * *", "0,30 9 * * *", "0 9,10 * * *", "@at 2027-01-16T09:00"]
-)
-@pytest.mark.parametrize(
-    "updated", ["Etc/GMT-4", "Etc/GMT-5", "Asia/Kolkata", "Etc/GMT-7", "Etc/GMT-8"]
-)
-def test_new_rules_of_a_zone_run_nothing_twice(text, updated):
-    before, after = parse_schedule(text, "Etc/GMT-6"), parse_schedule(text, updated)
-    cursor_us, end_us, ran = before.next_us(T0), T0 + 2 * 86_400 * US, []
-    while cursor_us and cursor_us < end_us:
-        decision = plan(due(cursor_us), definition(), after, cursor_us, LIMITS).decision
-        ran += [claim.slot_us for claim in decision.claims]
+def runs_from_the_stored_slot(schedule):
+    cursor_us, runs = STORED_SLOT, []
+    while cursor_us and cursor_us < END:
+        decision = plan(due(cursor_us), definition(), schedule, cursor_us, OPTIONS).decision
+        runs += [claim.slot_us for claim in decision.claims]
         cursor_us = decision.next_slot_us
-    wanted = after.slots_us(T0, 10, end_us)
-    if wanted[0] > before.next_us(T0):
-        assert ran == wanted
-    else:  # slots that have moved before the stored time run once, at that time
-        assert ran == [before.next_us(T0), *after.slots_us(before.next_us(T0), 10, end_us)]
+    return runs
 
 
-@pytest.mark.parametrize("updated", ["Etc/GMT-5", "Etc/GMT-7"])
-def test_two_nodes_whose_zone_rules_differ_by_an_hour_run_a_daily_job_once(updated):
-    old_rules = parse_schedule("0 9 * * *", "Etc/GMT-6")
-    new_rules = parse_schedule("0 9 * * *", updated)
-    day_us = 86_400 * US
+@pytest.mark.parametrize("text", AT_NINE)
+@pytest.mark.parametrize("new_zone", ["Etc/GMT-4", "Etc/GMT-5", "Asia/Kolkata"])
+def test_new_rules_of_a_zone_run_nothing_twice(text, new_zone):
+    """The stored slot has moved later, so it runs only at its new time."""
+    schedule = parse_schedule(text, new_zone)
+
+    runs = runs_from_the_stored_slot(schedule)
+
+    assert STORED_SLOT not in runs
+    assert runs == schedule.slots_us(T0, limit=10, until_us=END)
+
+
+@pytest.mark.parametrize("text", AT_NINE)
+@pytest.mark.parametrize("new_zone", ["Etc/GMT-7", "Etc/GMT-8"])
+def test_slots_that_new_zone_rules_move_earlier_run_once_at_the_stored_time(text, new_zone):
+    schedule = parse_schedule(text, new_zone)
+    later_slots = schedule.slots_us(STORED_SLOT, limit=10, until_us=END)
+
+    assert runs_from_the_stored_slot(schedule) == [STORED_SLOT, *later_slots]
+
+
+@pytest.mark.parametrize("new_zone", ["Etc/GMT-5", "Etc/GMT-7"])
+def test_two_nodes_whose_zone_rules_differ_by_an_hour_run_a_daily_job_once(new_zone):
+    old_rules = parse_schedule("0 9 * * *", OLD_ZONE)
+    new_rules = parse_schedule("0 9 * * *", new_zone)
+    day_us = DAY * US
     midnight_us = T0 - T0 % day_us  # in UTC, the slots are between 02:00 and 04:00
     end_us = midnight_us + 4 * day_us
+
     # Either node may make any decision, so try every order in which they can take turns.
-    for nodes in itertools.product((old_rules, new_rules), repeat=9):
-        now_us = cursor_us = nodes[0].next_us(midnight_us)
-        days = []
-        for schedule in nodes[1:]:
+    for first, *turns in itertools.product((old_rules, new_rules), repeat=9):
+        now_us = cursor_us = first.next_us(midnight_us)
+        days_with_a_run = []
+        for schedule in turns:
             if cursor_us >= end_us:
                 break
             now_us = max(now_us, cursor_us)
-            decision = plan(due(cursor_us), definition(), schedule, now_us, LIMITS).decision
-            days += [(claim.slot_us - midnight_us) // day_us for claim in decision.claims]
+            decision = plan(due(cursor_us), definition(), schedule, now_us, OPTIONS).decision
+            days_with_a_run += [(run.slot_us - midnight_us) // day_us for run in decision.claims]
             cursor_us = decision.next_slot_us
-        assert days == [0, 1, 2, 3]
+
+        assert days_with_a_run == [0, 1, 2, 3]

@@ -1,7 +1,11 @@
-"""The rule of rights, compared with a search of every path through random chains."""
+"""The rights that it takes to control a job: ORDINARY < EXEC < ANY_USER.
+
+A job passes its output along *links* (`then`) to its *followers*, so it also takes their rights.
+A link can have a *limit* (`then_rights`): the rights of its author, beyond which no follower
+starts. The random tests compare the product's search with `rights_by_every_path`, a slow reference.
+"""
 
 import random
-from itertools import product
 
 import pytest
 from msgspec.structs import replace
@@ -13,91 +17,149 @@ from support.contracts import making
 from support.effort import EFFORT
 
 ORDINARY, EXEC, ANY_USER = Rights
-TAKES = {
-    "hook": (HttpAction(url="http://example.com"), ORDINARY),
-    "command": (CommandAction(argv=("id",)), EXEC),
-    "as root": (CommandAction(argv=("id",), user="root"), ANY_USER),
-    "container": (ContainerAction(container="db"), ANY_USER),
-}
+ACTIONS_AND_RIGHTS = [
+    (HttpAction(url="http://example.com"), ORDINARY),
+    (CommandAction(argv=("id",)), EXEC),
+    (CommandAction(argv=("id",), user="root"), ANY_USER),
+    (ContainerAction(container="db"), ANY_USER),
+]
 NAMES = "abcde"
 
 
 def random_jobs(rng):
-    """Return jobs by name, and what each takes itself. Some are missing, and some weren't read."""
+    """Return linked jobs by name, and the rights that each takes for its own action and check."""
     jobs, own = {}, {}
     for name in NAMES:
-        action, check = (TAKES[it] for it in rng.choices([*TAKES], [9, 2, 1, 1], k=2))
-        check = check if rng.random() < 0.3 else (None, ORDINARY)
-        then = rng.sample(NAMES, rng.choice([0, 1, 1, 2, 3]))
-        recorded = {it: rng.choice([*Rights]) for it in then if rng.random() < 0.6}
-        job = making.definition(name, then=tuple(Then(job=it) for it in then), then_rights=recorded)
-        jobs[name], own[name] = (
-            replace(job, action=action[0], check=check[0]),
-            max(action[1], check[1]),
-        )
+        drawn = rng.choices(ACTIONS_AND_RIGHTS, weights=[9, 2, 1, 1], k=2)
+        (action, action_rights), (check, check_rights) = drawn
+        if rng.random() >= 0.3:
+            check, check_rights = None, ORDINARY
+        followers = rng.sample(NAMES, rng.choice([0, 1, 1, 2, 3]))
+        links = tuple(Then(job=follower) for follower in followers)
+        limits = {follower: rng.choice([*Rights]) for follower in followers if rng.random() < 0.6}
+        job = making.definition(name, then=links, then_rights=limits)
+        jobs[name] = replace(job, action=action, check=check)
+        own[name] = max(action_rights, check_rights)
     for name in NAMES[1:]:
         if rng.random() < 0.15:
-            jobs[name] = None
+            jobs[name] = None  # missing: there is no such job yet
         elif rng.random() < 0.05:
-            del jobs[name]
+            del jobs[name]  # unknown: the caller hasn't looked it up
     return jobs, own
 
 
-def by_paths(jobs, own, name, counts_missing, allowed=ANY_USER, path=""):
-    found = [min(allowed, own[name])]
-    for follower in (it.job for it in jobs[name].then if it.job not in path + name):
-        most = min(allowed, jobs[name].then_rights.get(follower, ANY_USER))
+def rights_by_every_path(jobs, own, name, *, counts_missing=True, visited=()):
+    """Return the most of a job's own rights and its followers', each cut to its link's limit."""
+    job, visited = jobs[name], (*visited, name)
+    needed = own[name]
+    for follower in (link.job for link in job.then if link.job not in visited):
         if follower not in jobs:
-            found.append(most)
+            taken = ANY_USER  # an unknown job could be anything
         elif jobs[follower] is not None:
-            found.append(by_paths(jobs, own, follower, counts_missing, most, path + name))
-        elif counts_missing and follower in jobs[name].then_rights:
-            found.append(min(most, EXEC))
-    return max(found)
+            taken = rights_by_every_path(
+                jobs, own, follower, counts_missing=counts_missing, visited=visited
+            )
+        elif counts_missing and follower in job.then_rights:
+            taken = EXEC  # the link's author may yet create a command with that name
+        else:
+            taken = ORDINARY
+        limit = job.then_rights.get(follower, ANY_USER)
+        needed = max(needed, min(taken, limit))
+    return needed
 
 
 def test_a_job_takes_the_most_that_any_path_from_it_allows():
     rng = random.Random(1)
     for _ in range(1000 * EFFORT):
         jobs, own = random_jobs(rng)
-        assert rights.own_rights(jobs["a"]) == own["a"]
-        assert rights.rights_for(jobs["a"], jobs) == by_paths(jobs, own, "a", True)
-        assert rights.rights_for(jobs["a"], jobs, counts_missing=False) == by_paths(
-            jobs, own, "a", False
-        )
+        job = jobs["a"]
+
+        with_missing = rights_by_every_path(jobs, own, "a")
+        without_missing = rights_by_every_path(jobs, own, "a", counts_missing=False)
+
+        assert rights.own_rights(job) == own["a"]
+        assert rights.rights_for(job, jobs) == with_missing
+        assert rights.rights_for(job, jobs, counts_missing=False) == without_missing
 
 
-@pytest.mark.parametrize("author", Rights)
-def test_a_link_never_allows_more_than_its_author_and_an_administrators_is_rarely_stored(author):
+@pytest.mark.parametrize("author", [ORDINARY, EXEC])
+def test_each_link_is_limited_to_its_authors_rights_and_a_lower_limit_stays(author):
+    rng = random.Random(2)
+    for _ in range(300 * EFFORT):
+        jobs, _ = random_jobs(rng)
+        job = jobs["a"]
+
+        limits = rights.recorded_rights(job, author, jobs)
+
+        lower_limits = {name: limit for name, limit in job.then_rights.items() if limit < author}
+        each_at_author = {link.job: author for link in job.then}
+        assert limits == each_at_author | lower_limits
+
+
+def test_an_administrator_is_only_recorded_for_a_follower_that_takes_more_than_the_job():
     rng = random.Random(2)
     for _ in range(300 * EFFORT):
         jobs, own = random_jobs(rng)
-        job, expected = jobs["a"], {}
-        for name in (it.job for it in job.then):
-            taken = EXEC if jobs.get(name) is None else by_paths(jobs, own, name, True)
-            if author < ANY_USER or taken > own["a"] or name in job.then_rights:
-                expected[name] = min(author, job.then_rights.get(name, ANY_USER))
-        assert rights.recorded_rights(job, author, jobs) == expected
+        job = jobs["a"]
+
+        limits = rights.recorded_rights(job, ANY_USER, jobs)
+
+        new_limits = {}
+        for name in (link.job for link in job.then):
+            # A missing or unknown follower counts as a command.
+            taken = EXEC if jobs.get(name) is None else rights_by_every_path(jobs, own, name)
+            if taken > own["a"]:
+                new_limits[name] = ANY_USER
+        assert limits == new_limits | job.then_rights  # an existing limit is never raised
+
+
+def scopes_included_in(held, *, bound):
+    """`bound` says whether the credential is for one project only."""
+    return {scope for scope in SCOPES if rights.has_scope([held], scope, bound=bound)}
+
+
+@pytest.mark.parametrize("held", [scope for scope in SCOPES if scope != "admin"])
+def test_a_scope_other_than_admin_includes_only_itself(held):
+    assert scopes_included_in(held, bound=False) == {held}
+    assert scopes_included_in(held, bound=True) == {held}
 
 
 def test_admin_includes_each_scope_but_not_exec_for_one_project():
-    for held, wanted, bound in product(SCOPES, SCOPES, (False, True)):
-        is_included = held == "admin" and (wanted, bound) != ("exec", True)
-        assert rights.has_scope([held], wanted, bound=bound) is (held == wanted or is_included)
-    for held, unbound, bound in (
-        ("write", ORDINARY, ORDINARY),
-        ("exec", ANY_USER, EXEC),
-        ("admin", ANY_USER, ORDINARY),
-    ):
-        assert [rights.rights_of([held], bound=it) for it in (False, True)] == [unbound, bound]
+    assert scopes_included_in("admin", bound=False) == {"read", "run", "write", "exec", "admin"}
+    assert scopes_included_in("admin", bound=True) == {"read", "run", "write", "admin"}
+
+
+@pytest.mark.parametrize(
+    ("scope", "for_all_projects", "for_one_project"),
+    [("write", ORDINARY, ORDINARY), ("exec", ANY_USER, EXEC), ("admin", ANY_USER, ORDINARY)],
+)
+def test_the_rights_of_a_scope_depend_on_its_projects(scope, for_all_projects, for_one_project):
+    assert rights.rights_of([scope], bound=False) == for_all_projects
+    assert rights.rights_of([scope], bound=True) == for_one_project
+
+
+JOB = making.definition()
+FIELDS = set(JOB.__struct_fields__)
+
+
+def fields_for_which(rule):
+    """Return the fields for which `rule(old, new)` is true when only that field changes."""
+    return {field for field in FIELDS if rule(JOB, replace(JOB, **{field: "another"}))}
 
 
 def test_a_field_reaches_followers_unless_it_is_listed():
-    job = making.definition()
-    changed = {it: replace(job, **{it: "another"}) for it in job.__struct_fields__}
-    reaching = {name for name, it in changed.items() if rights.reaches_followers(job, it)}
-    deciding = {name for name, it in changed.items() if rights.changes_output(job, it)}
-    assert changed.keys() >= rights.NOT_PASSED_ON
-    assert reaching == changed.keys() - rights.NOT_PASSED_ON >= {"name", "needs", "expect"}
-    assert reaching > deciding == {"action", "check", "data", "then", "owner"}
-    assert rights.changes_output(None, job)
+    reaching = fields_for_which(rights.reaches_followers)
+
+    assert FIELDS - reaching == rights.NOT_PASSED_ON
+    assert reaching >= {"name", "needs", "expect"}
+
+
+def test_five_fields_decide_a_jobs_output_and_each_of_them_reaches_followers():
+    deciding = fields_for_which(rights.changes_output)
+
+    assert deciding == {"action", "check", "data", "then", "owner"}
+    assert deciding < fields_for_which(rights.reaches_followers)
+
+
+def test_creating_a_job_decides_its_output():
+    assert rights.changes_output(old=None, new=JOB)

@@ -1,14 +1,14 @@
-"""Differential tests against cronsim and croniter; every disagreement has a name.
+"""Our cron slots are those of two other libraries, the "oracles" cronsim and croniter.
 
-A disagreement counts as explained only if a rule below names it. Around clock changes that is not
-enough: our slots there must also equal the minute-by-minute reference, so that a named error of an
-oracle can never hide one of ours. Sources of the names: measured while the dialect was decided.
+An oracle may disagree only in a way that `known_difference` names. Even then, our slots must equal
+those of the minute-by-minute reference, so that an error of an oracle can't hide one of ours.
 """
 
 from __future__ import annotations
 
 import random
 from collections import Counter
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from importlib.metadata import version
 from zoneinfo import ZoneInfo
@@ -24,88 +24,19 @@ from support.effort import EFFORT
 from support.schedules import schedule_reference as reference
 
 ZONES = sorted({tz for tz, _ in reference.NIGHTS} | {"Asia/Kolkata", "Asia/Kathmandu"})
-COUNT = 12
+COMPARED_SLOTS = 12
+HOUR = timedelta(hours=1)
+MINUTES_PER_YEAR = 525_600
 MIDNIGHT_GAPS = {"America/Havana", "Africa/Cairo", "America/Sao_Paulo", "America/St_Johns"}
 CHANGES_WITHIN_AN_HOUR = {"Pacific/Chatham"}
 """cronsim goes back to the full hour, which lies before the change, and then meets it again."""
 
 
-def starts(rng):
-    """Zones with instants: half of them within a day of a clock change."""
-    if rng.random() < 0.5:
-        tz, day = rng.choice(reference.NIGHTS)
-        at = datetime.fromisoformat(day).replace(tzinfo=UTC)
-        return tz, at + timedelta(minutes=rng.randrange(-1440, 1440))
-    day = datetime(2020, 1, 1, tzinfo=UTC) + timedelta(minutes=rng.randrange(10 * 525_600))
-    return rng.choice(ZONES), day
-
-
-def offsets_change(tz, at):
-    """Whether the zone's offset changes within 36 hours of an instant."""
-    zone = ZoneInfo(tz)
-    probes = (at + timedelta(hours=hours) for hours in range(-36, 37, 6))
-    return len({probe.astimezone(zone).utcoffset() for probe in probes}) > 1
-
-
-def first_difference(ours, theirs):
-    for mine, other in zip(ours, theirs, strict=False):
-        if mine != other:
-            return min(mine, other)
-    return None
-
-
-def reference_agrees(expression, tz, ours, at):
-    """Our slots around ``at`` are those of the reference."""
-    day = at.astimezone(UTC).date().isoformat()
-    expected = reference.brute_force(expression, tz, day)
-    low = datetime.fromisoformat(day).replace(tzinfo=UTC) - timedelta(days=1)
-    high = low + timedelta(days=3)
-    schedule = parse_schedule(expression.text, tz)
-    found = schedule.slots_us(to_us(low), 5000, until_us=to_us(high))
-    return found == [to_us(one) for one in expected]
-
-
-def to_us(at):
-    return int(at.timestamp()) * 1_000_000
-
-
-def explain(oracle, expression, tz, start, theirs, at):
-    """The name of a known difference at an instant, or ``None``."""
-    _, _, day, _, weekday = expression.text.split()
-    if oracle == "croniter":
-        if day != "*" and weekday != "*" and (day[0] == "*" or weekday[0] == "*"):
-            return "croniter: OR although one day field starts with * (Debian: AND)"
-        parts = weekday.split(",")
-        if any("/" in part and part[0].isdigit() and "-" not in part for part in parts):
-            return "croniter: N/step of the weekday ends at 6, not at 7"
-    if any(one <= start for one in theirs) or theirs != sorted(set(theirs)):
-        return f"{oracle}: result not after the start, or the same instant twice"
-    if offsets_change(tz, at):
-        zone = ZoneInfo(tz)
-        shift = abs(sum((_jump(zone, at)), timedelta()))
-        if oracle == "croniter":
-            return "croniter: own rule for gaps and overlaps (fires twice, or late)"
-        if shift % timedelta(hours=1) or not _at_full_hour(zone, at):
-            return "cronsim: steps whole hours across a change that is not whole hours"
-        if not expression.fixed:
-            return "cronsim: elapsed-time step over a change at midnight or of a whole day"
-        return "cronsim: fixed time moved over a change"
-    return None
-
-
-def _jump(zone, at):
-    first = (at - timedelta(hours=36)).astimezone(zone).utcoffset()
-    last = (at + timedelta(hours=36)).astimezone(zone).utcoffset()
-    return [last, -first]
-
-
-def _at_full_hour(zone, at):
-    before = (at - timedelta(hours=36)).astimezone(zone).utcoffset()
-    return before % timedelta(hours=1) == timedelta()
+# --- the oracles ----------------------------------------------------------------------------------
 
 
 class StuckError(Exception):
-    """The oracle walks in a circle."""
+    """The oracle is in an endless loop."""
 
 
 class BoundedCronSim(CronSim):
@@ -126,67 +57,148 @@ class BoundedCronSim(CronSim):
         return super().advance_day()
 
 
-def cronsim_slots(text, start, tz):
-    return take(BoundedCronSim(text, start.astimezone(ZoneInfo(tz))))
-
-
-def croniter_slots(text, start, tz):
-    walk = croniter(text, start.astimezone(ZoneInfo(tz)), ret_type=datetime)
-    return take(walk)
-
-
-def take(walk):
+def oracle_slots(oracle, text, tz, start):
+    """Return an oracle's next slots in UTC: `COMPARED_SLOTS`, or as many as it finds."""
+    local_start = start.astimezone(ZoneInfo(tz))
+    if oracle == "cronsim":
+        walk = BoundedCronSim(text, local_start)
+    else:
+        walk = croniter(text, local_start, ret_type=datetime)
     found = []
-    try:
-        while len(found) < COUNT:
+    with suppress(StopIteration, CroniterBadDateError, RuntimeError):
+        while len(found) < COMPARED_SLOTS:
             found.append(next(walk).astimezone(UTC))
-    except (StopIteration, CroniterBadDateError, RuntimeError):
-        pass
     return found
 
 
+# --- their known differences ----------------------------------------------------------------------
+
+
+def known_difference(oracle, expression, tz, start, theirs, differs_at):
+    """Return why an oracle's slots may differ from ours; None = they must not."""
+    if oracle == "croniter" and (reason := croniter_day_difference(expression)):
+        return reason
+    if any(slot <= start for slot in theirs) or theirs != sorted(set(theirs)):
+        return "result not after the start, or the same instant twice"
+
+    offsets = utc_offsets_around(tz, differs_at)
+    is_near_clock_change = len(set(offsets)) > 1
+    if not is_near_clock_change:
+        return None
+
+    # Near a clock change, any difference is allowed. The rest only chooses its name.
+    if oracle == "croniter":
+        return "own rule for gaps and overlaps (fires twice, or late)"
+    if offsets[0] % HOUR or offsets[-1] % HOUR:
+        return "steps whole hours across a change that is not whole hours"
+    if not expression.fixed:
+        return "elapsed-time step over a change at midnight or of a whole day"
+    return "fixed time moved over a change"
+
+
+def croniter_day_difference(expression):
+    """Return how croniter reads the day fields differently; None = it reads them as we do."""
+    _, _, day, _, weekday = expression.text.split()
+    if day != "*" and weekday != "*" and (day[0] == "*" or weekday[0] == "*"):
+        return "OR although one day field starts with * (Debian: AND)"
+    if any("/" in part and part[0].isdigit() and "-" not in part for part in weekday.split(",")):
+        return "N/step of the weekday ends at 6, not at 7"
+    return None
+
+
+def utc_offsets_around(tz, at):
+    """Return a zone's offsets from 36 hours before an instant to 36 hours after it."""
+    probes = (at + hours * HOUR for hours in range(-36, 37, 6))
+    return [probe.astimezone(ZoneInfo(tz)).utcoffset() for probe in probes]
+
+
+# --- random expressions ---------------------------------------------------------------------------
+
+
+def random_zone_and_start(rng):
+    """Half of the starts are within a day of a clock change, and the others in the 2020s."""
+    if rng.random() < 0.5:
+        tz, day = rng.choice(reference.NIGHTS)
+        at = datetime.fromisoformat(day).replace(tzinfo=UTC)
+        return tz, at + timedelta(minutes=rng.randrange(-1440, 1440))
+    at = datetime(2020, 1, 1, tzinfo=UTC) + timedelta(minutes=rng.randrange(10 * MINUTES_PER_YEAR))
+    return rng.choice(ZONES), at
+
+
+def to_us(at):
+    return int(at.timestamp()) * 1_000_000
+
+
+def assert_oracle_finds_no_slot(oracle, text, tz, start):
+    with suppress(CronSimError):  # cronsim may refuse the expression, too
+        assert oracle_slots(oracle, text, tz, start) == [], text
+
+
+def assert_reference_agrees(expression, tz, at, reason):
+    """Our slots in the three days around `at` are those of the minute-by-minute reference."""
+    day = at.astimezone(UTC).date().isoformat()
+    expected = [to_us(slot) for slot in reference.brute_force(expression, tz, day)]
+    first = datetime.fromisoformat(day).replace(tzinfo=UTC) - timedelta(days=1)
+    last = first + timedelta(days=3)
+
+    schedule = parse_schedule(expression.text, tz)
+    ours = schedule.slots_us(to_us(first), limit=5000, until_us=to_us(last))
+
+    assert ours == expected, (reason, expression.text, tz, at)
+
+
+def assert_difference_is_known(oracle, expression, tz, start, ours, theirs):
+    """Check that the first difference is the oracle's error, and return its name."""
+    pairs = zip(ours, theirs, strict=False)
+    differs_at = next((min(our, their) for our, their in pairs if our != their), None)
+    assert differs_at is not None, ("we have fewer slots", expression.text, tz, start)
+
+    reason = known_difference(oracle, expression, tz, start, theirs, differs_at)
+    assert reason is not None, (oracle, expression.text, tz, start, ours, theirs)
+    assert_reference_agrees(expression, tz, differs_at, reason)
+    return reason
+
+
+def check_against_oracle(oracle, expression, tz, start):
+    """Return "equal", or the name of an allowed exception. Any other outcome fails the test."""
+    try:
+        schedule = parse_schedule(expression.text, tz)
+    except ScheduleError:
+        assert_oracle_finds_no_slot(oracle, expression.text, tz, start)
+        return "refused, because it never fires"
+
+    try:
+        theirs = oracle_slots(oracle, expression.text, tz, start)
+    except StuckError:
+        assert tz in MIDNIGHT_GAPS | CHANGES_WITHIN_AN_HOUR, (expression.text, tz, start)
+        return "never ends at a clock change"
+
+    ours = [slot.astimezone(UTC) for slot in schedule.slots(start, len(theirs))]
+    if ours == theirs:
+        return "equal"
+    return assert_difference_is_known(oracle, expression, tz, start, ours, theirs)
+
+
 @pytest.mark.parametrize(
-    ("oracle", "walk", "count"),
-    [("cronsim", cronsim_slots, 1500 * EFFORT), ("croniter", croniter_slots, 700 * EFFORT)],
+    ("oracle", "count", "least_equal_share"),
+    [("cronsim", 1500 * EFFORT, 0.9), ("croniter", 700 * EFFORT, 0.5)],
 )
 @pytest.mark.slow
-def test_random_expressions(oracle, walk, count):
+def test_random_expressions(oracle, count, least_equal_share):
+    """Each expression gives the oracle's slots, or differs for a known reason. Most are equal."""
     rng = random.Random(f"everbell {oracle}")
-    seen = Counter()
+    outcomes = Counter()
+
     for _ in range(count):
         expression = reference.random_expression(rng)
-        tz, start = starts(rng)
-        try:
-            schedule = parse_schedule(expression.text, tz)
-        except ScheduleError:
-            # Refused because it can never fire: the oracle finds nothing either.
-            try:
-                assert not walk(expression.text, start, tz), expression.text
-            except CronSimError:
-                pass
-            seen["never"] += 1
-            continue
-        try:
-            theirs = walk(expression.text, start, tz)
-        except StuckError:
-            assert tz in MIDNIGHT_GAPS | CHANGES_WITHIN_AN_HOUR, (expression.text, tz, start)
-            seen["cronsim: never ends at a clock change"] += 1
-            continue
-        ours = [one.astimezone(UTC) for one in schedule.slots(start, len(theirs))]
-        at = first_difference(ours, theirs)
-        if at is None:
-            assert len(ours) == len(theirs)
-            seen["equal"] += 1
-            continue
-        why = explain(oracle, expression, tz, start, theirs, at)
-        assert why is not None, (oracle, expression.text, tz, start, ours, theirs)
-        assert reference_agrees(expression, tz, ours, at), (why, expression.text, tz, start)
-        seen[why] += 1
-    print(seen)
-    assert seen["equal"] > count * 0.5
-    if oracle == "cronsim":
-        assert seen["equal"] > count * 0.9
+        tz, start = random_zone_and_start(rng)
+        outcome = check_against_oracle(oracle, expression, tz, start)
+        outcomes[outcome] += 1
 
+    assert outcomes["equal"] > count * least_equal_share, outcomes
+
+
+# --- special forms --------------------------------------------------------------------------------
 
 SPECIALS = [
     "0 0 L * *",
@@ -211,10 +223,14 @@ SPECIALS = [
 @pytest.mark.parametrize("text", SPECIALS)
 def test_special_forms_equal_cronsim_in_both_directions(text):
     start = datetime(2023, 5, 17, 13, 46, 12, tzinfo=UTC)
+    forward, backward = CronSim(text, start), CronSim(text, start, reverse=True)
+    their_next = [next(forward) for _ in range(40)]
+    their_previous = [next(backward) for _ in range(15)]
+
     schedule = parse_schedule(text)
-    ahead, behind = CronSim(text, start), CronSim(text, start, reverse=True)
-    assert schedule.slots(start, 40) == [next(ahead) for _ in range(40)]
-    assert schedule.previous(start, 15) == [next(behind) for _ in range(15)]
+
+    assert schedule.slots(start, 40) == their_next
+    assert schedule.previous(start, 15) == their_previous
 
 
 @pytest.mark.parametrize("text", ["0 0 15W * *", "0 0 1W * *", "0 0 8W * *", "0 0 28W * *"])
@@ -222,14 +238,24 @@ def test_nearest_weekday_equals_croniter(text):
     # 29W and later differ: croniter moves to the end of a short month, we leave the month out.
     start = datetime(2023, 5, 17, tzinfo=UTC)
     walk = croniter(text, start, ret_type=datetime)
-    assert parse_schedule(text).slots(start, 60) == [next(walk) for _ in range(60)]
+    theirs = [next(walk) for _ in range(60)]
+
+    assert parse_schedule(text).slots(start, 60) == theirs
 
 
 def test_a_range_of_one_value_with_a_step_is_one_value():
-    # ISC cron; croniter, and cronsim before 2.9, take it as 5/20.
-    start = datetime(2026, 1, 1, tzinfo=UTC)
-    found = parse_schedule("5-5/20 * * * *").slots(start, 2)
-    assert [one.minute for one in found] == [5, 5]
-    walk = CronSim("5-5/20 * * * *", start)
+    # We follow ISC cron. croniter takes it as 5/20.
+    first, second = parse_schedule("5-5/20 * * * *").slots(datetime(2026, 1, 1, tzinfo=UTC), 2)
+
+    assert first.minute == 5
+    assert second.minute == 5
+
+
+def test_cronsim_agrees_on_a_range_of_one_value_since_version_2_9():
     is_fixed = Version(version("cronsim")) >= Version("2.9")
-    assert [next(walk).minute for _ in range(2)] == ([5, 5] if is_fixed else [5, 25])
+    expected = [5, 5] if is_fixed else [5, 25]
+
+    walk = CronSim("5-5/20 * * * *", datetime(2026, 1, 1, tzinfo=UTC))
+    minutes = [next(walk).minute for _ in range(2)]
+
+    assert minutes == expected

@@ -1,4 +1,8 @@
-"""Those who read shell text agree on it, in time that grows with its length."""
+"""All functions that read shell text agree on it, in time that grows with its length.
+
+`deliver(argv, arguments)` returns a command with a run's arguments. Its `unread` lists the
+arguments that won't reach a program. The parser is "unsure" of a text that it may have misread.
+"""
 
 import pytest
 from hypothesis import given
@@ -21,13 +25,14 @@ FRAGMENTS = [
 
 
 @given(st.lists(st.sampled_from(FRAGMENTS) | st.characters(), max_size=40).map("".join))
-def test_any_text_is_read(text):
+def test_no_text_raises_an_error(text):
     deliver(("sh", "-c", text), ["a"])
     replaced_variables(("sh", "-c", text))
     programs(text)
 
 
 def steps_to_read(text):
+    """Return how often the parser checks its budget, which it does between its steps."""
     checks = []
     with budget(checks.append):
         read_line(text)
@@ -36,44 +41,77 @@ def steps_to_read(text):
 
 @pytest.mark.parametrize("fragment", FRAGMENTS)
 def test_twice_the_text_takes_twice_the_steps(fragment):
-    assert steps_to_read(fragment * 4000) <= 2 * steps_to_read(fragment * 2000) + 2
+    short_steps = steps_to_read(fragment * 2000)
+    long_steps = steps_to_read(fragment * 4000)
+
+    assert long_steps <= 2 * short_steps + 2
 
 
-@pytest.mark.parametrize(
-    "text", ["a 'b", 'a "$(b', "a `b", "(a", "a ${b", "$(" * 100, "a; fi", "a >"]
-)
-def test_where_we_are_unsure_nothing_is_appended_and_hints_say_nothing(text):
-    line = f"x | y > log\n{text}" if text != "a >" else text
-    action = CommandAction(argv=("sh", "-c", line))
+# --- text of which the parser is unsure -----------------------------------------------------------
+
+UNBALANCED = ["a 'b", 'a "$(b', "a `b", "(a", "a ${b", "$(" * 100, "a; fi"]
+NO_REDIRECTION_TARGET = "a >"
+# On its own, the first line would give each of the hints below something to say.
+PIPE_THEN_UNBALANCED = [f"x | y > log\n{text}" for text in UNBALANCED]
+
+
+@pytest.mark.parametrize("text", [*UNBALANCED, NO_REDIRECTION_TARGET])
+def test_an_argument_for_an_unsure_line_is_reported_as_unread(text):
     assert deliver(("sh", "-c", text), ["x"]).unread == ("x",)
+
+
+@pytest.mark.parametrize("line", [*PIPE_THEN_UNBALANCED, NO_REDIRECTION_TARGET])
+def test_an_unsure_line_gets_no_hints(line):
+    action = CommandAction(argv=("sh", "-c", line))
+
     assert hides_failures(action) is False
     assert silence_hint(action, "failed") == ""
     assert programs(line) == []
     assert without_shell_warning(line) == ""
 
 
+# --- programs in front of a shell -----------------------------------------------------------------
+
+
 @pytest.mark.parametrize(
-    ("argv", "unread"),
+    "argv",
     [
-        (("grep", "bash", "-c", "/etc/passwd"), False),
-        (("nice", "pgrep", "bash", "-c", "x"), False),
-        (("runuser", "-u", "app", "--", "tar", "-czf", "b.tgz"), False),
-        (("flock", "lock", "-c", 'run "$1"'), True),
-        (("flock", "-nw", "5", "lock", "-c", "run"), True),
-        (("su", "app", "--", "-c", "run"), True),
-        (("su", "--", "app", "-c", "run"), True),
-        (("su", "-ls", "/bin/sh", "app", "-c", "run"), True),
-        (("env", "GIT_SSH=/usr/bin/ssh", "sh", "-c", 'run "$@"', "sh"), False),
-        (("sh", "-c", "A=1 eval run", "name"), True),
-        (("ssh", "host", "sh", "-c", "run"), True),
-        (("su", "app", "-c", "run"), True),
-        (("su", "app", "-c", 'run "$1"', "name"), True),  # su would take the option for itself
-        (("su", "app", "-c", 'run "$1"', "--", "name"), False),
-        (("fish", "-c", "run $argv", "name"), False),
+        pytest.param(("grep", "bash", "-c", "/etc/passwd"), id="bash is grep's pattern"),
+        pytest.param(("nice", "pgrep", "bash", "-c", "x"), id="bash is pgrep's pattern"),
+        pytest.param(("runuser", "-u", "app", "--", "tar", "-czf", "b.tgz"), id="-c is tar's"),
+        pytest.param(
+            ("env", "GIT_SSH=/usr/bin/ssh", "sh", "-c", 'run "$@"', "sh"), id="ssh is only a value"
+        ),
+        pytest.param(("su", "app", "-c", 'run "$1"', "--", "name"), id="-- ends su's options"),
+        pytest.param(("fish", "-c", "run $argv", "name"), id="fish reads $argv"),
     ],
 )
-def test_other_programs_keep_their_words(argv, unread):
-    assert deliver(argv, ["-l"]) == ((*argv, "-l"), ("-l",) * unread)
+def test_an_option_that_reaches_its_program_is_simply_appended(argv):
+    delivery = deliver(argv, ["-l"])
+
+    assert delivery.argv == (*argv, "-l")
+    assert delivery.unread == ()
+
+
+@pytest.mark.parametrize(
+    "argv",
+    [
+        pytest.param(("flock", "lock", "-c", 'run "$1"'), id="flock passes nothing on"),
+        pytest.param(("flock", "-nw", "5", "lock", "-c", "run"), id="flock with options"),
+        pytest.param(("su", "app", "-c", "run"), id="su"),
+        pytest.param(("su", "app", "--", "-c", "run"), id="su with -- after the user"),
+        pytest.param(("su", "--", "app", "-c", "run"), id="su with -- before the user"),
+        pytest.param(("su", "-ls", "/bin/sh", "app", "-c", "run"), id="su with a shell"),
+        pytest.param(("su", "app", "-c", 'run "$1"', "name"), id="su takes the option itself"),
+        pytest.param(("sh", "-c", "A=1 eval run", "name"), id="eval is not a program"),
+        pytest.param(("ssh", "host", "sh", "-c", "run"), id="ssh joins its words"),
+    ],
+)
+def test_an_option_that_would_be_lost_is_appended_and_reported_as_unread(argv):
+    delivery = deliver(argv, ["-l"])
+
+    assert delivery.argv == (*argv, "-l")
+    assert delivery.unread == ("-l",)
 
 
 @pytest.mark.parametrize(
@@ -89,19 +127,49 @@ def test_other_programs_keep_their_words(argv, unread):
     ],
 )
 def test_a_line_is_found_after_any_wrapper(wrapper):
-    argv = (*wrapper.split(), "sh", "-c", "backup")
-    assert deliver(argv, ["a"]).argv == (*argv[:-1], 'backup "$@"', "sh", "a")
+    words = wrapper.split()
+
+    delivery = deliver((*words, "sh", "-c", "backup"), ["a"])
+
+    assert delivery.argv == (*words, "sh", "-c", 'backup "$@"', "sh", "a")
 
 
-def test_text_in_quotes_and_comments_is_not_code():
+# --- what is code, and what is only text ----------------------------------------------------------
+
+
+def test_an_assignment_in_quotes_sets_no_variable():
     assert replaced_variables(("sh", "-c", 'echo "a; MODE=x"')) == set()
+
+
+def test_keywords_in_arguments_and_comments_start_no_program():
     assert programs("rsync a else b # then upload") == ["rsync"]
+
+
+def test_a_program_is_found_after_nice_and_ionice_only_if_their_options_are_numbers():
     assert programs("nice -n 5 ionice -c3 tar; ionice -c idle cp; readonly A") == ["tar"]
+
+
+def test_an_apostrophe_in_a_comment_opens_no_quote():
     assert not read_line("date # don't").is_unclosed
+
+
+def test_a_pipe_in_a_quoted_substitution_still_hides_failures():
     assert hides_failures(CommandAction(argv=("sh", "-c", 'echo "$(dump | gzip)"')))
+
+
+def test_a_real_comment_gets_no_warning_about_busybox_cron():
     assert of_command("busybox", "echo $(date) # today", uses_percent=False) == ""
+
+
+def test_a_hash_within_a_word_gets_a_warning_about_busybox_cron():
     assert "ends the command" in of_command("busybox", "echo a#b", uses_percent=False)
+
+
+def test_a_test_with_a_quoted_pipe_guards_the_next_command():
     assert _is_guarded("grep -q 'a|b' file && run")
+
+
+def test_a_line_that_ends_in_or_true_is_not_guarded():
     assert not _is_guarded("test -e a && run || true")
 
 
@@ -113,5 +181,7 @@ def test_what_needs_a_shell_gets_one_in_the_form_and_a_warning_elsewhere(text):
 
 @pytest.mark.parametrize("text", ["a 'b; c' \\$d", "dump \\\n --all", "login ${secret.KEY}"])
 def test_plain_words_need_no_shell(text):
-    assert FIELDS["argv"].read(text)[0] != "/bin/sh"
+    program, *_ = FIELDS["argv"].read(text)
+
+    assert program != "/bin/sh"
     assert without_shell_warning(text) == ""

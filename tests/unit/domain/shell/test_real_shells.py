@@ -1,4 +1,11 @@
-"""What we read in a line is what dash, bash and BusyBox do with it."""
+"""What we read in a line is what dash, bash and BusyBox do with it.
+
+`shells.calls(argv)` really runs a command, and returns the calls of its programs. The shells have
+three programs, `rec`, `night-shift` and `bait`, which only record their arguments and directory.
+
+`deliver(argv, ARGUMENTS)` returns a command with a run's arguments. Its `unread` lists those that
+won't reach a program, so it promises the others. "Soup" is random text, with mostly invalid syntax.
+"""
 
 import json
 import random
@@ -9,7 +16,7 @@ import sys
 import pytest
 
 from everbell.compat.crontab.export import command_of
-from everbell.domain.jobs.shell_arguments import deliver
+from everbell.domain.jobs.shell_arguments import Delivery, deliver
 from everbell.domain.shell.lines import read_line, shell_syntax
 from support.effort import EFFORT
 from support.machines.real_shells import Shells
@@ -26,6 +33,7 @@ WORDS = [
 READS = ['"$@"', '"$1"', '"${2}"', '"$0"', '"$*"', '"${1:-k}"', '"$2"']
 REDIRECTIONS = [">log", "2>&1", ">> 'a b'", "&>/dev/null", "&>>log", "</dev/null", "2>log"]
 ENDS = ["", "", ";", "\n", ' # it\'s "$@"', "\n# $1"]
+# Each A and B stands for a random command.
 SHAPES = [
     *["A"] * 6,
     *("A; B", "A\nB", "A && B", "A | B", "A & B", "false || A", "(A)", "{ A; } | B", "! A"),
@@ -49,6 +57,7 @@ def shells(tmp_path_factory):
 
 
 def random_command(chance):
+    """Return a program with words and redirections. Three in ten read an argument."""
     parts = chance.choices(WORDS, k=chance.randrange(3))
     parts += chance.choices(READS, k=chance.random() < 0.3)
     parts += chance.choices(REDIRECTIONS, k=chance.choice((0, 0, 1, 2)))
@@ -66,7 +75,7 @@ def random_soup(chance):
 
 
 def random_commands(shells, seed, count):
-    """Return commands with valid lines. Under dash, `&>` in a pipe or a list would hide a part."""
+    """Return commands of the form `[WRAPPER] SHELL -c LINE [WORDS]`, each with a valid line."""
     chance = random.Random(seed)
     commands = []
     while len(commands) < count:
@@ -78,7 +87,7 @@ def random_commands(shells, seed, count):
     return commands
 
 
-def arrived(shells, argv):
+def arrived_arguments(shells, argv):
     """Return the arguments that a program has received, and check that none has run as one."""
     calls = shells.calls(argv)
     assert "bait" not in [call.program for call in calls], argv
@@ -91,16 +100,20 @@ def fails_to_shift(argv):
     return "shift 2" in " ".join(argv) and "name" not in argv
 
 
-def test_arguments_arrive_whenever_we_say_so(shells):
-    said_count = 0
+def test_promised_arguments_arrive(shells):
+    promising_count = 0
+
     for argv in random_commands(shells, seed=1, count=400 * EFFORT):
         delivery = deliver(argv, ARGUMENTS)
-        said = set(ARGUMENTS) - set(delivery.unread)
-        said_count += bool(said)
-        if said and not fails_to_shift(argv):
-            assert said <= arrived(shells, delivery.argv), (argv, delivery)
-    assert said_count > 100 * EFFORT
+        promised = set(ARGUMENTS) - set(delivery.unread)
+        promising_count += bool(promised)
+        if promised and not fails_to_shift(argv):
+            assert promised <= arrived_arguments(shells, delivery.argv), (argv, delivery)
 
+    assert promising_count > 100 * EFFORT, "too few commands were tested"
+
+
+# --- earlier releases -----------------------------------------------------------------------------
 
 _ASK_RELEASE = """
 import json, sys
@@ -118,65 +131,115 @@ FORMAT_OF_1_4 = 5
 DELIVERING_RELEASES = [release for release in releases.RELEASES if release.format >= FORMAT_OF_1_4]
 
 
-@pytest.mark.parametrize("release", DELIVERING_RELEASES, ids=str)
-@pytest.mark.requires("git-history")
-def test_what_a_release_delivered_still_arrives(shells, release):
-    chance = random.Random(2)
-    commands = random_commands(shells, seed=2, count=300 * EFFORT)
-    commands += [[shells.paths[0], "-c", random_soup(chance)] for _ in range(200 * EFFORT)]
-    answer = subprocess.check_output(
+def deliveries_of(release, commands):
+    """Return what `deliver` of an earlier release makes of each command."""
+    output = subprocess.check_output(
         [sys.executable, "-P", "-c", _ASK_RELEASE],
         input=json.dumps([ARGUMENTS, commands]),
         env=releases.environment(release),
         text=True,
     )
-    for argv, (old_argv, old_unread, *_) in zip(commands, json.loads(answer), strict=True):
-        delivery = deliver(argv, ARGUMENTS)
-        if len(old_unread) == len(ARGUMENTS) or (list(delivery.argv), []) == (
-            old_argv,
-            list(delivery.unread),
-        ):
-            continue  # it was refused, or it runs as before
-        old_calls = shells.calls(old_argv)
-        received = " ".join(word for call in old_calls for word in call.arguments)
-        delivered = {word for word in ARGUMENTS if word in received and word not in old_unread}
-        if delivered and "bait" not in [call.program for call in old_calls]:
-            assert len(delivery.unread) < len(ARGUMENTS), argv
-            assert delivered <= arrived(shells, delivery.argv), argv
+    return [Delivery(tuple(argv), tuple(unread)) for argv, unread, *_ in json.loads(output)]
 
 
-def test_any_text_is_read_as_shells_read_it_or_we_are_unsure(shells):
+def kept_promises(shells, delivery):
+    """Return the promised arguments that arrive; none if a shell runs one of them as a program."""
+    promised = set(ARGUMENTS) - set(delivery.unread)
+    if not promised:
+        return set()
+    calls = shells.calls(delivery.argv)
+    if "bait" in [call.program for call in calls]:
+        return set()
+    received = " ".join(word for call in calls for word in call.arguments)
+    return {argument for argument in promised if argument in received}
+
+
+def changed_since(release, commands):
+    """Yield the old and the new delivery, unless the new one is the same and promises all."""
+    for argv, old in zip(commands, deliveries_of(release, commands), strict=True):
+        new = deliver(argv, ARGUMENTS)
+        if new.argv != old.argv or new.unread:
+            yield old, new
+
+
+@pytest.mark.parametrize("release", DELIVERING_RELEASES, ids=str)
+@pytest.mark.requires("git-history")
+def test_what_a_release_delivered_still_arrives(shells, release):
+    chance = random.Random(2)
+    dash = shells.paths[0]
+    commands = random_commands(shells, seed=2, count=300 * EFFORT)
+    commands += [[dash, "-c", random_soup(chance)] for _ in range(200 * EFFORT)]
+
+    for old, new in changed_since(release, commands):
+        arrived_before = kept_promises(shells, old)
+        if arrived_before:
+            assert len(new.unread) < len(ARGUMENTS), ("no argument is promised", new)
+            assert arrived_before <= arrived_arguments(shells, new.argv), (old, new)
+
+
+# --- any text -------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def soups(shells):
+    """Pairs of a random text and a random shell."""
     chance = random.Random(3)
-    plain_count = 0
-    for _ in range(500 * EFFORT):
-        text = random_soup(chance)
-        shell = chance.choice(shells.paths)
-        line = read_line(text)
-        delivery = deliver((shell, "-c", text), ARGUMENTS)
-        is_rewritten = delivery.argv[2] != text
-        if is_rewritten:
-            before = shells.calls((shell, "-c", text))
-            after = shells.calls(delivery.argv)
-            # A redirection may fail. Where `&>` is no end, more words follow the arguments.
-            assert len(after) == len(before), (shell, text)
-            for old, new in zip(before, after, strict=True):
-                assert len(new.arguments) == len(old.arguments) + 2, (shell, text)
-                assert "&>" in text or new.arguments[-2:] == list(ARGUMENTS), (shell, text)
-        if line.is_sure and not any(shell_syntax(line)):
-            plain_count += 1
-            calls = shells.calls((shell, "-c", text))
-            received = [[call.program, *call.arguments] for call in calls]
-            assert received == [line.commands[0].argv], (shell, text)
-    assert plain_count > 50 * EFFORT
+    return [(random_soup(chance), chance.choice(shells.paths)) for _ in range(500 * EFFORT)]
+
+
+def is_rewritten(shell, text):
+    """Return whether `deliver` changes a line, to pass the arguments on."""
+    _shell, _option, line, *_ = deliver((shell, "-c", text), ARGUMENTS).argv
+    return line != text
+
+
+def is_plain(text):
+    """Return whether the parser is sure that a text has only words, and no shell syntax."""
+    line = read_line(text)
+    return line.is_sure and not any(shell_syntax(line))
+
+
+def test_a_rewritten_line_makes_the_same_calls_with_the_arguments_added(shells, soups):
+    rewritten = [(text, shell) for text, shell in soups if is_rewritten(shell, text)]
+
+    for text, shell in rewritten:
+        argv = (shell, "-c", text)
+        calls_before = shells.calls(argv)
+        calls_after = shells.calls(deliver(argv, ARGUMENTS).argv)
+
+        # Both lists are empty if a redirection fails.
+        assert len(calls_after) == len(calls_before), argv
+        for before, after in zip(calls_before, calls_after, strict=True):
+            assert len(after.arguments) == len(before.arguments) + len(ARGUMENTS), argv
+            if "&>" not in text:  # the arguments may go in front of `&>`, and so of later words
+                assert after.arguments[-2:] == list(ARGUMENTS), argv
+
+
+def test_a_shell_splits_plain_text_into_the_words_that_we_read(shells, soups):
+    plain = [(text, shell) for text, shell in soups if is_plain(text)]
+    assert len(plain) > 50 * EFFORT, "too few texts to test"
+
+    for text, shell in plain:
+        our_words = read_line(text).commands[0].argv
+
+        calls = shells.calls((shell, "-c", text))
+
+        received = [[call.program, *call.arguments] for call in calls]
+        assert received == [our_words], (shell, text)
 
 
 def test_valid_lines_are_understood(shells):
-    for *_, line in (argv[: argv.index("-c") + 2] for argv in random_commands(shells, 4, 200)):
+    for argv in random_commands(shells, seed=4, count=200):
+        line = argv[argv.index("-c") + 1]
+
         assert read_line(line).is_sure, line
 
 
+# --- chosen lines, in each shell ------------------------------------------------------------------
+
+
 @pytest.mark.parametrize(
-    ("words", "received"),
+    ("words", "own_arguments"),
     [
         (("flock", "-w", "30", "lock", "rec", "-czf", "b.tgz"), ["-czf", "b.tgz"]),
         (("env", "-u", "rec", "SHELL", "-c", "rec"), []),
@@ -185,20 +248,39 @@ def test_valid_lines_are_understood(shells):
         (("SHELL", "-c", "rec &>log # all"), []),
     ],
 )
-def test_arguments_come_after_the_programs_own(shells, words, received):
+def test_arguments_come_after_the_programs_own(shells, words, own_arguments):
     for shell in shells.paths:
         argv = [shell if word == "SHELL" else word for word in words]
         argv[0] = shutil.which(argv[0])
+
         delivery = deliver(argv, ARGUMENTS)
         [call] = shells.calls(delivery.argv)
+
         assert delivery.unread == ()
-        assert call.arguments == [*received, *ARGUMENTS]
+        assert call.arguments == [*own_arguments, *ARGUMENTS]
 
 
-@pytest.mark.parametrize("line", ["rec a; rec b", "rec a & rec b", "false || rec", "rec # c"])
-def test_an_exported_line_runs_in_its_directory_or_not_at_all(shells, line):
+CALLS_BY_LINE = {"rec a; rec b": 2, "rec a & rec b": 2, "false || rec": 1, "rec # c": 1}
+
+
+def exported(line, directory):
+    """Return the crontab command for a job that runs a line in a directory."""
+    text, _stdin = command_of({"argv": ["/bin/sh", "-c", line], "cwd": str(directory)})
+    return text
+
+
+@pytest.mark.parametrize(("line", "call_count"), list(CALLS_BY_LINE.items()))
+def test_all_of_an_exported_line_runs_in_its_directory(shells, line, call_count):
+    text = exported(line, shells.bin)
+
     for shell in shells.paths:
-        for directory, exists in ((shells.bin, True), (shells.bin / "missing", False)):
-            text, _ = command_of({"argv": ["/bin/sh", "-c", line], "cwd": str(directory)})
-            directories = [call.directory for call in shells.calls((shell, "-c", text))]
-            assert directories == [str(directory)] * line.count("rec") * exists
+        directories = [call.directory for call in shells.calls((shell, "-c", text))]
+        assert directories == [str(shells.bin)] * call_count, shell
+
+
+@pytest.mark.parametrize("line", list(CALLS_BY_LINE))
+def test_nothing_of_an_exported_line_runs_if_its_directory_is_missing(shells, line):
+    text = exported(line, shells.bin / "missing")
+
+    for shell in shells.paths:
+        assert shells.calls((shell, "-c", text)) == [], shell

@@ -1,4 +1,9 @@
-"""The lease of a node, and what it says about itself."""
+"""The lease of a node, and what it says about itself.
+
+`heartbeat.step()` sends one heartbeat, which is due every 2 s. Its lease lasts 6 s, but the node
+relies on it (`lease_holds`) for only 4.5 s. `lease_checks_reliable` says whether the node may
+declare other nodes dead. What a reply changes shows in the next heartbeat, so tests often send two.
+"""
 
 from __future__ import annotations
 
@@ -17,133 +22,24 @@ from support.virtual.engine_bench import (
     passes,
     virtually,
 )
-from support.virtual.hand_clock import BASE_US as BASE
 from support.virtual.hand_clock import HandClock
+from support.virtual.scenarios import as_test
 
-IDENTITY = Identity(name="n", host="h", pid=1, version="0", workers=1)
-
-
-class HeartbeatStore(FakeStore):
-    """Accepts heartbeats, unless the node was declared dead."""
-
-    alive = True
-
-    async def list_nodes(self):
-        return []
-
-    current_nodes = list_nodes
-
-    async def heartbeat(self, node):
-        await self._maybe()
-        return HeartbeatReply(accepted=self.alive)
+IDENTITY = Identity(name="n", host="h", pid=1, version="1", workers=3, tzdata="2026a")
+LEASE_S = 6
+ACCEPTED = HeartbeatReply(accepted=True, schema=7)
+DECLARED_DEAD = HeartbeatReply(accepted=False)
 
 
-def heartbeat(store, clock) -> Heartbeat:
-    return make_heartbeat(store, clock, IDENTITY)
+class ScriptedStore(FakeStore):
+    """Keeps each heartbeat as ``last``. Then it raises an error from ``fail``, or replies."""
 
-
-def test_a_node_trusts_its_lease_less_than_the_store_does():
-    async def story():
-        one = heartbeat(HeartbeatStore(), SimClock(BASE_US))
-        await one.step()
-        await passes(4.4)
-        assert one.lease_holds()
-        await passes(0.2)
-        assert not one.lease_holds()
-
-    virtually(story())
-
-
-@pytest.mark.parametrize("jump_s", [-3600, -2, 2, 3600])
-def test_after_the_node_followed_a_new_time_no_lease_is_judged_for_as_long_as_one(jump_s):
-    async def story():
-        clock = SimClock(BASE_US)
-        one = heartbeat(HeartbeatStore(), clock)
-        await one.step()
-        assert one.lease_checks_reliable()
-        clock.leap(jump_s * 1_000_000)
-        await one.step()
-        assert one.lease_checks_reliable(), "the node runs on by the time before"
-        await passes(3.5)
-        for _ in range(3):
-            await one.step()
-            assert not one.lease_checks_reliable()
-            await passes(1.9)
-        await passes(1.9)
-        assert one.lease_checks_reliable()
-
-    virtually(story())
-
-
-def test_after_an_outage_no_node_is_declared_dead_for_one_lease():
-    async def story():
-        store = HeartbeatStore()
-        one = heartbeat(store, SimClock(BASE_US))
-        await one.step()
-        await passes(30)
-        store.fail = [StoreUnavailable("away")]
-        with pytest.raises(StoreUnavailable):
-            await one.step()
-        await one.step()
-        assert one.lease_holds()
-        assert not one.lease_checks_reliable()
-        for _ in range(4):
-            await passes(2)
-            await one.step()
-        assert one.lease_checks_reliable()
-
-    virtually(story())
-
-
-def test_a_lease_that_was_lost_counts_again_only_after_the_claims_were_looked_at():
-    async def story():
-        one = heartbeat(HeartbeatStore(), SimClock(BASE_US))
-        seen = []
-
-        async def verify():
-            seen.append(one.lease_holds())
-
-        one._claims.verify = verify
-        await one.step()
-        assert seen == []
-        await passes(20)
-        await one.step()
-        assert seen == [False]
-        assert one.lease_holds()
-
-    virtually(story())
-
-
-def test_a_fenced_node_says_so_and_rejoins_at_once():
-    async def story():
-        store = HeartbeatStore()
-        one = heartbeat(store, SimClock(BASE_US))
-        before = one.node_id
-        store.alive = False
-        assert await one.step() == 0.0
-        assert one._abandon_runs.called
-        assert one.node_id != before
-
-    virtually(story())
-
-
-@pytest.fixture
-def machine() -> HandClock:
-    """The machine's clock; ``go`` lets time pass, ``wall +=`` sets it."""
-    return HandClock()
-
-
-class Answers:
-    """A store with scripted answers to heartbeats."""
-
-    unseen_s = 0.0
-
-    def __init__(self) -> None:
-        self.reply = HeartbeatReply(accepted=True, schema=7)
-        self.seen: list[Node] = []
+    reply = ACCEPTED
+    last: Node
 
     async def heartbeat(self, node: Node) -> HeartbeatReply:
-        self.seen.append(node)
+        self.last = node
+        await self._maybe()
         return self.reply
 
     async def list_nodes(self) -> list[Node]:
@@ -152,143 +48,257 @@ class Answers:
     current_nodes = list_nodes
 
 
-def clocked_heartbeat(store: Answers, machine: HandClock) -> Heartbeat:
-    identity = Identity(name="n", host="h", pid=1, version="1", workers=3, tzdata="2026a")
-    return make_heartbeat(store, machine, identity)
+@pytest.fixture
+def store() -> ScriptedStore:
+    return ScriptedStore()
 
 
-async def test_a_drained_node_says_so_and_hands_back_at_each_beat(machine: HandClock) -> None:
-    store = Answers()
-    one = clocked_heartbeat(store, machine)
-    handed: list[int] = []
+# --- in virtual time ------------------------------------------------------------------------------
 
-    async def drain() -> None:
-        handed.append(1)
 
-    one._claims.return_all = drain
-    await one.step()
-    assert store.seen[-1].state == "up"
-    assert one.drained == ""
-    assert handed == []
+def in_virtual_time(scenario):
+    """Decorate an async test that takes a ``SimClock`` as its first argument."""
+    return as_test(scenario, lambda test, _arguments: virtually(test(SimClock(BASE_US))))
+
+
+@in_virtual_time
+async def test_a_node_relies_on_its_lease_of_six_seconds_for_four_and_a_half(clock, store):
+    heartbeat = make_heartbeat(store, clock, IDENTITY)
+    await heartbeat.step()
+
+    await passes(4.4)
+    assert heartbeat.lease_holds()
+
+    await passes(0.2)
+    assert not heartbeat.lease_holds()
+
+
+@pytest.mark.parametrize("jump_s", [-3600, -2, 2, 3600])
+@in_virtual_time
+async def test_after_following_a_clock_jump_no_node_is_declared_dead_for_one_lease(
+    clock, store, jump_s
+):
+    heartbeat = make_heartbeat(store, clock, IDENTITY)
+    await heartbeat.step()
+    assert heartbeat.lease_checks_reliable()
+
+    # The machine's clock jumps. For 3 s, the node keeps its old time.
+    clock.leap(jump_s * US)
+    await heartbeat.step()
+    assert heartbeat.lease_checks_reliable()
+    await passes(3.5)
+
+    # The first of these heartbeats follows the jump. The others come within the next 6 s.
+    for _ in range(3):
+        await heartbeat.step()
+        assert not heartbeat.lease_checks_reliable()
+        await passes(1.9)
+
+    # After 4 * 1.9 s, more than a lease has passed.
+    await passes(1.9)
+    assert heartbeat.lease_checks_reliable()
+
+
+@in_virtual_time
+async def test_after_an_outage_no_node_is_declared_dead_for_one_lease(clock, store):
+    heartbeat = make_heartbeat(store, clock, IDENTITY)
+    await heartbeat.step()
+    await passes(30)
+    store.fail = [StoreUnavailable("away")]
+    with pytest.raises(StoreUnavailable):
+        await heartbeat.step()
+
+    # The store is back.
+    await heartbeat.step()
+    assert heartbeat.lease_holds()
+    assert not heartbeat.lease_checks_reliable()
+
+    # Four more heartbeats take 8 s, which is more than a lease.
+    for _ in range(4):
+        await passes(2)
+        await heartbeat.step()
+    assert heartbeat.lease_checks_reliable()
+
+
+@in_virtual_time
+async def test_after_an_expired_lease_a_node_verifies_its_claims_before_it_continues(clock, store):
+    heartbeat = make_heartbeat(store, clock, IDENTITY)
+    lease_held_while_verifying = []
+
+    async def verify():
+        lease_held_while_verifying.append(heartbeat.lease_holds())
+
+    heartbeat._claims.verify = verify
+    await heartbeat.step()
+    assert lease_held_while_verifying == []
+
+    await passes(20)
+    await heartbeat.step()
+
+    assert lease_held_while_verifying == [False]
+    assert heartbeat.lease_holds()
+
+
+@in_virtual_time
+async def test_a_node_that_was_declared_dead_abandons_its_runs_and_rejoins_at_once(clock, store):
+    heartbeat = make_heartbeat(store, clock, IDENTITY)
+    old_id = heartbeat.node_id
+    store.reply = DECLARED_DEAD
+
+    pause_s = await heartbeat.step()
+
+    assert pause_s == 0.0
+    assert heartbeat._abandon_runs.called
+    assert heartbeat.node_id != old_id
+
+
+# --- with a clock that the test moves -------------------------------------------------------------
+
+
+@pytest.fixture
+def machine() -> HandClock:
+    """The machine's clock; ``go`` lets time pass, ``wall +=`` sets it."""
+    return HandClock()
+
+
+@pytest.fixture
+def heartbeat(store: ScriptedStore, machine: HandClock) -> Heartbeat:
+    return make_heartbeat(store, machine, IDENTITY)
+
+
+def reply_with_time(store_us: int) -> HeartbeatReply:
+    """Return the reply of a database on another machine, whose clock shows this time."""
+    return HeartbeatReply(accepted=True, store_us=store_us, elsewhere=True, schema=7)
+
+
+async def test_a_drained_node_says_so_and_returns_its_claims_at_each_beat(
+    heartbeat, store, machine
+):
+    return_claims = heartbeat._claims.return_all  # a mock
+    await heartbeat.step()
+    assert store.last.state == "up"
+    assert heartbeat.drained == ""
+    assert return_claims.await_count == 0
+
+    # An operator drains the node.
     store.reply = HeartbeatReply(accepted=True, drained="new kernel", schema=7)
     machine.go(2)
-    await one.step()
-    await one.step()
-    assert store.seen[-1].state == "draining"
-    assert store.seen[-1].reason == "new kernel"
-    assert len(handed) == 2
-    store.reply = HeartbeatReply(accepted=True, schema=7)
-    await one.step()
-    await one.step()
-    assert store.seen[-1].state == "up"
-    assert store.seen[-1].reason == ""
-    assert len(handed) == 2
+    await heartbeat.step()
+    await heartbeat.step()
+    assert store.last.state == "draining"
+    assert store.last.reason == "new kernel"
+    assert return_claims.await_count == 2
+
+    # The drain ends.
+    store.reply = ACCEPTED
+    await heartbeat.step()
+    await heartbeat.step()
+    assert store.last.state == "up"
+    assert store.last.reason == ""
+    assert return_claims.await_count == 2
 
 
-async def test_a_lost_reply_after_a_rest_ends_the_trust_in_its_long_lease(machine) -> None:
-    store = Answers()
-    one = clocked_heartbeat(store, machine)
-    one.pause_polls()
-    pause_s = await one.step()
+async def test_a_short_lease_replaces_a_long_one_even_if_its_reply_is_lost(
+    heartbeat, store, machine
+):
+    # An idle node rests: its lease and its pause are both 28 s longer.
+    heartbeat.pause_polls()
+    pause_s = await heartbeat.step()
     machine.go(10)
-    assert pause_s == 30
-    assert one.lease_holds() is True
-    assert one.lease_age_s() == 0
+    assert pause_s == 2 + 28
+    assert heartbeat.lease_holds() is True
+    assert heartbeat.lease_age_s() == 0
 
-    async def stored_without_reply(node):
-        store.seen.append(node)
-        raise StoreUnavailable("no reply")
-
-    one.resume_polls()
-    store.heartbeat = stored_without_reply
+    # The rest ends. The store keeps the usual lease, but its reply is lost.
+    heartbeat.resume_polls()
+    store.fail = [StoreUnavailable("no reply")]
     with pytest.raises(StoreUnavailable):
-        await one.step()
-    machine.go(6)
-    assert store.seen[-1].lease_until_us <= machine.wall
-    assert not one.lease_holds()
+        await heartbeat.step()
+
+    # When that lease has expired in the store, the node doesn't rely on the long one.
+    machine.go(LEASE_S)
+    assert store.last.lease_until_us <= machine.wall
+    assert not heartbeat.lease_holds()
 
 
-async def test_a_wrong_clock_drains_the_node_and_a_right_one_ends_that(machine: HandClock) -> None:
-    store = Answers()
-    one = clocked_heartbeat(store, machine)
-    store.reply = HeartbeatReply(accepted=True, store_us=BASE + 5 * US, elsewhere=True, schema=7)
-    await one.step()
-    await one.step()
-    assert store.seen[-1].state == "draining"
-    assert store.seen[-1].reason.startswith("clock: off by -5.00 s")
+async def test_the_age_of_the_last_heartbeat_counts_during_a_rest(heartbeat, machine):
+    heartbeat.pause_polls()
+    await heartbeat.step()
+
+    machine.go(10)
+
+    assert heartbeat.sent_age_s() == 10
+
+
+async def test_a_wrong_clock_drains_the_node_and_a_right_one_ends_that(heartbeat, store, machine):
+    # The machine is 5 s behind the database.
+    store.reply = reply_with_time(machine.wall + 5 * US)
+    await heartbeat.step()
+    await heartbeat.step()
+    assert store.last.state == "draining"
+    assert store.last.reason.startswith("clock: off by -5.00 s")
+
+    # Its clock is corrected.
     machine.wall += 5 * US
     for _ in range(2):
         machine.go(2)
-        store.reply = HeartbeatReply(accepted=True, store_us=machine.wall, elsewhere=True, schema=7)
-        await one.step()
-    await one.step()
-    assert store.seen[-1].state == "up"
+        store.reply = reply_with_time(machine.wall)
+        await heartbeat.step()
+    await heartbeat.step()
+    assert store.last.state == "up"
 
 
 @pytest.mark.parametrize("off_s", [5, -5, 60 * 86400])
 async def test_a_node_with_a_wrong_clock_uses_the_store_clock_and_declares_no_node_dead(
-    machine: HandClock, off_s: int
-) -> None:
-    store = Answers()
-    one = clocked_heartbeat(store, machine)
+    heartbeat, store, machine, off_s
+):
     for _ in range(3):
         machine.go(2)
-        store.reply = HeartbeatReply(
-            accepted=True, store_us=machine.wall - off_s * US, elsewhere=True, schema=7
-        )
-        await one.step()
-        assert not one.lease_checks_reliable()
-    true_us = machine.wall - off_s * US
-    assert store.seen[-1].heartbeat_us == pytest.approx(true_us, abs=1000)
-    assert store.seen[-1].lease_until_us == pytest.approx(true_us + 6 * US, abs=1000)
+        store_us = machine.wall - off_s * US
+        store.reply = reply_with_time(store_us)
+        await heartbeat.step()
+        assert not heartbeat.lease_checks_reliable()
+
+    assert store.last.heartbeat_us == pytest.approx(store_us, abs=1000)
+    assert store.last.lease_until_us == pytest.approx(store_us + LEASE_S * US, abs=1000)
 
 
-async def test_a_newer_schema_is_reported_and_the_node_continues(machine: HandClock) -> None:
-    store = Answers()
-    one = clocked_heartbeat(store, machine)
-    await one.step()
-    assert one.newer_schema == ""
+async def test_a_newer_schema_is_reported_and_the_node_continues(heartbeat, store):
+    await heartbeat.step()
+    assert heartbeat.newer_schema == ""
+
     store.reply = HeartbeatReply(accepted=True, schema=8)
-    await one.step()
-    assert one.newer_schema == "the database has schema 8, but this program expects 7: upgrade it"
-    await one.step()
-    assert store.seen[-1].state == "up"
-    assert store.seen[-1].schema == 7
-    assert store.seen[-1].tzdata == "2026a"
-    assert store.seen[-1].cores == 2
+    await heartbeat.step()
+    warning = heartbeat.newer_schema
+    assert warning == "the database has schema 8, but this program expects 7: upgrade it"
+
+    # The node still describes itself as before.
+    await heartbeat.step()
+    assert store.last.state == "up"
+    assert store.last.schema == 7
+    assert store.last.tzdata == "2026a"
+    assert store.last.cores == 2  # of the simulated machine
 
 
-def test_a_node_that_others_may_have_seen_die_trusts_no_lease() -> None:
-    machine = HandClock()
-    store = Answers()
-    one = clocked_heartbeat(store, machine)
-    assert one.lease_holds()
+def test_a_node_that_others_may_have_seen_die_trusts_no_lease(heartbeat, store):
+    """`unseen_s` is how long other nodes may have missed this node's connection to the store."""
+    assert heartbeat.lease_holds()
+
     store.unseen_s = UNSEEN_MAX_S
-    assert not one.lease_holds()
+    assert not heartbeat.lease_holds()
+
     store.unseen_s = UNSEEN_MAX_S / 2
-    assert one.lease_holds()
+    assert heartbeat.lease_holds()
 
 
-async def test_a_node_that_was_declared_dead_has_no_lease_until_it_rejoins(
-    machine: HandClock,
-) -> None:
-    store = Answers()
-    one = clocked_heartbeat(store, machine)
-    await one.step()
-    assert one.lease_holds()
-    store.reply = HeartbeatReply(accepted=False)
-    await one.step()
-    assert not one.lease_holds(), "a claim under the new id would be taken for an orphan"
-    store.reply = HeartbeatReply(accepted=True, schema=7)
-    await one.step()
-    assert one.lease_holds()
+async def test_a_node_that_was_declared_dead_has_no_lease_until_it_rejoins(heartbeat, store):
+    await heartbeat.step()
+    assert heartbeat.lease_holds()
 
+    store.reply = DECLARED_DEAD
+    await heartbeat.step()
+    assert not heartbeat.lease_holds(), "a claim under the new id would be taken for an orphan"
 
-async def test_the_age_of_the_last_heartbeat_counts_during_a_rest(machine) -> None:
-    one = clocked_heartbeat(Answers(), machine)
-    one.pause_polls()
-    await one.step()
-
-    machine.go(10)
-
-    assert one.sent_age_s() == 10
+    store.reply = ACCEPTED
+    await heartbeat.step()
+    assert heartbeat.lease_holds()

@@ -1,4 +1,9 @@
-"""``backfill``, ``why`` and ``verify`` after outages, holds and changes of the schedule."""
+"""``backfill``, ``why`` and ``verify`` after outages, holds and changes of the schedule.
+
+Time is virtual. The job of an outage is due every minute, and its slots are numbered from 1. When a
+node returns, it "catches up" those slots that the misfire policy, or the release of a hold, runs
+late. ``small.given`` has each attempt that a node has started.
+"""
 
 import dataclasses
 
@@ -25,8 +30,8 @@ def slot_us(job, number):
     return job.created_us + number * INTERVAL_S * US
 
 
-async def outage(small, slots, policy):
-    """Return a job whose first slots have passed without a node."""
+async def outage(small, *, slots, policy):
+    """Return a job whose first slots have passed without a node. No node is up afterwards."""
     misfire = Misfire(policy=policy)
     job = await small.job("a", schedule=f"@every {INTERVAL_S}s", overlap="queue", misfire=misfire)
     small.cluster.crash(small.cluster.lives[0], "by the test")
@@ -35,7 +40,7 @@ async def outage(small, slots, policy):
 
 
 async def fill(small, job, from_us=None, to_us=None, **options):
-    """Backfill a job; return the result and its warnings."""
+    """Backfill a job, by default from its creation until now. Return the result and warnings."""
     warnings = []
     services = dataclasses.replace(small.services, warn=warnings.append)
     request = BackfillRequest(from_us or job.created_us, to_us or small.clock.now_us(), **options)
@@ -43,31 +48,45 @@ async def fill(small, job, from_us=None, to_us=None, **options):
     return filled, " ".join(warnings)
 
 
-@pytest.mark.parametrize(
-    ("policy", "release"),
-    [("latest", None), ("all", None), ("skip", None), ("skip", "each"), ("all", "skip")],
-)
-@on_small_cluster()
-async def test_a_slot_is_either_backfilled_or_caught_up(small, policy, release):
-    hold = await holds.add(small.services, LOCAL, "all") if release else None
-    job = await outage(small, 3, policy)
-    if hold:
-        await holds.release(small.services, LOCAL, hold.id, release)
+async def assert_a_backfill_and_a_new_node_run_three_slots_once(small, job):
     filled, warnings = await fill(small, job)
     small.boot()
     await passes(20)
-    ran = sorted(work.run.key.slot_us for work in small.given)
-    assert ran == [slot_us(job, number) for number in (1, 2, 3)]
+
+    executed_us = sorted(attempt.run.key.slot_us for attempt in small.given)
+    assert executed_us == [slot_us(job, 1), slot_us(job, 2), slot_us(job, 3)]
+    # The backfill leaves the `waiting` slots to the node, and warns only if there are some.
     assert len(filled.slots) + filled.waiting == 3
     assert bool(warnings) == bool(filled.waiting)
+
+
+@pytest.mark.parametrize("policy", ["latest", "all", "skip"])
+@on_small_cluster()
+async def test_a_slot_is_either_backfilled_or_caught_up(small, policy):
+    job = await outage(small, slots=3, policy=policy)
+
+    await assert_a_backfill_and_a_new_node_run_three_slots_once(small, job)
+
+
+@pytest.mark.parametrize(("policy", "on_release"), [("skip", "each"), ("all", "skip")])
+@on_small_cluster()
+async def test_a_released_slot_is_either_backfilled_or_caught_up(small, policy, on_release):
+    hold = await holds.add(small.services, LOCAL, "all")
+    job = await outage(small, slots=3, policy=policy)
+    await holds.release(small.services, LOCAL, hold.id, on_release)
+
+    await assert_a_backfill_and_a_new_node_run_three_slots_once(small, job)
 
 
 @on_small_cluster()
 async def test_a_backfill_of_held_slots_warns_about_the_release(small):
     hold = await holds.add(small.services, LOCAL, "all")
-    job = await outage(small, 3, "all")
+    job = await outage(small, slots=3, policy="all")
+
     _, warnings = await fill(small, job)
     assert f"everbell hold release {hold.id}` releases all jobs" in warnings
+
+    # After a release that skips the held slots, only the three backfilled runs start.
     await holds.release(small.services, LOCAL, hold.id, "skip")
     small.boot()
     await passes(20)
@@ -76,86 +95,119 @@ async def test_a_backfill_of_held_slots_warns_about_the_release(small):
 
 @on_small_cluster()
 async def test_a_backfill_does_not_repeat_the_work_of_an_earlier_schedule(small):
+    # The job runs three times. Then jitter shifts its slots, so the past ones seem to have no run.
     job = await small.job("a", schedule="@every 10s")
     await passes(35)
-    draft = Draft(definition=replace(job.definition, jitter_s=1))
-    await jobs.change(small.services, LOCAL, job.id, lambda _: draft)
+    with_jitter = Draft(definition=replace(job.definition, jitter_s=1))
+    await jobs.change(small.services, LOCAL, job.id, lambda _: with_jitter)
+
+    # A backfill of the whole time is refused, and its dry run warns.
     with pytest.raises(ConflictError, match="schedule"):
         await fill(small, job)
-    planned, warnings = await fill(small, job, dry_run=True)
+    preview, warnings = await fill(small, job, dry_run=True)
     assert "schedule" in warnings
-    first_us = planned.slots[0].slot_us
-    await fill(small, job, first_us, first_us)
+
+    # A range of just one shifted slot includes no successful run, so it is allowed.
+    first_us = preview.slots[0].slot_us
+    await fill(small, job, from_us=first_us, to_us=first_us)
     await passes(2)
-    assert len(small.given) == 4
+    assert len(small.given) == 3 + 1
 
 
-async def missed_range(small):
-    job = await outage(small, 15, "skip")
+async def job_with_missed_range(small):
+    """Return a job whose slots 1 to 15 were missed, and share one row."""
+    job = await outage(small, slots=15, policy="skip")
     small.boot()
     await passes(10)
-    assert [row.count for row in await small.rows(job)] == [15]
+    [row] = await small.rows(job)
+    assert row.count == 15
     return job
 
 
-@pytest.mark.parametrize("first", [1, 5])
+@pytest.mark.parametrize("first", [1, 5], ids=["from its start", "from within"])
 @on_small_cluster()
 async def test_a_backfill_knows_each_slot_of_a_missed_range(small, first):
-    job = await missed_range(small)
-    filled, _ = await fill(small, job, slot_us(job, first), dry_run=True)
-    assert {slot.before for slot in filled.slots} == {"missed (misfire)"}
+    job = await job_with_missed_range(small)
+
+    preview, _ = await fill(small, job, from_us=slot_us(job, first), dry_run=True)
+
+    earlier_results = {slot.before for slot in preview.slots}
+    assert earlier_results == {"missed (misfire)"}
 
 
-@pytest.mark.parametrize("backfilled", [1, 5])
+@pytest.mark.parametrize(("backfilled", "other"), [(1, 5), (5, 1)])
 @on_small_cluster()
-async def test_why_names_a_backfill_only_for_its_own_slot_of_a_range(small, backfilled):
-    job = await missed_range(small)
-    await fill(small, job, slot_us(job, backfilled), slot_us(job, backfilled))
+async def test_why_names_a_backfill_only_for_its_own_slot_of_a_range(small, backfilled, other):
+    job = await job_with_missed_range(small)
+    backfilled_us = slot_us(job, backfilled)
+    await fill(small, job, from_us=backfilled_us, to_us=backfilled_us)
     await passes(5)
-    for number in (1, 5):
-        answer = await why(small.services, job, slot_us(job, number))
-        assert ("backfill1" in answer.hint) == (number == backfilled)
-    assert (await why(small.services, job)).verdict.state == "missed"
+
+    about_backfilled = await why(small.services, job, backfilled_us)
+    about_other = await why(small.services, job, slot_us(job, other))
+    about_latest = await why(small.services, job)
+
+    assert "backfill1" in about_backfilled.hint
+    assert "backfill1" not in about_other.hint
+    assert about_latest.verdict.state == "missed"
 
 
 @on_small_cluster()
 async def test_why_names_the_run_that_blocks_many_slots(small):
-    small.script["a", "work"] = [(100, DONE)]
+    small.script["a", "work"] = [(100, DONE)]  # the first run takes 100 s
     job = await small.job("a", schedule="@every 1s", timeout_s=200)
     await passes(60.5)
+    first_run = small.given[0].run
+
     answer = await why(small.services, job)
-    assert [run.key for run in answer.beside] == [small.given[0].run.key]
+
+    [active_run] = answer.beside
+    assert active_run.key == first_run.key
 
 
 @on_small_cluster()
-async def test_why_names_the_zone_of_a_prefix(small):
+async def test_why_does_not_claim_utc_for_a_schedule_with_a_zone_prefix(small):
     job = await small.job("a", schedule="CRON_TZ=Asia/Tokyo 0 9 * * *")
     await passes(1)
-    assert "in UTC" not in " ".join((await why(small.services, job)).facts)
+
+    answer = await why(small.services, job)
+
+    assert "in UTC" not in " ".join(answer.facts)
 
 
 @on_small_cluster()
-async def test_explained_findings_hide_no_gap(small, monkeypatch):
-    monkeypatch.setattr(verify, "FINDINGS_MAX", 1)
-
+async def test_verify_keeps_a_gap_rather_than_an_explained_finding(small, monkeypatch):
+    monkeypatch.setattr(verify, "FINDINGS_MAX", 1)  # the result has room for one finding
+    # The first job's slots only wait for a node, which explains its finding.
     await small.job("waits", schedule="@every 60s")
-    job = await outage(small, 3, "skip")
+    # The second job moves on to slot 4 without rows for slots 1 to 3, which is a gap.
+    job = await outage(small, slots=3, policy="skip")
     moved = replace(job, next_slot_us=slot_us(job, 4))
     await small.store.change_job(moved, job.version, small.clock.now_us())
+
     result = await verify.verify(small.services, LOCAL, verify.VerifyRequest())
-    assert [found.finding.kind for found in result.findings] == ["gap"]
+
+    [kept] = result.findings
+    assert kept.finding.kind == "gap"
 
 
 @on_small_cluster()
-async def test_a_long_check_keeps_its_filter(small, monkeypatch):
-    monkeypatch.setattr(verify, "REQUEST_JOBS", 1)
-
-    request = verify.VerifyRequest(job_id=(await small.job("a")).id)
+async def test_a_check_of_one_job_does_not_continue_with_other_jobs(small, monkeypatch):
+    monkeypatch.setattr(verify, "REQUEST_JOBS", 1)  # each part of a check ends after one job
+    wanted = await small.job("a")
     await small.job("b")
-    assert (await totals.check(small.services, LOCAL, request, lambda: passes(0))).jobs == 1
+    request = verify.VerifyRequest(job_id=wanted.id)
+
+    check = await totals.check(small.services, LOCAL, request, pause=lambda: passes(0))
+
+    assert check.jobs == 1
 
 
 @on_small_cluster()
-async def test_an_estimate_of_slots_ends_with_the_last_one(small):
+async def test_an_estimate_of_slots_ends_with_the_last_slot_and_not_with_the_range(small):
+    """The estimate extends the pace of the first three slots to 09:55, and not to midnight."""
     schedule = schedule_of(await small.job("a", schedule="*/5 9 * * *"))
-    assert count_slots(schedule, 0, 86_400 * US, 3) == 12
+
+    slots_of_a_day = count_slots(schedule, after_us=0, until_us=86_400 * US, most=3)
+
+    assert slots_of_a_day == 12  # 09:00, 09:05, ..., 09:55

@@ -1,4 +1,9 @@
-"""Whole nodes on virtual time: what goes before a run, what follows it, what it shares."""
+"""Checks before a run, followers after it (`then`), and limits that jobs share.
+
+Time is virtual. `small.script` gives a job's "check" or "work" a list of (seconds, outcome), one
+for each call; the default is to succeed at once. `small.calls` records (job, kind, attempt).
+`small.rows` returns a job's runs, oldest first, and `small.ended` waits until they have ended.
+"""
 
 from __future__ import annotations
 
@@ -29,48 +34,80 @@ from support.virtual.engine_bench import (
 )
 from support.virtual.small_cluster import CHECK, DONE, FAILED, WORK, on_small_cluster
 
+
+async def states(small, job):
+    return [run.state for run in await small.rows(job)]
+
+
+def called_jobs(small):
+    return [name for name, _, _ in small.calls]
+
+
 # --- check ---------------------------------------------------------------------------------------
 
 URL = HttpAction(url="http://example.com/x")
+WARNING = "the check failed, so the job runs: "
+FIRST_SLOT_S = 300
+"""When a job with `@every 5m` is first due."""
+
+
+async def checked_job_and_follower(small, check, outcome):
+    small.script["a", "check"] = [(0.2, outcome)]
+    then = (Then(job="b", on="always"),)
+    job = await small.job("a", schedule="@every 5s", check=check, then=then)
+    return job, await small.job("b")
+
+
+async def last_skipped(small, job):
+    [view] = await views.jobs(small.services, LOCAL, [await small.store.get_job(job.id)])
+    return view.last_skipped
 
 
 @pytest.mark.parametrize(
-    ("check", "outcome", "state", "said"),
+    ("check", "outcome", "output"),
     [
-        (CHECK, DONE, "succeeded", ""),
-        (CHECK, FAILED, "skipped", ""),
-        (CHECK, Outcome(state="failed", code=2), "succeeded", "it returned 2"),
-        (CHECK, Outcome(state="failed", error="no such program"), "succeeded", "no such program"),
-        (CHECK, Outcome(state="timed_out", error="too slow"), "succeeded", "too slow"),
-        (URL, Outcome(state="succeeded", code=200), "succeeded", ""),
-        (URL, Outcome(state="succeeded", code=204), "skipped", ""),
-        (URL, Outcome(state="failed", code=500), "succeeded", "it returned 500"),
-        (URL, Outcome(state="failed", error="refused"), "succeeded", "refused"),
+        (CHECK, DONE, ""),
+        (CHECK, Outcome(state="failed", code=2), f"{WARNING}it returned 2\n"),
+        (CHECK, Outcome(state="failed", error="no such program"), f"{WARNING}no such program\n"),
+        (CHECK, Outcome(state="timed_out", error="too slow"), f"{WARNING}too slow\n"),
+        (URL, Outcome(state="succeeded", code=200), ""),
+        (URL, Outcome(state="failed", code=500), f"{WARNING}it returned 500\n"),
+        (URL, Outcome(state="failed", error="refused"), f"{WARNING}refused\n"),
     ],
 )
 @on_small_cluster()
-async def test_a_check_decides_whether_a_planned_run_has_work(small, check, outcome, state, said):
-    small.script["a", "check"] = [(0.2, outcome)]
-    job = await small.job(
-        "a", schedule="@every 5s", check=check, then=(Then(job="b", on="always"),)
-    )
-    follower = await small.job("b")
-    [row] = await small.ended(job)
-    assert row.state == state
-    assert await small.output(row) == (
-        f"the check failed, so the job runs: {said}\n" if said else ""
-    )
-    [shown] = await views.jobs(small.services, LOCAL, [await small.store.get_job(job.id)])
-    if state == "skipped":
-        assert row.reason == "nothing_to_do"
-        assert row.code == outcome.code
-        assert shown.last_skipped is not None
-        assert small.calls == [("a", "check", 1)]
-        await passes(2)
-        assert await small.rows(follower) == [], "nothing follows a skipped run"
-    else:
-        assert shown.last_skipped is None
-        assert small.calls[:2] == [("a", "check", 1), ("a", "work", 1)]
+async def test_a_job_runs_if_its_check_finds_work_or_is_broken(small, check, outcome, output):
+    job, _ = await checked_job_and_follower(small, check, outcome)
+
+    [run] = await small.ended(job)
+
+    assert run.state == "succeeded"
+    assert await small.output(run) == output
+    assert await last_skipped(small, job) is None
+    assert small.calls[:2] == [("a", "check", 1), ("a", "work", 1)]
+
+
+@pytest.mark.parametrize(
+    ("check", "outcome"),
+    [
+        pytest.param(CHECK, FAILED, id="exit code 1"),
+        pytest.param(URL, Outcome(state="succeeded", code=204), id="HTTP 204"),
+    ],
+)
+@on_small_cluster()
+async def test_a_check_that_finds_no_work_skips_the_run_and_its_follower(small, check, outcome):
+    job, follower = await checked_job_and_follower(small, check, outcome)
+
+    [run] = await small.ended(job)
+
+    assert run.state == "skipped"
+    assert run.reason == "nothing_to_do"
+    assert run.code == outcome.code
+    assert await small.output(run) == ""
+    assert await last_skipped(small, job) is not None
+    assert small.calls == [("a", "check", 1)]
+    await passes(2)
+    assert await small.rows(follower) == []
 
 
 @on_small_cluster()
@@ -78,42 +115,51 @@ async def test_a_skipped_run_neither_counts_as_a_failure_nor_stops_the_schedule(
     small.script["a", "check"] = [(0, FAILED)]
     park = OnFailure(park_after=2)
     job = await small.job("a", schedule="@every 2s", check=CHECK, on_failure=park)
-    rows = await small.ended(job, 4)
+
+    rows = await small.ended(job, count=4)
+
     assert {row.state for row in rows} == {"skipped"}
-    found = await small.store.get_job(job.id)
-    assert found.failures == 0
-    assert found.parked == ""
+    stored = await small.store.get_job(job.id)
+    assert stored.failures == 0
+    assert stored.parked == ""
 
 
 @on_small_cluster()
-async def test_a_check_that_hangs_is_over_after_a_minute_and_the_job_runs(small):
+async def test_a_check_that_hangs_times_out_after_a_minute_and_the_job_runs(small):
     small.script["a", "check"] = [(10_000, DONE)]
     job = await small.job("a", schedule="@every 5m", check=CHECK, timeout_s=7200)
-    await passes(300 + 59)
+
+    await passes(FIRST_SLOT_S + 59)
     assert small.calls == [("a", "check", 1)]
-    [row] = await small.ended(job, seconds=5)
-    assert row.state == "succeeded"
-    assert "the check failed, so the job runs: too slow" in await small.output(row)
+
+    [run] = await small.ended(job, seconds=5)
+    assert run.state == "succeeded"
+    assert f"{WARNING}too slow" in await small.output(run)
 
 
 @on_small_cluster()
 async def test_a_check_has_no_more_time_than_the_job(small):
     small.script["a", "check"] = [(100, DONE)]
     job = await small.job("a", schedule="@every 5m", check=CHECK, timeout_s=2)
-    await passes(300 + 3)
-    assert [row.state for row in await small.ended(job, seconds=1)] == ["succeeded"]
+
+    await passes(FIRST_SLOT_S + 3)
+
+    [run] = await small.ended(job, seconds=1)
+    assert run.state == "succeeded"
 
 
 @on_small_cluster()
 async def test_a_run_that_is_cancelled_during_its_check_never_starts(small):
     small.script["a", "check"] = [(10, DONE)]
     job = await small.job("a", schedule="@every 5m", check=CHECK)
-    await passes(300 + 3)
-    [row] = await small.rows(job)
-    await runs.cancel(small.services, LOCAL, row.id)
-    [row] = await small.ended(job)
-    assert row.state == "cancelled"
-    assert row.reason == "cancelled"
+    await passes(FIRST_SLOT_S + 3)
+    [checking] = await small.rows(job)
+
+    await runs.cancel(small.services, LOCAL, checking.id)
+
+    [run] = await small.ended(job)
+    assert run.state == "cancelled"
+    assert run.reason == "cancelled"
     assert small.calls == [("a", "check", 1)]
 
 
@@ -121,97 +167,150 @@ async def test_a_run_that_is_cancelled_during_its_check_never_starts(small):
 async def test_a_retry_does_not_check_again(small):
     small.script["a", "work"] = [(0, FAILED), (0, DONE)]
     job = await small.job("a", schedule="@every 5m", check=CHECK, retry=Retry(max=2))
-    await passes(300)
+
+    await passes(FIRST_SLOT_S)
     await small.ended(job)
+
     assert small.calls == [("a", "check", 1), ("a", "work", 1), ("a", "work", 2)]
 
 
 @on_small_cluster()
-async def test_what_is_not_planned_is_not_checked(small):
+async def test_manual_and_chained_runs_are_not_checked(small):
     small.script["a", "check"] = [(0, FAILED)]
     job = await small.job("a", check=CHECK)
-    first = await small.job("b", then=(Then(job="a"),))
+    predecessor = await small.job("b", then=(Then(job="a"),))
+
     await small.start(job)
-    await small.start(first)
-    rows = await small.ended(job, 2)
-    assert [row.state for row in rows] == ["succeeded", "succeeded"]
+    await small.start(predecessor)
+    await small.ended(job, count=2)
+
+    assert await states(small, job) == ["succeeded", "succeeded"]
     assert ("a", "check", 1) not in small.calls
 
 
+async def bench_during_a_check():
+    """Start a claim with token 1, and return one second into its check of five seconds."""
+    bench = Bench(FakeStore(make_job(check=CHECK)), FakeExecutor(lasts_s=5))
+    bench.start([make_run(token=1)])
+    await passes(1)
+    return bench
+
+
+async def bench_without_lease_after_a_check():
+    bench = await bench_during_a_check()
+    bench.lease_holds = False
+    await passes(20)
+    assert len(bench.executor.started) == 1, "only the check may start without a lease"
+    return bench
+
+
 def test_no_job_starts_with_a_claim_that_was_replaced_during_its_check():
-    async def whole():
-        bench = Bench(FakeStore(make_job(check=CHECK)), FakeExecutor(lasts_s=5))
-        bench.start([make_run(token=1)])
-        await passes(1)
+    async def story():
+        bench = await bench_during_a_check()
         bench.start([make_run(token=2)])
         await passes(30)
-        return [run.token for run in bench.executor.started]
+        return bench.executor.started
 
-    assert virtually(whole()) == [1, 2, 2], "a check, then a check and the job"
+    old_check, new_check, action = virtually(story())
+
+    assert old_check.token == 1
+    assert new_check.token == 2
+    assert action.token == 2
 
 
-def test_no_job_starts_after_the_lease_was_lost_during_its_check():
-    async def whole(back):
-        job = make_job(check=CHECK)
-        bench = Bench(FakeStore(job), FakeExecutor(lasts_s=5))
-        bench.start([make_run()])
-        await passes(1)
-        bench.lease_holds = False
+def test_a_job_whose_node_lost_the_lease_during_the_check_runs_when_the_lease_is_back():
+    async def story():
+        bench = await bench_without_lease_after_a_check()
+        bench.lease_holds = True
         await passes(20)
-        assert len(bench.executor.started) == 1, "the check"
-        if back:
-            bench.lease_holds = True
-        else:
-            bench.run_loop.abandon()
+        return bench.store.finished
+
+    [result] = virtually(story())
+
+    assert result.state == "succeeded"
+
+
+def test_a_node_that_lost_the_lease_during_a_check_and_abandons_its_runs_stores_no_result():
+    async def story():
+        bench = await bench_without_lease_after_a_check()
+        bench.run_loop.abandon()
         await passes(20)
         return bench
 
-    assert [one.state for one in virtually(whole(back=True)).store.finished] == ["succeeded"]
-    fenced = virtually(whole(back=False))
-    assert fenced.store.finished == []
-    assert not fenced.inflight.running
+    bench = virtually(story())
+
+    assert bench.store.finished == []
+    assert not bench.inflight.running
 
 
 # --- then ----------------------------------------------------------------------------------------
 
-ENDS = {
-    "succeeded": {"success", "always"},
-    "failed": {"failure", "always"},
-    "timed_out": {"failure", "always"},
-    "cancelled": {"always"},
-    "lost": {"failure", "always"},
-}
+
+async def start_with_followers(small, lasts_s, outcome=DONE, delivery="at_least_once"):
+    """Start a job with a timeout of 5 s, and a follower for each value of `on`. Wait a second."""
+    await passes(1)
+    followers = {on: await small.job(f"on-{on}") for on in ("success", "failure", "always")}
+    then = tuple(Then(job=f"on-{on}", on=on) for on in followers)
+    job = await small.job("a", then=then, timeout_s=5, delivery=delivery)
+    small.script["a", "work"] = [(lasts_s, outcome)]
+    await small.start(job)
+    await passes(1)
+    return job, followers
 
 
-@pytest.mark.parametrize("state", sorted(ENDS))
-@on_small_cluster()
-async def test_who_follows_which_end(small, state):
-    await passes(1)
-    kinds = ("success", "failure", "always")
-    after = {kind: await small.job(f"on-{kind}") for kind in kinds}
-    then = tuple(Then(job=f"on-{kind}", on=kind) for kind in kinds)
-    strict = "at_most_once" if state == "lost" else "at_least_once"
-    job = await small.job("a", then=then, timeout_s=5, delivery=strict)
-    lasts = {"succeeded": 0.1, "failed": 0.1, "timed_out": 99}.get(state, 3)
-    small.script["a", "work"] = [(lasts, FAILED if state == "failed" else DONE)]
-    run = await small.start(job)
-    await passes(1)
-    if state == "cancelled":
-        await runs.cancel(small.services, LOCAL, run.id)
-    if state == "lost":
-        small.cluster.crash(small.cluster.lives[0], "kill -9")
-        await passes(1)
-        small.boot()
-    [row] = await small.ended(job, seconds=30)
-    assert row.state == state
+async def assert_followed(small, run, followers, *, on):
+    """Assert that exactly the followers in `on` succeed, each once and because of this run."""
     await passes(3)
-    ran = {kind for kind in kinds if await small.rows(after[kind])}
-    assert ran == ENDS[state]
-    for kind in ran:
-        [following] = await small.rows(after[kind])
+    followed = {kind for kind, job in followers.items() if await small.rows(job)}
+    assert followed == on
+    for kind in followed:
+        [following] = await small.rows(followers[kind])
         assert following.trigger == "chain"
         assert following.state == "succeeded"
-        assert following.reason == f"after {row.id} {state}"
+        assert following.reason == f"after {run.id} {run.state}"
+
+
+@pytest.mark.parametrize(
+    ("lasts_s", "outcome", "state", "on"),
+    [
+        (0.1, DONE, "succeeded", {"success", "always"}),
+        (0.1, FAILED, "failed", {"failure", "always"}),
+        (99, DONE, "timed_out", {"failure", "always"}),
+    ],
+)
+@on_small_cluster()
+async def test_the_result_of_a_run_selects_its_followers(small, lasts_s, outcome, state, on):
+    job, followers = await start_with_followers(small, lasts_s, outcome)
+
+    [run] = await small.ended(job, seconds=30)
+
+    assert run.state == state
+    await assert_followed(small, run, followers, on=on)
+
+
+@on_small_cluster()
+async def test_a_cancelled_run_starts_only_the_follower_on_always(small):
+    job, followers = await start_with_followers(small, lasts_s=3)
+    [running] = await small.rows(job)
+
+    await runs.cancel(small.services, LOCAL, running.id)
+
+    [run] = await small.ended(job, seconds=30)
+    assert run.state == "cancelled"
+    await assert_followed(small, run, followers, on={"always"})
+
+
+@on_small_cluster()
+async def test_a_lost_run_is_followed_like_a_failure(small):
+    job, followers = await start_with_followers(small, lasts_s=3, delivery="at_most_once")
+
+    small.cluster.crash(small.cluster.lives[0], "kill -9")
+    await passes(1)
+    small.boot()
+
+    [run] = await small.ended(job, seconds=30)
+    assert run.state == "lost"
+    await assert_followed(small, run, followers, on={"failure", "always"})
 
 
 @on_small_cluster()
@@ -219,57 +318,70 @@ async def test_a_follower_starts_at_once_or_after_its_delay(small):
     await small.job("now")
     later = await small.job("later")
     first = await small.job("a", then=(Then(job="now"), Then(job="later", delay_s=20)))
+
     await small.start(first)
     await passes(19.9)
-    assert [row.state for row in await small.rows(later)] == ["queued"]
+    assert await states(small, later) == ["queued"]
+
     await small.ended(later)
-    at = dict(small.begun)
-    assert at["now"] - at["a"] < 0.05
-    assert 20 <= at["later"] - at["a"] < 20.2
+    began_s = dict(small.begun)
+    assert began_s["now"] - began_s["a"] < 0.05
+    assert 20 <= began_s["later"] - began_s["a"] < 20.2
 
 
 @on_small_cluster()
 async def test_only_the_last_attempt_is_followed(small):
     await small.job("b")
-    failing = await small.job("c")
+    on_failure = await small.job("c")
     small.script["a", "work"] = [(0, FAILED), (0, FAILED), (0, DONE)]
     then = (Then(job="b"), Then(job="c", on="failure"))
     job = await small.job("a", retry=Retry(max=2), then=then)
+
     await small.start(job)
     await small.ended(job)
     await passes(1)
-    assert [name for name, _, _ in small.calls] == ["a", "a", "a", "b"]
-    assert await small.rows(failing) == []
+
+    assert called_jobs(small) == ["a", "a", "a", "b"]
+    assert await small.rows(on_failure) == []
 
 
 @on_small_cluster()
 async def test_nothing_follows_a_run_that_was_cancelled_while_it_waited(small):
-    after = await small.job("b")
+    follower = await small.job("b")
     job = await small.job("a", then=(Then(job="b", on="always"),))
     await holds.add(small.services, LOCAL, "job", job.id)
     run = await small.start(job)
     await passes(1)
+
     await runs.cancel(small.services, LOCAL, run.id)
     await passes(2)
-    assert [row.state for row in await small.rows(job)] == ["cancelled"]
-    assert await small.rows(after) == []
+
+    assert await states(small, job) == ["cancelled"]
+    assert await small.rows(follower) == []
 
 
 @on_small_cluster()
-async def test_a_follower_that_is_disabled_deleted_or_held(small):
+async def test_disabled_and_deleted_followers_do_not_run_and_a_held_one_waits(small):
     off, gone, held = [await small.job(name) for name in ("off", "gone", "held")]
-    job = await small.job("a", then=tuple(Then(job=name) for name in ("off", "gone", "held")))
+    job = await small.job("a", then=(Then(job="off"), Then(job="gone"), Then(job="held")))
     await jobs.set_enabled(small.services, LOCAL, off.id, enabled=False)
     await jobs.delete(small.services, LOCAL, gone.id)
     hold = await holds.add(small.services, LOCAL, "job", held.id)
+
     await small.start(job)
     await small.ended(job)
     await passes(5)
-    assert [(row.state, row.reason) for row in await small.rows(off)] == [("skipped", "disabled")]
-    assert [row.state for row in await small.rows(held)] == ["queued"]
+
+    [run_of_off] = await small.rows(off)
+    assert run_of_off.state == "skipped"
+    assert run_of_off.reason == "disabled"
+    assert await states(small, held) == ["queued"]
+
     await holds.release(small.services, LOCAL, hold.id, "skip")
-    assert [row.state for row in await small.ended(held)] == ["succeeded"]
-    assert [name for name, _, _ in small.calls] == ["a", "held"]
+
+    [run_of_held] = await small.ended(held)
+    assert run_of_held.state == "succeeded"
+    assert called_jobs(small) == ["a", "held"]
 
 
 @on_small_cluster()
@@ -279,102 +391,160 @@ async def test_a_job_of_another_project_never_follows(small):
     [theirs] = await jobs.create(small.services, LOCAL, [draft])
     names = ("theirs", str(theirs.id), theirs.uuid)
     job = await small.job("a", then=tuple(Then(job=name) for name in names))
+
     await small.start(job)
     await small.ended(job)
     await passes(3)
+
     assert await small.rows(theirs) == []
 
 
-@pytest.mark.parametrize("point", ["before:finish", "after:finish"])
+@pytest.mark.parametrize(("point", "runs_of_b"), [("before:finish", 0), ("after:finish", 1)])
 @on_small_cluster()
-async def test_a_node_that_is_killed_around_the_end_loses_and_doubles_no_follower(small, point):
-    after = await small.job("b", then=(Then(job="c"),))
-    last = await small.job("c")
-    job = await small.job("a", then=(Then(job="b"),))
+async def test_a_crash_while_a_result_is_stored_loses_and_repeats_no_follower(
+    small, point, runs_of_b
+):
+    b = await small.job("b", then=(Then(job="c"),))
+    c = await small.job("c")
+    a = await small.job("a", then=(Then(job="b"),))
+
+    # The node crashes just before, or just after, it stores the result of `a`.
     small.cluster.lives[0].armed = (point, 1)
-    await small.start(job)
+    await small.start(a)
     await passes(2)
-    assert [fault.kind for fault in small.cluster.history.events if isinstance(fault, Fault)][
-        -1
-    ] == f"crash {point}"
-    assert len(await small.rows(after)) == (point == "after:finish")
+    *_, last_fault = [it for it in small.cluster.history.events if isinstance(it, Fault)]
+    assert last_fault.kind == f"crash {point}"
+    assert len(await small.rows(b)) == runs_of_b
+
+    # A new node completes the chain.
     small.boot()
-    await small.ended(job, seconds=30)
-    await small.ended(last, seconds=30)
-    for one in (job, after, last):
-        assert [row.state for row in await small.rows(one)] == ["succeeded"]
-    assert [name for name, _, _ in small.calls if name != "a"] == ["b", "c"]
+    await small.ended(a, seconds=30)
+    await small.ended(c, seconds=30)
+    for job in (a, b, c):
+        assert await states(small, job) == ["succeeded"], job.name
+    called_followers = [name for name in called_jobs(small) if name != "a"]
+    assert called_followers == ["b", "c"]
 
 
 @on_small_cluster()
-async def test_a_chain_that_leads_back_behind_everyones_back_ends_after_fifty_links(small):
+async def test_a_cycle_that_was_stored_without_validation_ends_after_fifty_links(small):
     job = await small.job("a")
-    circle = replace(job.definition, then=(Then(job="a"),))
-    await small.store.change_job(replace(job, definition=circle), job.version, BASE_US)
+    cycle = replace(job.definition, then=(Then(job="a"),))
+    await small.store.change_job(replace(job, definition=cycle), job.version, BASE_US)
+
     await small.start(await small.store.get_job(job.id))
     await passes(30)
-    rows = await small.rows(job)
-    assert len(rows) == LINKS_MAX + 1
-    assert {row.state for row in rows} == {"succeeded"}
+
+    assert await states(small, job) == ["succeeded"] * (1 + LINKS_MAX)
 
 
 # --- limits --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("most", [1, 2, 5])
-@on_small_cluster(nodes=2)
-async def test_two_nodes_never_exceed_a_limit_that_jobs_share(small, most):
-    await limits.put(small.services, LOCAL, "db", most) if most > 1 else None
-    made = [
+async def compete_for_db(small):
+    """Let six frequent jobs compete for the limit `db` for 20 s, and return all their runs."""
+    competitors = [
         await small.job(f"j{k}", schedule="@every 2s", limits=("db",), overlap="queue")
         for k in range(6)
     ]
-    for job in made:
+    for job in competitors:
         small.script[job.name, "work"] = [(0.7, DONE)]
     await passes(20)
-    assert small.most_at_work == most
-    nodes = {row.node for job in made for row in await small.rows(job) if row.state in FINAL}
-    assert len(nodes) == 2 or most < 5, "a node that is woken by its own end is faster"
-    [shown] = await small.store.list_limits(None)
-    active = [row for job in made for row in await small.rows(job) if row.state in ACTIVE]
-    assert shown.active == len(active) <= most
+    return [run for job in competitors for run in await small.rows(job)]
+
+
+async def assert_db_counts_active_runs(small, all_runs, *, at_most):
+    [limit] = await small.store.list_limits(None)
+    active = [run for run in all_runs if run.state in ACTIVE]
+    assert limit.active == len(active)
+    assert limit.active <= at_most
+
+
+@on_small_cluster(nodes=2)
+async def test_a_limit_that_is_not_defined_allows_one_run_across_two_nodes(small):
+    all_runs = await compete_for_db(small)
+
+    assert small.most_at_work == 1
+    await assert_db_counts_active_runs(small, all_runs, at_most=1)
+
+
+@on_small_cluster(nodes=2)
+async def test_two_nodes_never_exceed_a_limit_that_jobs_share(small):
+    await limits.put(small.services, LOCAL, "db", 2)
+
+    all_runs = await compete_for_db(small)
+
+    assert small.most_at_work == 2
+    await assert_db_counts_active_runs(small, all_runs, at_most=2)
+
+
+@on_small_cluster(nodes=2)
+async def test_both_nodes_get_runs_under_a_large_limit_and_do_not_exceed_it(small):
+    await limits.put(small.services, LOCAL, "db", 5)
+
+    all_runs = await compete_for_db(small)
+
+    nodes = {run.node for run in all_runs if run.state in FINAL}
+    assert len(nodes) == 2
+    assert small.most_at_work == 5
+    await assert_db_counts_active_runs(small, all_runs, at_most=5)
 
 
 @on_small_cluster()
-async def test_raising_a_limit_starts_what_waits_at_once(small):
+async def test_raising_a_limit_starts_a_waiting_run_at_once(small):
     for name in ("a", "b"):
         small.script[name, "work"] = [(30, DONE)]
         await small.start(await small.job(name, limits=("db",)))
     await passes(5)
     assert small.at_work == 1
+
     await limits.put(small.services, LOCAL, "db", 2)
     await passes(0.05)
+
     assert small.at_work == 2
-    found, _ = await small.store.list_jobs(JobFilter(), Page())
-    waited = [row.reason for job in found for row in await small.rows(job)]
-    assert waited == ["", ""]
+    both, _ = await small.store.list_jobs(JobFilter(), Page())
+    reasons = [run.reason for job in both for run in await small.rows(job)]
+    assert reasons == ["", ""]
 
 
 @on_small_cluster()
-async def test_a_planned_run_that_waits_for_a_limit_says_so_also_when_it_has_ended(small):
+async def test_a_planned_run_that_waits_for_a_limit_says_so_even_after_it_has_ended(small):
     small.script["a", "work"] = [(10, DONE)]
     job = await small.job("b", schedule="@every 5s", limits=("db",))
     await small.start(await small.job("a", limits=("db",)))
+
     await passes(6)
-    [row] = await small.rows(job)
-    assert row.state == "queued"
-    assert row.reason == "limit"
+    [waiting] = await small.rows(job)
+    assert waiting.state == "queued"
+    assert waiting.reason == "limit"
+
     await passes(6)
-    rows = await small.rows(job)
-    assert [(one.state, one.reason) for one in rows[:1]] == [("succeeded", "limit")]
-    assert rows[0].key.slot_us >= BASE_US + 5 * US
+    ended, *_ = await small.rows(job)
+    assert ended.state == "succeeded"
+    assert ended.reason == "limit"
+    assert ended.key.slot_us >= BASE_US + 5 * US
 
 
 # --- holds ---------------------------------------------------------------------------------------
 
 
+def fail_to_hand_back(store, *, times):
+    """Make the first calls that return claims to the queue fail. Return a list of all calls."""
+    hand_back, calls = store.hand_back, []
+
+    async def fail_at_first(claims, now_us):
+        calls.append(claims)
+        if len(calls) <= times:
+            raise StoreUnavailable("away")
+        return await hand_back(claims, now_us)
+
+    store.hand_back = fail_at_first
+    return calls
+
+
 @on_small_cluster(workers=4)
-async def test_what_a_hold_stopped_does_not_start_though_it_could_not_be_handed_back(small):
+async def test_a_held_run_does_not_start_while_its_node_fails_to_return_it_to_the_queue(small):
+    # All four workers are busy for 4 s, so the claimed run waits on the node.
     engine = small.cluster.lives[0].engine
     small.script["long", "work"] = [(4, DONE)]
     job = await small.job("held")
@@ -384,20 +554,18 @@ async def test_what_a_hold_stopped_does_not_start_though_it_could_not_be_handed_
     await passes(0.5)
     run = await small.start(job)
     await passes(0.5)
-    assert [one.id for one in engine.parts.inflight.select("ready")] == [run.id]
-    real, tries = engine.dependencies.store.hand_back, []
+    [waiting_for_a_worker] = engine.parts.inflight.select("ready")
+    assert waiting_for_a_worker.id == run.id
 
-    async def away(claims, now_us):
-        tries.append(len(claims))
-        if len(tries) < 4:
-            raise StoreUnavailable("away")
-        return await real(claims, now_us)
-
-    engine.dependencies.store.hand_back = away
+    # The job is held, and the node needs four tries to return the run.
+    tries = fail_to_hand_back(engine.dependencies.store, times=3)
     hold = await holds.add(small.services, LOCAL, "job", job.id)
     await passes(10)
     assert ("held", "work", 1) not in small.calls
     assert len(tries) == 4
-    assert [row.state for row in await small.rows(job)] == ["queued"]
+    assert await states(small, job) == ["queued"]
+
+    # The run starts after the release.
     await holds.release(small.services, LOCAL, hold.id, "skip")
-    assert [row.state for row in await small.ended(job)] == ["succeeded"]
+    [released] = await small.ended(job)
+    assert released.state == "succeeded"

@@ -1,4 +1,9 @@
-"""How a node notices what others change."""
+"""How a node notices what other processes change in the database.
+
+The watcher polls a change counter; `step` is one poll. After a change, it *verifies* the node's
+claims. Runs may start only while the last poll is *fresh*: at most a second old, and not
+distrusted. It polls every 0.75 s while the node has no runs, and otherwise every 0.1 s.
+"""
 
 from __future__ import annotations
 
@@ -13,21 +18,25 @@ from everbell.engine.job_cache.planned_holds import PlannedHolds
 from everbell.engine.running.change_watcher import ChangeWatcher
 from support.contracts.making import project
 from support.memory_store import MemoryStore
-from support.virtual.engine_bench import (
-    BASE_US,
-    SimClock,
-    passes,
-    virtually,
-)
+from support.virtual.engine_bench import BASE_US, SimClock, passes, virtually
 
 
-def watcher(store, catalog=None) -> ChangeWatcher:
+class CounterStore:
+    counter = 0
+    polls = 0
+
+    async def change_counter(self):
+        self.polls += 1
+        return self.counter
+
+
+def make_watcher(store, *, catalog=None, verify=None, unstarted_runs=()) -> ChangeWatcher:
     return ChangeWatcher(
         SimClock(BASE_US),
         store,
         catalog=catalog or AsyncMock(spec=Catalog),
-        claims=AsyncMock(has_unreturned=lambda: False),
-        inflight=Mock(running={}, unstarted=lambda: 0),
+        claims=AsyncMock(has_unreturned=lambda: False, verify=verify or AsyncMock()),
+        inflight=Mock(running={}, unstarted=lambda: len(unstarted_runs)),
         lingering=Mock(),
         planned_holds=AsyncMock(spec=PlannedHolds),
         wake_loop=Mock(),
@@ -36,76 +45,71 @@ def watcher(store, catalog=None) -> ChangeWatcher:
     )
 
 
-def test_the_watcher_looks_again_until_what_changed_was_acted_on():
-    class Counting:
-        count = 0
-
-        async def change_counter(self):
-            return self.count
-
+def test_claims_are_verified_after_a_change_until_that_succeeds_and_on_request():
     async def story():
-        store, acts = Counting(), []
+        store = CounterStore()
+        verify = AsyncMock(side_effect=[StoreUnavailable("away"), None, None])
+        watcher = make_watcher(store, verify=verify)
 
-        async def act():
-            acts.append(True)
-            if len(acts) == 1:
-                raise StoreUnavailable("away")
+        # Nothing has changed.
+        await watcher.step()
+        assert verify.await_count == 0
 
-        one = watcher(store)
-        one._claims.verify = act
-        await one.step()
-        assert acts == []
-        store.count = 5
+        # After a change, the first verification fails. Only the next poll repeats it.
+        store.counter = 5
         with pytest.raises(StoreUnavailable):
-            await one.step()
-        await one.step()
-        await one.step()
-        assert len(acts) == 2
-        one.verify_soon()
-        await one.step()
-        assert len(acts) == 3
+            await watcher.step()
+        await watcher.step()
+        await watcher.step()
+        assert verify.await_count == 2
+
+        # A request needs no change.
+        watcher.verify_soon()
+        await watcher.step()
+        assert verify.await_count == 3
 
     virtually(story())
 
 
-def test_a_watcher_dozes_while_nothing_can_be_cancelled_and_attends_at_once():
-    class Counting:
-        looks = 0
-
-        async def change_counter(self):
-            self.looks += 1
-            return 0
-
+def test_a_watcher_polls_rarely_without_runs_and_often_as_soon_as_one_is_claimed():
     async def story():
-        store, busy = Counting(), []
-        one = watcher(store)
-        one._inflight.unstarted = lambda: len(busy)
-        one.start(lambda *_: None)
-        await passes(5.2)  # just before the next poll
-        assert store.looks == 7
-        assert one.is_fresh()
-        busy.append(True)
-        one.on_claimed()
+        store, unstarted_runs = CounterStore(), []
+        watcher = make_watcher(store, unstarted_runs=unstarted_runs)
+
+        watcher.start(lambda *_: None)
+        await passes(5.2)
+        assert store.polls == 7  # at 0, 0.75, ..., 4.5 s; the next would be at 5.25 s
+        assert watcher.is_fresh()
+
+        store.polls = 0
+        unstarted_runs.append("a run")
+        watcher.on_claimed()
         await passes(0.01)
-        assert store.looks == 8
+        assert store.polls == 1
+
+        store.polls = 0
         await passes(1)
-        assert store.looks >= 17
-        assert one.is_fresh()
-        await one.stop()
+        assert store.polls >= 9  # one every 0.1 s
+        assert watcher.is_fresh()
+        await watcher.stop()
 
     virtually(story())
 
 
-def test_a_poll_that_began_before_a_start_was_refused_allows_no_more_starts():
+def test_a_poll_during_which_the_database_refuses_a_start_is_not_fresh_but_the_next_is():
     async def story():
-        one = watcher(AsyncMock())
-        one.verify_soon()
-        one._claims.verify.side_effect = one.distrust
-        await one.step()
-        assert not one.is_fresh()
-        one._claims.verify.side_effect = None
-        await one.step()
-        assert one.is_fresh()
+        verify = AsyncMock()
+        watcher = make_watcher(AsyncMock(), verify=verify)
+
+        # The node calls `distrust` when a start is refused. Let that happen within a poll.
+        watcher.verify_soon()
+        verify.side_effect = watcher.distrust
+        await watcher.step()
+        assert not watcher.is_fresh()
+
+        verify.side_effect = None
+        await watcher.step()
+        assert watcher.is_fresh()
 
     virtually(story())
 
@@ -114,9 +118,12 @@ async def test_the_next_poll_notices_the_new_name_of_a_project():
     store = MemoryStore()
     shop = await store.add_project(project("shop"))
     catalog = Catalog(store, lambda job: job, {})
-    await catalog.project(shop.id)
-    changes = watcher(store, catalog)
-    await changes.step()
+    await catalog.project(shop.id)  # caches the old name
+    watcher = make_watcher(store, catalog=catalog)
+    await watcher.step()
+
     await store.change_project(replace(shop, name="market"))
-    await changes.step()
-    assert (await catalog.project(shop.id)).name == "market"
+    await watcher.step()
+
+    cached = await catalog.project(shop.id)
+    assert cached.name == "market"

@@ -1,4 +1,9 @@
-"""Holds that end at a given time."""
+"""Holds that end at a given time.
+
+`HoldEnds.step()` releases the expired holds, and returns the seconds until its next step. A hold's
+`then` is its *choice*: which of the held slots run afterwards. The clock starts at NOW, and moves
+only when a test sets it.
+"""
 
 import asyncio
 from unittest.mock import Mock
@@ -11,6 +16,10 @@ from everbell.engine.upkeep.holds import HoldEnds
 from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import NOW, SEC, add_job, hold
 from support.memory_store import MemoryStore
+
+USUAL_PAUSE_S = 1.0
+END_US = NOW + 5 * SEC
+LONG_AFTER_THE_END_US = NOW + 60 * SEC
 
 
 class Clock:
@@ -38,79 +47,128 @@ async def store(request):
     await opened.close()
 
 
-def service(store, clock, changes=lambda: None):
+def hold_ends(store, clock, change_counter=lambda: None):
+    """Return the service of one node, and the mock that it calls after a release."""
     on_released = Mock()
-    made = HoldEnds(
-        clock, store, on_released, changes, planned_holds=PlannedHolds(clock, store, Mock())
-    )
-    return made, on_released
+    planned_holds = PlannedHolds(clock, store, Mock())
+    service = HoldEnds(clock, store, on_released, change_counter, planned_holds=planned_holds)
+    return service, on_released
 
 
-async def test_a_hold_ends_at_its_time_by_its_choice(store):
-    clock = Clock()
+async def add_endless_and_timed_hold(store):
+    """Hold a job's project without an end, and the job itself until END_US."""
     job = await add_job(store, cursor=NOW + SEC)
-    kept = await store.add_hold(hold("project", job.project_id))
-    timed = replace(hold("job", job.id), until_us=NOW + 5 * SEC, then="once")
-    timed = await store.add_hold(timed)
-    assert (await store.list_holds())[1] == timed
-    ends, on_released = service(store, clock)
-    assert await ends.step() == 1.0
-    clock.us = NOW + 4_500_000
-    assert await ends.step() == 0.5
-    assert len(await store.list_holds()) == 2
+    endless = await store.add_hold(hold("project", job.project_id))
+    timed = await store.add_hold(replace(hold("job", job.id), until_us=END_US, then="once"))
+    return endless, timed
+
+
+async def test_a_hold_stays_until_its_end_and_the_node_wakes_up_for_it(store):
+    endless, timed = await add_endless_and_timed_hold(store)
+    assert await store.list_holds() == [endless, timed]
+    clock = Clock()
+    service, on_released = hold_ends(store, clock)
+
+    # With 5 s left, the node pauses as usual.
+    assert await service.step() == USUAL_PAUSE_S
+
+    # With 0.5 s left, it pauses only until the end, and releases nothing yet.
+    clock.us = END_US - SEC // 2
+    assert await service.step() == 0.5
+    assert await store.list_holds() == [endless, timed]
     assert on_released.call_count == 0
-    clock.us = NOW + 60 * SEC
-    await ends.step()
-    assert await store.list_holds() == [kept]
+
+    # After the end, it releases only the timed hold.
+    clock.us = LONG_AFTER_THE_END_US
+    await service.step()
+    assert await store.list_holds() == [endless]
     assert on_released.call_count == 1
-    await store.release(kept.id, "skip", NOW + 60 * SEC)
-    (found,) = await store.due(NOW + SEC, 10)
-    # Slots after the end were not held, though the node came late.
-    assert [(one.choice, one.until_us) for one in found.releases] == [
-        ("once", NOW + 5 * SEC),
-        ("skip", NOW + 60 * SEC),
-    ]
-    (entry,) = await store.list_audit(None, 10)
+
+
+async def step_long_after_the_end(store):
+    clock = Clock()
+    service, _ = hold_ends(store, clock)
+    clock.us = LONG_AFTER_THE_END_US
+    await service.step()
+
+
+async def test_a_late_release_keeps_the_choice_and_the_end_of_the_hold(store):
+    endless, _ = await add_endless_and_timed_hold(store)
+
+    await step_long_after_the_end(store)
+
+    # `due` shows the job with its releases only once no hold is left.
+    await store.release(endless.id, "skip", LONG_AFTER_THE_END_US)
+    [job] = await store.due(NOW + SEC, limit=10)
+    releases = [(release.choice, release.until_us) for release in job.releases]
+    assert releases == [("once", END_US), ("skip", LONG_AFTER_THE_END_US)]
+
+
+async def test_the_end_of_a_hold_is_in_the_audit_log(store):
+    _, timed = await add_endless_and_timed_hold(store)
+
+    await step_long_after_the_end(store)
+
+    [entry] = await store.list_audit(None, 10)
     assert entry.who == "everbell"
     assert entry.what == "hold.end.once"
     assert entry.project_id == 1
     assert entry.target == str(timed.id)
 
 
-async def test_of_two_nodes_one_ends_it(store):
+async def test_only_one_of_two_nodes_ends_a_hold(store):
     clock = Clock()
     job = await add_job(store)
     await store.add_hold(replace(hold("job", job.id), until_us=NOW, then="each"))
-    both = [service(store, clock), service(store, clock)]
-    await asyncio.gather(*(one.step() for one, _ in both))
+    first, _ = hold_ends(store, clock)
+    second, _ = hold_ends(store, clock)
+
+    await asyncio.gather(first.step(), second.step())
+
     assert await store.list_holds() == []
     assert len(await store.list_audit(None, 10)) == 1
 
 
-async def test_no_hold_ends_by_a_clock_that_is_not_right(store):
+async def test_an_expired_hold_stays_until_the_clock_is_right(store):
     clock = Clock()
     job = await add_job(store, cursor=NOW + SEC)
     await store.add_hold(replace(hold("job", job.id), until_us=NOW - SEC, then="once"))
-    ends, _ = service(store, clock)
+    service, _ = hold_ends(store, clock)
+
     clock.is_right = False
-    assert await ends.step() == 1.0
+    assert await service.step() == USUAL_PAUSE_S
     assert len(await store.list_holds()) == 1
+
     clock.is_right = True
-    await ends.step()
+    await service.step()
     assert await store.list_holds() == []
 
 
-@pytest.mark.parametrize("counter_moves", [True, False])
-async def test_holds_are_read_again_after_a_change_or_a_while(store, counter_moves):
-    clock, changes = Clock(), Mock(return_value=1)
-    ends, on_released = service(store, clock, changes)
-    await ends.step()
+async def service_that_missed_an_expired_hold(store, clock, change_counter):
+    """The service finds no hold, and doesn't read again while the change counter is the same."""
+    service, on_released = hold_ends(store, clock, change_counter)
+    await service.step()
     await store.add_hold(replace(hold(), until_us=NOW))
-    await ends.step()
+    await service.step()
     assert not on_released.called
-    if counter_moves:
-        changes.return_value = 2
-    else:
-        clock.us += 31 * SEC
-    await ends.step()
+    return service
+
+
+async def test_holds_are_read_again_when_the_change_counter_moves(store):
+    change_counter = Mock(return_value=1)
+    service = await service_that_missed_an_expired_hold(store, Clock(), change_counter)
+
+    change_counter.return_value = 2
+    await service.step()
+
+    assert await store.list_holds() == []
+
+
+async def test_holds_are_read_again_after_30_seconds_without_a_change(store):
+    clock = Clock()
+    service = await service_that_missed_an_expired_hold(store, clock, change_counter=lambda: 1)
+
+    clock.us += 31 * SEC
+    await service.step()
+
     assert await store.list_holds() == []

@@ -1,4 +1,12 @@
-"""Each working address gets the messages about a job in their order, and without delay."""
+"""Each working address gets the messages about a job in their order, and without delay.
+
+The virtual clock starts at 08:00 UTC. `Receivers` stands for the webhooks `A` and `B` and for
+mailboxes. A message to an address that is `down` is retried; one that is `refusing` rejects it for
+good. `receivers.run(job, outcome, wait_s)` runs a job to that outcome, and then waits.
+
+An alert groups events into periods, whose length follows from `per_hour`. It sends a period's first
+event at once, and the others in a summary 2 seconds after the end. Quiet hours have only a summary.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +19,13 @@ from support.virtual.alert_receivers import MAIL, A, B, Receivers, edit_alert
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
-# The clock of a story begins at 08:00 UTC.
 OTHER_MAIL = "ann@example.com"
 FAILED_AND_WORKS = ["a failed", "a works again"]
+
+# Values of `per_hour`.
+PERIODS_OF_20_SECONDS = 360
+PERIODS_OF_60_SECONDS = 120
+PERIODS_OF_15_MINUTES = 12
 
 
 @on_small_cluster()
@@ -21,66 +33,90 @@ async def test_a_full_mailbox_delays_no_other_recipient(small):
     receivers = Receivers(small)
     await receivers.alert(MAIL, OTHER_MAIL)
     receivers.full.add(OTHER_MAIL)
+
     for name in "ab":
-        await receivers.run(await small.job(name), FAILED, 30)
+        await receivers.run(await small.job(name), FAILED, wait_s=30)
+
     assert receivers.titles(MAIL) == ["a failed", "b failed"]
 
 
-# With a gap of 600 seconds, the retries of all messages start at the same moment.
-@pytest.mark.parametrize(("gap_s", "failures"), [(45, 8), (600, 3)])
+@pytest.mark.parametrize(
+    ("gap_s", "failures"),
+    [
+        pytest.param(45, 8, id="many messages wait"),
+        pytest.param(600, 3, id="all retries start at the same moment"),
+    ],
+)
 @pytest.mark.system
 @on_small_cluster()
 async def test_the_mail_of_a_long_outage_arrives_soon_after_it_once_and_in_order(
     small, gap_s, failures
 ):
     receivers = Receivers(small)
-    await receivers.alert(MAIL, OTHER_MAIL, per_hour=360)
-    receivers.down.add(MAIL)
+    await receivers.alert(MAIL, OTHER_MAIL, per_hour=PERIODS_OF_20_SECONDS)
+    receivers.down.add(MAIL)  # the mail server, and so both mailboxes
     job = await small.job("a")
     for outcome in (FAILED, DONE) * failures:
-        await receivers.run(job, outcome, gap_s)
+        await receivers.run(job, outcome, wait_s=gap_s)
     await passes(900)
+
     receivers.down.clear()
     await passes(900)
-    for address in (MAIL, OTHER_MAIL):
-        assert receivers.titles(address) == FAILED_AND_WORKS * failures
+
+    assert receivers.titles(MAIL) == FAILED_AND_WORKS * failures
+    assert receivers.titles(OTHER_MAIL) == FAILED_AND_WORKS * failures
 
 
 @on_small_cluster()
-async def test_an_alert_that_1_4_has_stored_with_one_place_does_not_block_itself(
-    small, monkeypatch
-):
+async def test_an_alert_that_sends_one_message_at_a_time_does_not_block_itself(small, monkeypatch):
+    """Release 1.4 stored an alert with several mailboxes with a limit of one active run."""
     receivers = Receivers(small)
     with monkeypatch.context() as release_1_4:
         release_1_4.setattr(NotifyAction, "has_several_channels", False)
-        await receivers.alert(MAIL, OTHER_MAIL, per_hour=120)
-    await receivers.run(await small.job("b"), FAILED, 30)
+        await receivers.alert(MAIL, OTHER_MAIL, per_hour=PERIODS_OF_60_SECONDS)
+
+    # `b` begins a period. `a` fails at second 30, so it goes into the summary of second 62.
+    await receivers.run(await small.job("b"), FAILED, wait_s=30)
     job = await small.job("a")
-    await receivers.run(job, FAILED, 30.5)
-    await receivers.run(job, DONE, 90)
-    assert receivers.titles(MAIL) == ["b failed", *FAILED_AND_WORKS]
+    await receivers.run(job, FAILED, wait_s=30.5)
+
+    # The recovery begins a new period at second 60.5. Its message must follow that summary.
+    await receivers.run(job, DONE, wait_s=90)
+
+    assert receivers.titles(MAIL) == ["b failed", "a failed", "a works again"]
 
 
-@pytest.mark.parametrize("addresses", [(A,), (A, B)])
+@pytest.mark.parametrize("addresses", [(A,), (A, B)], ids=["one address", "two addresses"])
 @pytest.mark.parametrize(
-    ("quiet", "edited_after_s"), [("07:00-12:00", 1), ("07:00-08:10", 1), ("07:00-08:01", 45)]
+    ("quiet", "edited_after_s"),
+    [
+        pytest.param("07:00-12:00", 1, id="the summary is due in hours"),
+        pytest.param("07:00-08:10", 1, id="the summary is due in minutes"),
+        pytest.param("07:00-08:01", 45, id="the summary is due in seconds"),
+    ],
 )
 @on_small_cluster()
 async def test_a_summary_of_removed_quiet_hours_is_sent_ahead_of_the_next_message(
     small, addresses, quiet, edited_after_s
 ):
+    # The failure goes into the summary that is queued for the end of the quiet hours.
     receivers = Receivers(small)
-    await receivers.alert(*addresses, quiet=quiet, per_hour=12)
+    await receivers.alert(*addresses, quiet=quiet, per_hour=PERIODS_OF_15_MINUTES)
     job = await small.job("a")
-    await receivers.run(job, FAILED, edited_after_s)
+    await receivers.run(job, FAILED, wait_s=edited_after_s)
+
+    # Without quiet hours, the recovery is sent at once, and brings that summary forward.
     await edit_alert(small, quiet="")
     await passes(5)
     await receivers.run(job, DONE)
-    # The second wait passes the time of the shorter summaries, which must not arrive again.
-    for wait_s in (60, 600):
-        await passes(wait_s)
-        for address in addresses:
-            assert receivers.titles(address) == FAILED_AND_WORKS
+    await passes(60)
+    for address in addresses:
+        assert receivers.titles(address) == FAILED_AND_WORKS
+
+    # A summary that was queued for 08:01 or 08:10 doesn't arrive again at that time.
+    await passes(600)
+    for address in addresses:
+        assert receivers.titles(address) == FAILED_AND_WORKS
 
 
 @on_small_cluster()
@@ -92,29 +128,40 @@ async def test_an_address_that_is_down_keeps_the_summary_of_removed_quiet_hours_
     receivers.down.add(A)
     job = await small.job("a")
     await receivers.run(job, FAILED)
+
+    # The quiet hours are removed, and the job recovers. `B` gets both messages at once.
     await edit_alert(small, quiet="")
     await passes(5)
-    await receivers.run(job, DONE, 5)
+    await receivers.run(job, DONE, wait_s=5)
     assert receivers.titles(B) == FAILED_AND_WORKS
+
+    # `A` gets them when it is back, and `B` doesn't get them again.
     receivers.down.clear()
     await passes(60)
     assert receivers.titles(A) == FAILED_AND_WORKS
     assert receivers.titles(B) == FAILED_AND_WORKS
 
 
-@pytest.mark.parametrize("addresses", [(A,), (A, B)])
+@pytest.mark.parametrize("addresses", [(A,), (A, B)], ids=["one address", "two addresses"])
 @on_small_cluster()
-async def test_works_again_does_not_overtake_a_retry_by_hand(small, addresses):
+async def test_works_again_does_not_overtake_a_manual_retry(small, addresses):
+    # `A` rejects "a failed".
     receivers = Receivers(small)
-    alert = await receivers.alert(*addresses, per_hour=360)
+    alert = await receivers.alert(*addresses, per_hour=PERIODS_OF_20_SECONDS)
     receivers.refusing.add(A)
     job = await small.job("a")
-    await receivers.run(job, FAILED, 30)
+    await receivers.run(job, FAILED, wait_s=30)
+
+    # A person retries that message while `A` is down, so it waits for its next attempt.
     receivers.refusing.clear()
     receivers.down.add(A)
-    await runs.retry(small.services, LOCAL, (await small.rows(alert))[0].id)
+    rejected_message, *_ = await small.rows(alert)
+    await runs.retry(small.services, LOCAL, rejected_message.id)
     await passes(200)
+
+    # `A` is back, and the job recovers before that attempt.
     receivers.down.clear()
-    await receivers.run(job, DONE, 400)
+    await receivers.run(job, DONE, wait_s=400)
+
     for address in addresses:
         assert receivers.titles(address) == FAILED_AND_WORKS

@@ -1,7 +1,16 @@
-"""Whatever a person does with an export, no second arrives twice unless a command warned."""
+"""Whatever a person does with an export, no second arrives twice unless a command warned.
+
+The export is a callback that runs every *step* seconds. Each run sends its *period*, from the
+previous slot to its own: with a step of 10, the slot 30 sends the seconds 20 to 29. Times are
+seconds since the start of the virtual clock.
+
+A `Story` plays random commands, and notes the slots for which Everbell warns of an overlap. The
+periods of all other successful runs must not share a second. A failure prints the commands.
+"""
 
 import contextlib
 import random
+from collections import Counter
 
 import pytest
 
@@ -16,35 +25,52 @@ from support.virtual.period_export import Export, period_of
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 STEPS = (5, 10, 12, 20, 30, 60)
-COMMANDS = 14
-OVERLAP_WORDS = ("twice", "repeats", "overlap", "may have been done")
-"""A warning with one of these says that the receiver may get a time again."""
+COMMANDS_PER_STORY = 14
+
+
+def warns_of_overlap(warning):
+    """Whether the warning of a retry or a backfill says that the receiver may get a time again."""
+    return any(word in warning for word in ("twice", "repeats", "overlap", "may have been done"))
+
+
+def step_of(schedule):
+    """Return 20 for the cron schedule "0,20,40 * * * * *", and 60 for "0 * * * * *"."""
+    seconds_of_a_minute = schedule.split()[0].split(",")
+    return 60 // len(seconds_of_a_minute)
+
+
+def slot_of(run):
+    return (run.key.slot_us - BASE_US) // US
 
 
 class Story:
-    """Random commands. ``excused`` has the slots whose runs a command has warned about."""
+    """Random commands. `warned_slots` has the slots whose periods may overlap others."""
 
     def __init__(self, export, chance):
         self.export = export
         self.small = export.small
         self.chance = chance
-        self.excused = set()
+        self.warned_slots = set()
         self.log = []
 
     @property
-    def second(self):
+    def now(self):
         return (self.small.clock.now_us() - BASE_US) // US
 
     async def play(self):
+        # Retries and backfills are listed twice, so that they are drawn twice as often.
         commands = (self.hold_or_release, self.edit, self.undo, self.retry, self.retry)
         commands += (self.backfill, self.backfill, self.retry_failed, self.toggle_receiver)
+
         await self.hold_or_release()  # slots are only skipped while some are overdue
-        for _ in range(COMMANDS):
+        for _ in range(COMMANDS_PER_STORY):
             await passes(self.chance.choice([1, 15, 40]))
             command = self.chance.choice(commands)
-            self.log.append(f"{self.second}: {command.__name__}")
-            with contextlib.suppress(ConflictError):
+            self.log.append(f"{self.now}: {command.__name__}")
+            with contextlib.suppress(ConflictError):  # a refused command sends nothing
                 await command()
+
+        # Let all held and failed work succeed.
         if self.export.active_hold:
             await self.export.release("each")
         self.export.respond(DONE)
@@ -57,45 +83,28 @@ class Story:
             await self.export.hold()
 
     async def edit(self):
-        await self._reschedule(self.export.edit(self.chance.choice(STEPS)))
+        await self._change_schedule(self.export.edit(self.chance.choice(STEPS)))
 
     async def undo(self):
         if self.export.job.version > 1:
-            await self._reschedule(self.export.undo())
-
-    async def _reschedule(self, change):
-        """Each edit warns that the first period of the new schedule may overlap the last one."""
-        before = self.export.job.definition
-        await change
-        job = self.export.job
-        self.log[-1] += f" to {job.definition.schedule[:12]}"
-        if reschedules(before, job.definition):
-            step = int([*job.definition.schedule.split()[0].split(","), 60][1])
-            self.excused.add((self.second // step + 1) * step)
+            await self._change_schedule(self.export.undo())
 
     async def retry(self):
-        rows = [row for row in await self.small.rows(self.export.job) if is_of_slot(row.key)]
+        """Retry a slot that didn't succeed, and prefer one that an edit has skipped."""
+        rows = [row for row in await self._rows() if is_of_slot(row.key)]
         undone = [row for row in rows if row.state in FINAL and row.state != "succeeded"]
         skipped = [row for row in undone if row.is_rescheduled]
         if undone:
-            row = self.chance.choice(self.chance.choice([undone, skipped or undone]))
-            self.log[-1] += f" {_second(row)}"
-            await self._request(self.export.retry(row))
+            candidates = self.chance.choice([undone, skipped or undone])
+            row = self.chance.choice(candidates)
+            self.log[-1] += f" {slot_of(row)}"
+            await self._request_runs(self.export.retry(row))
 
     async def backfill(self):
-        first = self.chance.randint(1, self.second)
-        last = min(first + self.chance.choice([10, 30, 120]), self.second)
+        first = self.chance.randint(1, self.now)
+        last = min(first + self.chance.choice([10, 30, 120]), self.now)
         self.log[-1] += f" {first} to {last}"
-        await self._request(self.export.backfill(first, last))
-
-    async def _request(self, command):
-        known = {row.key for row in await self.small.rows(self.export.job)}
-        warning = await command
-        self.log[-1] += f" ({warning})"
-        if any(word in warning for word in OVERLAP_WORDS):
-            rows = await self.small.rows(self.export.job)
-            requested = [row for row in rows if row.key not in known and row.key.trigger_id]
-            self.excused.update(map(_second, requested))
+        await self._request_runs(self.export.backfill(first, last))
 
     async def retry_failed(self):
         await self.export.retry_failed()
@@ -103,21 +112,53 @@ class Story:
     async def toggle_receiver(self):
         self.export.respond(self.chance.choice([DONE, FAILED]))
 
+    async def _change_schedule(self, change):
+        """Await an edit. It warns that the new schedule's first period may overlap the last one."""
+        before = self.export.job.definition
+        await change
+        after = self.export.job.definition
+        self.log[-1] += f" to {after.schedule[:12]}"
 
-def _second(run):
-    return (run.key.slot_us - BASE_US) // US
+        if reschedules(before, after):
+            step = step_of(after.schedule)
+            first_new_slot = (self.now // step + 1) * step
+            self.warned_slots.add(first_new_slot)
+
+    async def _request_runs(self, command):
+        """Await a retry or a backfill. Its warning applies to the runs that it has requested."""
+        old_keys = {row.key for row in await self._rows()}
+        warning = await command
+        self.log[-1] += f" ({warning})"
+
+        if warns_of_overlap(warning):
+            new_rows = [row for row in await self._rows() if row.key not in old_keys]
+            requested = [row for row in new_rows if row.key.trigger_id]  # not by the schedule
+            self.warned_slots.update(map(slot_of, requested))
+
+    async def _rows(self):
+        return await self.small.rows(self.export.job)
+
+
+async def delivered_periods(small, job):
+    """Return (previous slot, slot) for each call of a run that has succeeded."""
+    succeeded = {row.key for row in await small.rows(job) if row.state == "succeeded"}
+    return sorted(period_of(call) for call in small.given if call.run.key in succeeded)
+
+
+def repeated_seconds(periods):
+    deliveries = Counter(second for start, end in periods for second in range(start, end))
+    return [second for second, count in deliveries.items() if count > 1]
 
 
 @pytest.mark.parametrize("seed", range(20 * EFFORT))
 @on_small_cluster()
 async def test_no_second_arrives_twice_without_a_warning(small, seed):
     chance = random.Random(seed)
-    story = Story(await Export(small).create(chance.choice(STEPS)), chance)
+    export = await Export(small).create(step=chance.choice(STEPS))
+    story = Story(export, chance)
 
     await story.play()
 
-    succeeded = {row.key for row in await small.rows(story.export.job) if row.state == "succeeded"}
-    periods = sorted(period_of(work) for work in small.given if work.run.key in succeeded)
-    unannounced = [(first, last) for first, last in periods if last not in story.excused]
-    seconds = [second for period in unannounced for second in range(*period)]
-    assert len(seconds) == len(set(seconds)), "\n".join([*story.log, str(unannounced)])
+    periods = await delivered_periods(small, export.job)
+    unwarned = [(start, slot) for start, slot in periods if slot not in story.warned_slots]
+    assert repeated_seconds(unwarned) == [], "\n".join([*story.log, str(unwarned)])

@@ -1,6 +1,13 @@
-"""The labels of containers become jobs, and can reach nothing but their own container."""
+"""The labels of containers become jobs, and can reach nothing but their own container.
+
+`report` does what a machine does when it has listed its containers. Most tests use one container of
+the Compose service `shop/db`, where the labels `everbell.vacuum.*` define the job `shop-db-vacuum`.
+Ofelia is another scheduler, whose labels count only if a report names its version in `ofelia`.
+A job is disabled once its label has been missing for 300 seconds of the fake clock.
+"""
 
 import dataclasses
+from typing import NamedTuple
 
 import pytest
 from hypothesis import given
@@ -27,6 +34,7 @@ from everbell.usecases.runs import runs
 from support.contracts.making import node
 
 VACUUM = {"everbell.vacuum.schedule": "0 3 * * *", "everbell.vacuum.command": "vacuumdb --all"}
+GONE_AFTER_S = 300
 
 
 @pytest.fixture
@@ -35,26 +43,35 @@ def services(services):
 
 
 def db(labels, **fields):
+    """Return the container of `shop/db` with these labels."""
     return Container(**{"name": "shop-db-1", "service": "shop/db"} | fields, labels=labels)
 
 
 def ofelia(kind="job-exec", **keys):
+    """Return that container with Ofelia's labels for a job `j`. An empty value omits its key."""
     keys = {"schedule": "0 1 * * *", "command": "true"} | keys
     own = {f"ofelia.{kind}.j.{key.replace('_', '-')}": it for key, it in keys.items() if it}
     return db({"ofelia.enabled": "true"} | own)
 
 
-async def update(services, *containers, host="h", after_s=0, **fields):
-    """Return all jobs by name, and the machine's problems as one text."""
+class Result(NamedTuple):
+    """All stored jobs by name, and what `everbell doctor` says against the labels."""
+
+    jobs: dict
+    problems: str
+
+
+async def report(services, *containers, host="h", after_s=0, **fields):
+    """Wait `after_s`, and update the jobs of a machine that has exactly these containers."""
     await services.clock.sleep(after_s)
-    await container_labels.update(
-        services, host, "ops", ContainerList(containers=containers, **fields)
-    )
+    listed = ContainerList(containers=containers, **fields)
+    await container_labels.update(services, host, "ops", listed)
+
     now_us = services.clock.now_us()
     await services.store.heartbeat(node(id=host, host=host, labels=("containers=yes",)))
     found = [it for it in await doctor.check_work(services.store, now_us) if it.what == "labels"]
     problems = "\n".join(f"{it.found}; {it.hint}" for it in found if it.level != doctor.OK)
-    return {it.name: it async for it in all_jobs(services.store, JobFilter())}, problems
+    return Result({job.name: job async for job in all_jobs(services.store, JobFilter())}, problems)
 
 
 async def test_every_key_has_its_field(services):
@@ -63,33 +80,38 @@ async def test_every_key_has_its_field(services):
         "command": "sh -c 'a \"b\"'",
         "user": "pg",
         "timezone": "Asia/Tokyo",
-    }
-    keys |= {"timeout": "5m", "retries": "2", "overlap": "queue", "misfire": "skip"}
-    keys |= {"tags": "a, b", "description": "é"}
-    keys |= {
+        "timeout": "5m",
+        "retries": "2",
+        "overlap": "queue",
+        "misfire": "skip",
+        "tags": "a, b",
+        "description": "é",
         "ok-codes": "0, 24",
         "min-duration": "1m",
         "expect-text": "a, b\nc\n",
         "fail-on-text": " 0",
     }
     assert set(keys) == set(KEYS)
-    stored, problems = await update(services, db({f"everbell.j.{k}": v for k, v in keys.items()}))
-    it = stored["shop-db-j"].definition
-    assert it.action == ContainerAction(service="shop/db", argv=("sh", "-c", 'a "b"'), user="pg")
-    assert it.schedule == "@daily"
-    assert it.timezone == "Asia/Tokyo"
-    assert it.timeout_s == 300
-    assert it.retry.max == 2
-    assert it.overlap == "queue"
-    assert it.misfire.policy == "skip"
-    assert it.tags == ("a", "b")
-    assert it.description == "é"
-    assert it.expect == Expect(
+    labels = {f"everbell.j.{key}": value for key, value in keys.items()}
+
+    result = await report(services, db(labels))
+
+    job = result.jobs["shop-db-j"].definition
+    assert job.action == ContainerAction(service="shop/db", argv=("sh", "-c", 'a "b"'), user="pg")
+    assert job.schedule == "@daily"
+    assert job.timezone == "Asia/Tokyo"
+    assert job.timeout_s == 300
+    assert job.retry.max == 2
+    assert job.overlap == "queue"
+    assert job.misfire.policy == "skip"
+    assert job.tags == ("a", "b")
+    assert job.description == "é"
+    assert job.expect == Expect(
         codes=(0, 24), min_duration_s=60, text=("a, b", "c"), no_text=(" 0",)
     )
-    assert it.run_on == "host=h"
-    assert it.owner == "containers:h"
-    assert problems == ""
+    assert job.run_on == "host=h"
+    assert job.owner == "containers:h"
+    assert result.problems == ""
 
 
 @pytest.mark.parametrize(
@@ -114,51 +136,97 @@ async def test_every_key_has_its_field(services):
 async def test_a_bad_label_is_reported_once_and_changes_nothing(
     services, caplog, key, value, problem
 ):
-    before, _ = await update(services, db(VACUUM))
+    before = await report(services, db(VACUUM))
     bad = db(VACUUM | {f"everbell.vacuum.{key}": value, "everbell.new.schedule": "@daily"})
-    await update(services, bad)
-    after, problems = await update(services, bad, after_s=400)
-    assert after == before | {"shop-db-new": after["shop-db-new"]}
-    assert problem in problems
-    assert sum(problem in it.getMessage() for it in caplog.records) == 1
+
+    await report(services, bad)
+    after = await report(services, bad, after_s=GONE_AFTER_S + 100)
+
+    assert set(after.jobs) == {"shop-db-vacuum", "shop-db-new"}  # the valid label still counts
+    assert after.jobs["shop-db-vacuum"] == before.jobs["shop-db-vacuum"]
+    assert problem in after.problems
+    logged = [record for record in caplog.records if problem in record.getMessage()]
+    assert len(logged) == 1
+
+
+async def test_a_new_job_with_a_pipe_is_logged_once(services, caplog):
+    container = db(VACUUM | {"everbell.vacuum.command": "sh -c 'pg_dump shop | gzip'"})
+
+    await report(services, container)
+    await report(services, container)
+
+    assert caplog.text.count("has a pipe") == 1
+
+
+# --- containers that are gone ---------------------------------------------------------------------
 
 
 async def test_a_job_is_disabled_after_five_minutes_and_returns_unless_a_person_disabled_it(
     services,
 ):
-    both = db(VACUUM | {"everbell.mine.schedule": "@daily"})
-    before, _ = await update(services, both)
+    # The container has two jobs, and a person disables one of them.
+    container = db(VACUUM | {"everbell.mine.schedule": "@daily"})
+    before = await report(services, container)
     await jobs.set_enabled(services, LOCAL, "shop-db-mine", enabled=False)
-    await update(services)
-    assert (await update(services, after_s=299))[0]["shop-db-vacuum"].enabled
-    gone = (await update(services, after_s=1))[0]["shop-db-vacuum"]
-    assert gone.enabled is False
-    assert gone.definition.tags == ("container-gone",)
-    after, _ = await update(services, both)
-    assert {name: (it.id, it.definition) for name, it in after.items()} == {
-        name: (it.id, it.definition) for name, it in before.items()
-    }
-    assert [name for name, it in after.items() if it.enabled] == ["shop-db-vacuum"]
+
+    # The container disappears. Its other job is disabled after exactly five minutes.
+    await report(services)
+    almost_gone = await report(services, after_s=GONE_AFTER_S - 1)
+    assert almost_gone.jobs["shop-db-vacuum"].enabled
+    gone = await report(services, after_s=1)
+    assert gone.jobs["shop-db-vacuum"].enabled is False
+    assert gone.jobs["shop-db-vacuum"].definition.tags == ("container-gone",)
+
+    # The container returns, and both jobs are as they were before it disappeared.
+    after = await report(services, container)
+    assert set(after.jobs) == set(before.jobs)
+    for name, job in after.jobs.items():
+        assert job.id == before.jobs[name].id
+        assert job.definition == before.jobs[name].definition
+    enabled = [name for name, job in after.jobs.items() if job.enabled]
+    assert enabled == ["shop-db-vacuum"]
 
 
-@pytest.mark.parametrize("ends", ["it returns", "resolve"])
-async def test_a_job_whose_container_is_gone_needs_attention(services, ends):
-    async def causes():
-        found = await job_health.search(services.store, services.clock.now_us())
-        return found.total, [(it.code, it.is_stall, "shop/db" in it.cause) for it in found.problems]
-
-    await update(services, db(VACUUM))
-    await update(services)
-    await update(services, after_s=300)
-    await update(services, after_s=60)
+@pytest.fixture
+async def container_is_gone(services):
+    """The job is disabled. A health check has run since, and the history is deleted."""
+    await report(services, db(VACUUM))
+    await report(services)
+    await report(services, after_s=GONE_AFTER_S)
+    await report(services, after_s=60)
     await health_alerts.report_health(services)
-    await services.store.purge(services.clock.now_us() + 1, 100)
-    assert await causes() == (1, [("container_gone", True, True)])
-    if ends == "resolve":
-        assert not (await jobs.resolve(services, LOCAL, "shop-db-vacuum")).enabled
-    else:
-        await update(services, db(VACUUM))
-    assert await causes() == (0, [])
+    await services.store.purge(services.clock.now_us() + 1, limit=100)
+
+
+async def needing_attention(services):
+    return await job_health.search(services.store, services.clock.now_us())
+
+
+async def test_a_job_whose_container_is_gone_needs_attention(services, container_is_gone):
+    found = await needing_attention(services)
+
+    assert found.total == 1
+    [problem] = found.problems
+    assert problem.code == "container_gone"
+    assert problem.is_stall
+    assert "shop/db" in problem.cause
+
+
+async def test_a_job_needs_no_attention_once_its_container_returns(services, container_is_gone):
+    await report(services, db(VACUUM))
+
+    found = await needing_attention(services)
+    assert found.total == 0
+    assert not found.problems
+
+
+async def test_a_resolved_job_needs_no_attention_and_stays_disabled(services, container_is_gone):
+    resolved = await jobs.resolve(services, LOCAL, "shop-db-vacuum")
+
+    assert not resolved.enabled
+    found = await needing_attention(services)
+    assert found.total == 0
+    assert not found.problems
 
 
 @pytest.mark.parametrize(
@@ -184,39 +252,115 @@ async def test_a_job_whose_container_is_gone_needs_attention(services, ends):
     ],
 )
 async def test_a_list_that_cannot_be_trusted_changes_nothing(services, containers, fields, problem):
-    before, _ = await update(services, db(VACUUM))
-    await update(services, *containers, **fields)
-    after, problems = await update(services, *containers, after_s=400, **fields)
-    assert after == before
-    assert problem in problems
+    before = await report(services, db(VACUUM))
+
+    await report(services, *containers, **fields)
+    after = await report(services, *containers, after_s=GONE_AFTER_S + 100, **fields)
+
+    assert after.jobs == before.jobs
+    assert problem in after.problems
 
 
-async def test_a_label_replaces_no_other_job(services):
-    await update(services, db(VACUUM))
-    body = {
-        "name": "shop-db-own",
-        "project": "ops",
-        "action": {"kind": "container", "container": "x"},
-    }
-    await jobs.create(services, LOCAL, [to_draft(body)[0]])
-    before, _ = await update(services, db(VACUUM))
-    after, problems = await update(
-        services, db(VACUUM | {"everbell.own.schedule": "@daily"}), host="b"
-    )
-    assert after == before
-    assert "belongs to containers:h" in problems
-    assert "`shop-db-own` exists already" in problems
+# --- whose job it is ------------------------------------------------------------------------------
+
+
+async def create_manually(services, **body):
+    draft, _ = to_draft({"project": "ops", **body})
+    [job] = await jobs.create(services, LOCAL, [draft])
+    return job
+
+
+async def test_a_label_replaces_no_job_of_another_machine_or_of_a_person(services):
+    await report(services, db(VACUUM))
+    action = {"kind": "container", "container": "x"}
+    await create_manually(services, name="shop-db-own", action=action)
+    before = await report(services, db(VACUUM))
+
+    after = await report(services, db(VACUUM | {"everbell.own.schedule": "@daily"}), host="b")
+
+    assert after.jobs == before.jobs
+    assert "belongs to containers:h" in after.problems
+    assert "`shop-db-own` exists already" in after.problems
 
 
 async def test_a_label_adopts_no_job_that_took_fewer_rights_to_create(services):
     services.checks["http"] = lambda _: None
-    await update(services)
-    body = {"name": "shop-db-vacuum", "project": "ops", "owner": "containers:h"}
-    body |= {"action": {"kind": "http", "url": "http://example.com"}, "override": "* * * * *"}
-    [planted] = await jobs.create(services, LOCAL, [to_draft(body)[0]])
-    after, problems = await update(services, db(VACUUM))
-    assert after == {planted.name: planted}
-    assert "`shop-db-vacuum` exists already" in problems
+    await report(services)  # creates the project
+    callback = {"kind": "http", "url": "http://example.com"}
+    planted = await create_manually(
+        services, name="shop-db-vacuum", owner="containers:h", action=callback, override="* * * * *"
+    )
+
+    after = await report(services, db(VACUUM))
+
+    assert after.jobs == {"shop-db-vacuum": planted}
+    assert "`shop-db-vacuum` exists already" in after.problems
+
+
+async def test_a_job_stays_with_its_service_when_a_neighbour_gives_the_same_name(services):
+    name = "shop-db-nightly-dump"
+    own = db({"everbell.nightly-dump.schedule": "@daily"})
+    neighbour = db({"everbell.dump.schedule": "@hourly"}, service="shop/db-nightly")
+    before = await report(services, own)
+
+    # The neighbour can't take the job while the job's own container is missing.
+    only_neighbour = await report(services, neighbour)
+    assert only_neighbour.jobs == before.jobs
+    assert "belongs to shop/db;" in only_neighbour.problems
+
+    # Nor does the neighbour keep the job enabled.
+    later = await report(services, neighbour, after_s=GONE_AFTER_S)
+    assert list(later.jobs) == [name]
+    assert not later.jobs[name].enabled
+
+    # The job returns with its own container.
+    both = await report(services, neighbour, own)
+    assert list(both.jobs) == [name]
+    assert both.jobs[name].enabled is True
+    assert both.jobs[name].definition == before.jobs[name].definition
+
+
+async def test_another_machine_takes_over_the_jobs_of_a_removed_one(services):
+    before = await report(services, db(VACUUM))
+    await services.store.remove_node("h", services.clock.now_us())
+
+    after = await report(services, db(VACUUM), host="b")
+
+    job = after.jobs["shop-db-vacuum"]
+    assert job.id == before.jobs["shop-db-vacuum"].id
+    assert job.definition.run_on == "host=b"
+    assert job.definition.owner == "containers:b"
+    assert after.problems == ""
+
+
+async def test_an_agent_that_is_being_added_again_keeps_its_jobs(services):
+    await report(services, db(VACUUM))
+    await services.store.remove_node("h", services.clock.now_us())
+    await agents.add(services, LOCAL, "h")
+
+    other_machine = await report(services, db(VACUUM), host="b")
+
+    assert "belongs to containers:h" in other_machine.problems
+
+
+@pytest.mark.parametrize("parameters", [RunInput(args=("x",)), RunInput(env={"A": "b"})])
+async def test_a_job_from_labels_refuses_parameters_that_change_its_command(services, parameters):
+    result = await report(services, db(VACUUM))
+
+    with pytest.raises(UserError) as refused:
+        await runs.trigger(services, result.jobs["shop-db-vacuum"], given=parameters)
+
+    assert "from the labels of a container" in refused.value.problems[0].message
+
+
+# --- Ofelia's labels ------------------------------------------------------------------------------
+
+
+async def test_ofelias_labels_are_only_reported_while_its_version_is_unknown(services):
+    result = await report(services, ofelia())
+
+    assert result.jobs == {}
+    assert "1 container has Ofelia's labels" in result.problems
 
 
 @pytest.mark.parametrize(
@@ -230,36 +374,51 @@ async def test_a_label_adopts_no_job_that_took_fewer_rights_to_create(services):
 async def test_ofelias_version_decides_the_slots_and_the_user(
     services, version, schedule, period_s, user
 ):
-    stored, problems = await update(services, ofelia())
-    assert stored == {}
-    assert "1 container has Ofelia's labels" in problems
-    stored, problems = await update(services, ofelia(), ofelia=version, is_ofelia_running=True)
-    it = stored["shop-db-j"].definition
-    slots = compile_schedule(it, "", 0)
-    assert slots.next_us(slots.next_us(0)) - slots.next_us(0) == period_s * US
-    assert it.schedule == schedule
-    assert it.action.user == user
-    assert it.overlap == "allow"
-    assert "may run twice" in problems
+    container = ofelia(schedule="0 1 * * *")
+    await report(services, container)
+
+    result = await report(services, container, ofelia=version, is_ofelia_running=True)
+
+    job = result.jobs["shop-db-j"].definition
+    slots = compile_schedule(job, "", 0)
+    first_us = slots.next_us(0)
+    assert slots.next_us(first_us) - first_us == period_s * US
+    assert job.schedule == schedule
+    assert job.action.user == user
+    assert job.overlap == "allow"
+    assert "may run twice" in result.problems
 
 
-async def test_ofelias_other_keys(services):
-    keys = {"command": '/bin/bash -c "[[ $A == y ]] && go"', "environment": '["A=b=c", "D="]'}
-    keys |= {"no_overlap": "true", "working_dir": "/srv", "slack_webhook": "https://x.test/token"}
-    stored, problems = await update(
-        services, ofelia(schedule="@every 1m", **keys), ofelia="netresearch"
-    )
-    it = stored["shop-db-j"].definition
-    assert it.action.argv == ("/bin/bash", "-c", "[[ $A == y ]] && go")
-    assert it.action.env == {"A": "b=c", "D": ""}
-    assert it.action.cwd == "/srv"
-    assert it.overlap == "skip"
-    assert "ignores slack-webhook" in problems
-    assert "token" not in problems
-    start = ofelia("job-run", command="", container="shop-db-1")
-    stored, problems = await update(services, start, ofelia="netresearch")
-    assert stored["shop-db-j"].definition.action == ContainerAction(service="shop/db")
-    assert problems == ""
+OFELIA_WITH_MANY_KEYS = ofelia(
+    schedule="@every 1m",
+    command='/bin/bash -c "[[ $A == y ]] && go"',
+    environment='["A=b=c", "D="]',
+    no_overlap="true",
+    working_dir="/srv",
+    slack_webhook="https://x.test/token",
+)
+
+
+async def test_ofelias_other_keys_are_translated_or_reported_without_their_value(services):
+    result = await report(services, OFELIA_WITH_MANY_KEYS, ofelia="netresearch")
+
+    job = result.jobs["shop-db-j"].definition
+    assert job.action.argv == ("/bin/bash", "-c", "[[ $A == y ]] && go")
+    assert job.action.env == {"A": "b=c", "D": ""}
+    assert job.action.cwd == "/srv"
+    assert job.overlap == "skip"
+    assert "ignores slack-webhook" in result.problems
+    assert "token" not in result.problems
+
+
+async def test_a_change_to_job_run_for_its_own_container_only_starts_that_container(services):
+    await report(services, OFELIA_WITH_MANY_KEYS, ofelia="netresearch")
+    starts_itself = ofelia("job-run", command="", container="shop-db-1")
+
+    result = await report(services, starts_itself, ofelia="netresearch")
+
+    assert result.jobs["shop-db-j"].definition.action == ContainerAction(service="shop/db")
+    assert result.problems == ""
 
 
 @pytest.mark.parametrize(
@@ -272,61 +431,70 @@ async def test_ofelias_other_keys(services):
         ofelia(privileged="true"),
     ],
 )
-async def test_the_rest_of_ofelia_is_reported(services, container):
-    stored, problems = await update(services, container, ofelia="0.4")
-    assert stored == {}
-    assert "is not supported" in problems
+async def test_an_unsupported_job_of_ofelia_is_reported(services, container):
+    result = await report(services, container, ofelia="0.4")
+
+    assert result.jobs == {}
+    assert "is not supported" in result.problems
 
 
 @pytest.mark.parametrize(
-    ("version", "container", "is_job", "problem"),
+    ("version", "container", "problem"),
     [
-        ("netresearch", ofelia(container="store"), False, "on store, use the labels"),
-        ("0.3", db({"ofelia.job-run.j.container": "store"}), False, "on store, use the labels"),
-        ("0.3", db(ofelia().labels | {"ofelia.enabled": "True"}), False, "without the label"),
-        ("0.3", ofelia("job-run"), False, "doesn't run this job here"),
-        ("0.4", ofelia(working_dir="/srv"), False, "ignores `working-dir`"),
-        ("0.3", ofelia(schedule="0 0 3 * * 7"), False, "'7' is invalid in Ofelia 0.3"),
-        ("0.3", ofelia(tty="true"), True, "ignores tty"),
-        ("0.3", ofelia(command="a && b"), True, "`&&` is passed on"),
-        ("", db(VACUUM | {"everbell.vacuum.command": "a '>' | b"}), True, "`|` is passed on"),
+        ("netresearch", ofelia(container="store"), "on store, use the labels"),
+        ("0.3", db({"ofelia.job-run.j.container": "store"}), "on store, use the labels"),
+        ("0.3", db(ofelia().labels | {"ofelia.enabled": "True"}), "without the label"),
+        ("0.3", ofelia("job-run"), "doesn't run this job here"),
+        ("0.4", ofelia(working_dir="/srv"), "ignores `working-dir`"),
+        ("0.3", ofelia(schedule="0 0 3 * * 7"), "'7' is invalid in Ofelia 0.3"),
     ],
 )
-async def test_a_difference_is_reported(services, version, container, is_job, problem):
-    stored, problems = await update(services, container, ofelia=version)
-    assert bool(stored) == is_job
-    assert problem in problems
+async def test_a_difference_from_ofelia_prevents_the_job(services, version, container, problem):
+    result = await report(services, container, ofelia=version)
+
+    assert result.jobs == {}
+    assert problem in result.problems
 
 
-async def test_jobs_that_ofelia_took_for_one_are_reported(services):
-    both = ofelia(), replace(ofelia(), name="v2", service="")
-    assert "also runs in v2" in (await update(services, *both, ofelia="0.3"))[1]
-    assert (await update(services, *both, ofelia="netresearch"))[1] == ""
+@pytest.mark.parametrize(
+    ("version", "container", "problem"),
+    [
+        ("0.3", ofelia(tty="true"), "ignores tty"),
+        ("0.3", ofelia(command="a && b"), "`&&` is passed on"),
+        ("", db(VACUUM | {"everbell.vacuum.command": "a '>' | b"}), "`|` is passed on"),
+    ],
+)
+async def test_a_job_that_may_surprise_is_stored_with_a_note(services, version, container, problem):
+    result = await report(services, container, ofelia=version)
+
+    assert len(result.jobs) == 1
+    assert problem in result.problems
 
 
-async def test_a_correction_keeps_the_job_and_is_logged(services, caplog):
+async def test_jobs_are_reported_only_if_that_ofelia_took_them_for_one(services):
+    same_labels = ofelia(), replace(ofelia(), name="v2", service="")
+
+    with_0_3 = await report(services, *same_labels, ofelia="0.3")
+    with_netresearch = await report(services, *same_labels, ofelia="netresearch")
+
+    assert "also runs in v2" in with_0_3.problems
+    assert with_netresearch.problems == ""
+
+
+async def test_a_correction_of_ofelias_version_keeps_the_job_and_is_logged(services, caplog):
     caplog.set_level("INFO")
     container = ofelia(schedule="0 3 1-7 * MON", user="default")
-    before, _ = await update(services, container, ofelia="0.4")
-    after, _ = await update(services, container, ofelia="netresearch")
-    job = after["shop-db-j"]
-    assert job.id == before["shop-db-j"].id
+    before = await report(services, container, ofelia="0.4")
+
+    after = await report(services, container, ofelia="netresearch")
+
+    job = after.jobs["shop-db-j"]
+    assert job.id == before.jobs["shop-db-j"].id
     assert job.definition.action.user is None
     assert "job shop-db-j has a new schedule" in caplog.text
 
 
-async def test_a_job_stays_with_its_service_when_a_neighbour_gives_the_same_name(services):
-    own = db({"everbell.nightly-dump.schedule": "@daily"})
-    neighbour = db({"everbell.dump.schedule": "@hourly"}, service="shop/db-nightly")
-    before, _ = await update(services, own)
-    after, problems = await update(services, neighbour)
-    assert after == before
-    assert "belongs to shop/db;" in problems
-    [job] = (await update(services, neighbour, after_s=300))[0].values()
-    assert not job.enabled
-    [job] = (await update(services, neighbour, own))[0].values()
-    assert job.enabled is True
-    assert job.definition == before[job.name].definition
+# --- random labels --------------------------------------------------------------------------------
 
 
 @given(
@@ -336,13 +504,18 @@ async def test_a_job_stays_with_its_service_when_a_neighbour_gives_the_same_name
     st.dictionaries(st.sampled_from(("ofelia.enabled", "ofelia.service")), st.just("true")),
     st.sampled_from(({}, {"has_image": False}, {"swarm_service": "api"})),
 )
-def test_no_label_ends_in_silence(version, start, name, marks, fields):
-    labels = {f"{start}{name}.schedule": "@daily", f"{start}{name}.command": "true"}
-    found = read_labels(ContainerList(containers=(db(labels | marks, **fields),), ofelia=version))
-    assert any(it.problem.text if isinstance(it, Refused) else it.body for it in found)
+def test_each_label_gives_a_job_or_a_problem(version, prefix, name, marks, fields):
+    labels = {f"{prefix}{name}.schedule": "@daily", f"{prefix}{name}.command": "true"}
+    container = db(labels | marks, **fields)
+
+    found = read_labels(ContainerList(containers=(container,), ofelia=version))
+
+    jobs_and_problems = [it.problem.text if isinstance(it, Refused) else it.body for it in found]
+    assert any(jobs_and_problems)
 
 
 PIECES = ("@daily", "true", "1", " ", "'", '"', "\\", "${", "secret", ".K}", '["A=', '"]', "other")
+"""Parts of values that could break out of quotes, refer to a secret or name another container."""
 OTHER_KEYS = (
     "container",
     "service",
@@ -356,6 +529,15 @@ OTHER_KEYS = (
 )
 
 
+def accepted_draft(container):
+    """Return the job that a container's labels define, or None if they are refused."""
+    [found] = read_labels(ContainerList(containers=(container,), ofelia="netresearch"))
+    try:
+        return to_draft(found.body)[0] if isinstance(found, Labeled) else None
+    except UserError:
+        return None
+
+
 @given(
     st.sampled_from(("everbell.j", "ofelia.job-exec.j", "ofelia.job-run.j")),
     st.dictionaries(
@@ -364,77 +546,60 @@ OTHER_KEYS = (
         max_size=2,
     ),
 )
-def test_no_label_reaches_beyond_its_container(group, keys):
-    keys = {"schedule": "@daily", "command": "true"} | keys
-    labels = {f"{group}.{key}": it for key, it in keys.items()} | {"ofelia.enabled": "true"}
-    [job] = read_labels(ContainerList(containers=(db(labels),), ofelia="netresearch"))
-    if not isinstance(job, Labeled):
-        return
-    try:
-        draft = to_draft(job.body)[0]
-    except UserError:
-        return
-    it = draft.definition
-    assert it.action.container == ""
-    assert it.action.service == "shop/db"
-    assert has_references(it) is False
-    assert asks_for(db(labels), it.action, "netresearch")
-    assert not asks_for(db(labels), replace(it.action, user="another"), "netresearch")
+def test_no_label_reaches_beyond_its_container(prefix, random_keys):
+    keys = {"schedule": "@daily", "command": "true"} | random_keys
+    labels = {f"{prefix}.{key}": value for key, value in keys.items()}
+    container = db(labels | {"ofelia.enabled": "true"})
+
+    draft = accepted_draft(container)
+    if draft is None:
+        return  # refused labels reach nothing
+
+    # The job runs in its own service, and reads no secret.
+    job = draft.definition
+    assert job.action.container == ""
+    assert job.action.service == "shop/db"
+    assert has_references(job) is False
+
+    # The labels authorize exactly this action.
+    assert asks_for(container, job.action, "netresearch")
+    assert not asks_for(container, replace(job.action, user="another"), "netresearch")
+
+    # They can't choose a project or an owner, start other work, or add data.
     assert draft.project is None
-    assert it.then == ()
-    assert it.check is None
-    assert it.data is None
-    assert it.owner == ""
+    assert job.owner == ""
+    assert job.then == ()
+    assert job.check is None
+    assert job.data is None
+
+
+# --- the watcher, which reads the list of containers every 5 seconds ------------------------------
 
 
 async def test_a_list_is_delivered_when_it_changes_after_a_failure_and_each_minute(services):
-    clock, first, times = services.clock, ContainerList(), []
+    clock = services.clock
     begun_s = clock.monotonic()
+    deliveries_s = []
 
-    async def read():
-        if clock.monotonic() - begun_s > 100:
-            raise EOFError
-        return first if clock.monotonic() - begun_s < 20 else replace(first, ofelia="0.3")
+    async def read_list_that_changes_at_second_20():
+        elapsed_s = clock.monotonic() - begun_s
+        if elapsed_s > 100:
+            raise EOFError  # ends the watcher
+        return ContainerList() if elapsed_s < 20 else ContainerList(ofelia="0.3")
 
-    async def deliver(_):
-        times.append(clock.monotonic() - begun_s)
-        if len(times) == 1:
+    async def deliver_but_fail_the_first_time(_):
+        deliveries_s.append(clock.monotonic() - begun_s)
+        if len(deliveries_s) == 1:
             raise StoreUnavailable("down")
 
     with pytest.raises(EOFError):
-        await watch_labels(clock, read, deliver)
-    assert times == [0, 5, 20, 80]
+        await watch_labels(
+            clock, read_list_that_changes_at_second_20, deliver_but_fail_the_first_time
+        )
 
-
-async def test_a_new_job_with_a_pipe_is_logged_once(services, caplog):
-    labels = VACUUM | {"everbell.vacuum.command": "sh -c 'pg_dump shop | gzip'"}
-    for _ in range(2):
-        await update(services, db(labels))
-    assert caplog.text.count("has a pipe") == 1
-
-
-@pytest.mark.parametrize("given", [RunInput(args=("x",)), RunInput(env={"A": "b"})])
-async def test_a_job_from_labels_refuses_parameters_that_change_its_command(services, given):
-    stored, _ = await update(services, db(VACUUM))
-    with pytest.raises(UserError) as refused:
-        await runs.trigger(services, stored["shop-db-vacuum"], given=given)
-    assert "from the labels of a container" in refused.value.problems[0].message
-
-
-async def test_another_machine_takes_over_the_jobs_of_a_removed_one(services):
-    before, _ = await update(services, db(VACUUM))
-    await services.store.remove_node("h", services.clock.now_us())
-    after, problems = await update(services, db(VACUUM), host="b")
-    job = after["shop-db-vacuum"]
-    assert job.id == before["shop-db-vacuum"].id
-    assert job.definition.run_on == "host=b"
-    assert job.definition.owner == "containers:b"
-    assert problems == ""
-
-
-async def test_an_agent_that_is_being_added_again_keeps_its_jobs(services):
-    await update(services, db(VACUUM))
-    await services.store.remove_node("h", services.clock.now_us())
-    await agents.add(services, LOCAL, "h")
-    _, problems = await update(services, db(VACUUM), host="b")
-    assert "belongs to containers:h" in problems
+    assert deliveries_s == [
+        0,  # fails
+        5,  # the retry, with the next read
+        20,  # the list has changed
+        80,  # a minute has passed without a change
+    ]

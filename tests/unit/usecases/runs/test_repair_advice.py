@@ -1,4 +1,12 @@
-"""Whole nodes on virtual time: what runs when a person types the advice about undone work."""
+"""What runs when a person types the advice about undone work, from an alert or from `why`.
+
+Whole nodes run on a virtual clock that starts at 08:00 UTC. Most jobs are due every minute, and a
+slot is named by its minute: slot 3 is 08:03. A job with `OWES_LATEST` owes only its latest slot,
+and one with `OWES_EACH` each slot that failed or was missed. An *incident* is the failed and missed
+slots since a job last worked. Quiet hours make an alert collect its events in one *summary*.
+
+`type_twice` types the command in a text, and returns what has run, such as `{"export": [1, 2]}`.
+"""
 
 import re
 from dataclasses import replace
@@ -24,28 +32,37 @@ from support.virtual.alert_receivers import A, Receivers, edit_alert
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import FAILED, on_small_cluster
 
-LATEST = {"schedule": "* * * * *"}
-EACH = {**LATEST, "misfire": Misfire(policy="all", window_s=100.0)}
-IMPORTED = {**LATEST, "delivery": "at_most_once"}
+OWES_LATEST = {"schedule": "* * * * *"}
+OWES_EACH = {**OWES_LATEST, "misfire": Misfire(policy="all", window_s=100.0)}
+"""After an outage, it catches up only the last 100 seconds, which have two slots."""
+AT_MOST_ONCE = {**OWES_LATEST, "delivery": "at_most_once"}
 TIMED_OUT = Outcome(state="timed_out")
 
 
-async def alerted(small, **options):
+async def add_alert(small, per_hour=3600, **options):
+    """Create an alert for the webhook `A`. At the default rate, it hardly delays a message."""
     receivers = Receivers(small)
-    await receivers.alert(A, per_hour=3600, **options)
+    await receivers.alert(A, per_hour=per_hour, **options)
     return receivers
 
 
-async def fail_until(small, minute, *names):
-    small.script = {(name, "work"): [(0, FAILED)] for name in names}
-    await passes((BASE_US - small.clock.now_us()) / US + minute * 60 + 15)
+async def run_through(small, slot, failing=(), timing_out=()):
+    """Wait until 15 seconds after a slot. Meanwhile, all jobs succeed except those named."""
+    small.script = {(name, "work"): [(0, FAILED)] for name in failing}
+    small.script |= {(name, "work"): [(0, TIMED_OUT)] for name in timing_out}
+    await passes((BASE_US - small.clock.now_us()) / US + slot * 60 + 15)
     small.script = {}
 
 
-async def down_until(small, minute, receivers):
+async def outage_through(small, receivers, slot):
+    """Crash the node, and start a new one 15 seconds after a slot."""
     small.cluster.crash(small.cluster.lives[0], "test")
-    await fail_until(small, minute)
+    await run_through(small, slot)
     receivers.connect(small.boot())
+
+
+def retry_commands_in(text):
+    return re.findall("everbell failed retry.*", text)
 
 
 async def type_command(small, text):
@@ -63,13 +80,14 @@ async def type_command(small, text):
     return await failed_work.retry(small.services, LOCAL, selection, cursor, include=include)
 
 
-async def named_earlier_slots(small, text):
+async def count_earlier_slots(small, text):
+    """Type the command of a text. Return how many slots of each job it names without a retry."""
     handled = await type_command(small, text)
     return {slots.job.name: slots.count for slots in handled.earlier}
 
 
 async def type_twice(small, text):
-    """Type the one command of a text twice. Return the minutes that each job has received."""
+    """Return the slots that each job receives. The second time must not repeat any of them."""
     small.given.clear()
     for _ in range(2):
         await type_command(small, text)
@@ -80,283 +98,110 @@ async def type_twice(small, text):
     return received
 
 
-@pytest.mark.parametrize("name", ["export", "mail"])
+# --- the incident of one job ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("name", "repaired"),
+    [("export", {"export": [3, 4, 5], "mail": [3, 4, 5]}), ("mail", {"mail": [3, 4, 5]})],
+)
 @pytest.mark.parametrize("on", ["failure", "recovered"])
 @on_small_cluster()
-async def test_an_alert_repairs_its_whole_incident_and_no_earlier_one(small, on, name):
-    receivers = await alerted(small, after=2, on=(on,))
+async def test_an_alert_repairs_its_whole_incident_and_no_earlier_one(small, on, name, repaired):
+    receivers = await add_alert(small, after=2, on=(on,))
     await edit_alert(small, timezone="Asia/Tokyo")
     await small.job("mail")
-    await small.job("export", **EACH, then=(Then(job="mail"),))
-    await fail_until(small, 1, name)
-    await fail_until(small, 2)
-    await fail_until(small, 5, name)
-    await fail_until(small, 6)
+    await small.job("export", **OWES_EACH, then=(Then(job="mail"),))
+    await run_through(small, slot=1, failing=[name])  # too few failures for a message
+    await run_through(small, slot=2)
+    await run_through(small, slot=5, failing=[name])
+    await run_through(small, slot=6)
 
     [text] = receivers.texts(A)
-    assert "T17:03:00+09:00" in text
+    assert "T17:03:00+09:00" in text  # slot 3, in the alert's time zone
     assert "never_ran" not in text
-    assert await type_twice(small, text) == {name: [3, 4, 5], "mail": [3, 4, 5]}
+    assert await type_twice(small, text) == repaired
 
 
-@pytest.mark.parametrize("minutes", [5, 20], ids=["single rows", "a range"])
+@pytest.mark.parametrize("last_slot", [6, 21], ids=["missed as single rows", "missed as a range"])
 @pytest.mark.parametrize("on", ["missed", "failure", "recovered"])
 @on_small_cluster()
-async def test_a_incident_can_begin_with_missed_slots(small, on, minutes):
-    receivers = await alerted(small, on=(on,))
-    await small.job("export", **EACH)
-    await fail_until(small, 1)
-    await down_until(small, minutes, receivers)
-    await fail_until(small, minutes + 1, "export")
-    await fail_until(small, minutes + 2)
+async def test_an_incident_can_begin_with_missed_slots(small, on, last_slot):
+    receivers = await add_alert(small, on=(on,))
+    await small.job("export", **OWES_EACH)
+    await run_through(small, slot=1)
+    await outage_through(small, receivers, slot=last_slot - 1)
+    await run_through(small, slot=last_slot, failing=["export"])
+    await run_through(small, slot=last_slot + 1)
 
-    assert await type_twice(small, receivers.texts(A)[0]) == {"export": [*range(2, minutes + 2)]}
+    received = await type_twice(small, receivers.texts(A)[0])
+
+    assert received == {"export": list(range(2, last_slot + 1))}
 
 
 @on_small_cluster()
 async def test_the_advice_for_a_job_that_catches_up_only_names_its_missed_slots(small):
-    receivers = await alerted(small, on=("missed",))
-    job = await small.job("sync", **LATEST)
-    await down_until(small, 6, receivers)
-    await passes(20)
+    receivers = await add_alert(small, on=("missed",))
+    await small.job("sync", **OWES_LATEST)
+    await outage_through(small, receivers, slot=6)
+    await passes(20)  # slot 6 is caught up, and makes up for the five before it
 
     [text] = receivers.texts(A)
     assert "Retry" not in text
     assert "If each run covers its own period" in text
-    assert await named_earlier_slots(small, text) == {job.name: 5}
+    assert await count_earlier_slots(small, text) == {"sync": 5}
     assert await type_twice(small, text) == {}
 
 
 @on_small_cluster()
-async def test_a_summary_names_the_missed_slots_of_all_jobs_that_caught_up(small):
-    receivers = Receivers(small)
-    await receivers.alert(A, on=("missed", "recovered"))
-    names = ["sync", "export", "mail"]
-    for name in names:
-        await small.job(name, schedule="*/10 * * * *")
-    await down_until(small, 31, receivers)
-    await passes(400)
-
-    summary = receivers.texts(A)[-1]
-    assert await named_earlier_slots(small, summary) == dict.fromkeys(names, 2)
-
-
-@pytest.mark.parametrize("streak_max", [2000, 1], ids=["short", "too long to read"])
-@on_small_cluster()
-async def test_a_recovery_counts_what_its_command_runs(small, monkeypatch, streak_max):
-    for module in (repairs, incident_runs):
-        monkeypatch.setattr(module, "STREAK_MAX", streak_max)
-    receivers = await alerted(small, on=("recovered",))
-    await small.job("export", **EACH)
-    await fail_until(small, 3, "export")
-    await fail_until(small, 4)
-    await fail_until(small, 6, "export")
-    await fail_until(small, 7)
-
-    assert receivers.titles(A)[-1] == "export works again, but 2 scheduled runs are not done"
-    assert await type_twice(small, receivers.texts(A)[-1]) == {"export": [5, 6]}
-
-
-async def fail_in_streaks(small, *streaks):
-    """Let `export` fail so many times in a row, with one success after each streak."""
-    minute = 0
-    for failures in streaks:
-        minute += failures + 1
-        await fail_until(small, minute - 1, "export")
-        await fail_until(small, minute)
-
-
-def older_slots_in(text):
-    return re.findall(r"Before that:? +(.*)", text)
-
-
-@pytest.mark.parametrize(
-    ("streaks", "rows", "expected"),
-    [
-        ((2, 2, 1, 3), 100, ["at least 5 more are not done"]),
-        ((2, 2, 1, 3), 4, ["at least 1 more is not done"]),
-        ((3,), 100, []),
-    ],
-)
-@on_small_cluster()
-async def test_a_recovery_counts_older_slots_among_the_rows_that_it_reads(
-    small, monkeypatch, streaks, rows, expected
-):
-    monkeypatch.setattr(incident_runs, "OTHERS_MAX", rows)
-    receivers = await alerted(small, after=3, on=("recovered",))
-    await small.job("export", **EACH)
-
-    await fail_in_streaks(small, *streaks)
+async def test_a_failure_whose_start_is_unknown_is_retried_from_its_own_slot(small, monkeypatch):
+    monkeypatch.setattr(incident_runs, "STREAK_MAX", 1)  # two failures are too many to read
+    receivers = await add_alert(small, after=2)
+    await small.job("export", **OWES_EACH)
+    await run_through(small, slot=2, failing=["export"])
 
     [text] = receivers.texts(A)
-    assert receivers.titles(A) == ["export works again, but 3 scheduled runs are not done"]
-    assert older_slots_in(text) == expected
-
-
-@on_small_cluster()
-async def test_a_recovery_counts_older_slots_that_were_missed(small):
-    receivers = await alerted(small, on=("recovered",))
-    await small.job("export", **EACH)
-    await down_until(small, 4, receivers)  # only the slots 3 and 4 are caught up
-    await fail_until(small, 5)
-
-    await fail_until(small, 6, "export")
-    await fail_until(small, 7)
-
-    assert older_slots_in(receivers.texts(A)[-1]) == ["at least 2 more are not done"]
-
-
-@on_small_cluster()
-async def test_a_recovery_leaves_out_older_slots_that_were_repaired(small):
-    receivers = await alerted(small, on=("recovered",))
-    await small.job("export", **EACH)
-    await fail_in_streaks(small, 2)
-    await type_twice(small, receivers.texts(A)[0])
-
-    await fail_until(small, 4, "export")
-    await fail_until(small, 5)
-
-    assert older_slots_in(receivers.texts(A)[1]) == []
-
-
-@on_small_cluster()
-async def test_the_recovery_of_a_repaired_incident_points_to_older_slots(small):
-    receivers = await alerted(small, after=2)
-    await small.job("export", **EACH)
-    await fail_in_streaks(small, 1)
-    await fail_until(small, 4, "export")
-
-    await type_twice(small, receivers.texts(A)[0])
-    await fail_until(small, 5)
-
-    text = receivers.texts(A)[-1]
-    assert older_slots_in(text) == ["at least 1 scheduled run is not done"]
-    assert "everbell failed list" in text
-    assert "everbell failed retry" not in text
-
-
-@pytest.mark.parametrize(("listed", "of_last"), [(2, [2]), (20, [1, 2])])
-@on_small_cluster()
-async def test_a_summary_has_one_command_for_all_events(small, monkeypatch, listed, of_last):
-    monkeypatch.setattr(reader, "LISTED", listed)
-    receivers = await alerted(small, quiet="07:00-08:04", on=("recovered",))
-    for name in "abc":
-        await small.job(name, **EACH)
-    await fail_until(small, 1, "c")
-    await fail_until(small, 2, *"abc")
-    await fail_until(small, 4)
-
-    [text] = receivers.texts(A)
-    assert await type_twice(small, text) == {"a": [2], "b": [2], "c": of_last}
-    # The incident of an unlisted event isn't read, so only the list has its older slots.
-    assert "everbell failed list --include scheduled" in text
-
-
-@on_small_cluster()
-async def test_a_long_summary_of_failures_leaves_earlier_incidents_alone(small, monkeypatch):
-    monkeypatch.setattr(reader, "LISTED", 2)
-    for name in "abc":
-        await small.job(name, **EACH)
-    await fail_until(small, 1, "c")
-    await fail_until(small, 2)
-    receivers = await alerted(small, quiet="07:00-08:04", on=("failure",))
-    await fail_until(small, 3, *"abc")
-    await fail_until(small, 4)
-
-    [text] = receivers.texts(A)
-    assert await type_twice(small, text) == {"a": [3], "b": [3], "c": [3]}
+    assert "everbell failed list --include scheduled --job export" in text
+    assert await type_twice(small, text) == {"export": [2]}
 
 
 @on_small_cluster()
 async def test_a_parked_job_is_resolved_first(small):
-    receivers = await alerted(small, on=("parked",))
-    await small.job("export", **EACH, on_failure=OnFailure(park_after=2))
-    await fail_until(small, 2, "export")
+    receivers = await add_alert(small, on=("parked",))
+    await small.job("export", **OWES_EACH, on_failure=OnFailure(park_after=2))
+    await run_through(small, slot=2, failing=["export"])
 
-    _, rest = receivers.texts(A)[0].split("everbell job resolve export")
+    _, text_after_resolve = receivers.texts(A)[0].split("everbell job resolve export")
     await jobs.resolve(small.services, LOCAL, "export")
 
-    assert await type_twice(small, rest) == {"export": [1, 2]}
+    assert await type_twice(small, text_after_resolve) == {"export": [1, 2]}
 
 
 @on_small_cluster()
 async def test_work_with_input_is_sent_once(small):
-    receivers = await alerted(small)
+    receivers = await add_alert(small)
     await runs.trigger(small.services, await small.job("remind"), given=RunInput(data=1))
-    await fail_until(small, 0, "remind")
+    await run_through(small, slot=0, failing=["remind"])
 
     assert await type_twice(small, receivers.texts(A)[0]) == {"remind": [0]}
 
 
 @on_small_cluster()
-async def test_a_follower_on_failure_is_run_manually(small):
-    receivers = await alerted(small, jobs=("cleanup",))
-    await small.job("cleanup")
-    await small.job("export", **EACH, then=(Then(job="cleanup", on="failure"),))
-    await fail_until(small, 1, "export", "cleanup")
-
-    assert "everbell job run cleanup" in receivers.texts(A)[0]
-
-
-@on_small_cluster()
 async def test_a_moved_run_is_retried_by_its_id_before_its_slot(small):
-    receivers = await alerted(small)
-    await skip(small.services, LOCAL, await small.job("export", **EACH), SkipRequest(instead=True))
-    await fail_until(small, 0, "export")
+    receivers = await add_alert(small)
+    job = await small.job("export", **OWES_EACH)
+    await skip(small.services, LOCAL, job, SkipRequest(instead=True))  # moves slot 1 to now
+    await run_through(small, slot=0, failing=["export"])
 
-    assert f"everbell run retry {small.given[0].run.id}" in receivers.texts(A)[0]
-
-
-@pytest.mark.parametrize("source", ["alert", "why"])
-@pytest.mark.parametrize("name", ["orders", "report"])
-@pytest.mark.parametrize("wait_s", [5.0, 50.0])
-@on_small_cluster()
-async def test_one_command_repairs_all_slots_of_a_pipeline(small, source, name, wait_s):
-    receivers = await alerted(small, jobs=(name,))
-    needs = {"orders": None, "stock": None, "report": Needs(("orders", "stock"), wait_s)}
-    steps = {step: await small.job(step, **EACH, needs=needs[step]) for step in needs}
-    await fail_until(small, 3, "orders", "stock")
-
-    answer = await why(small.services, steps[name])
-    text = answer.hint if source == "why" else receivers.texts(A)[0]
-
-    assert await type_twice(small, text) == {step: [1, 2, 3] for step in steps}
-
-
-@on_small_cluster()
-async def test_the_hint_of_a_pipeline_leaves_earlier_incidents_alone(small):
-    await small.job("orders", **EACH)
-    report = await small.job("report", **EACH, needs=Needs(("orders",), 5.0))
-    await fail_until(small, 1, "orders")
-    await fail_until(small, 2)
-    await fail_until(small, 4, "orders")
-
-    answer = await why(small.services, report)
-
-    assert await type_twice(small, answer.hint) == {"orders": [3, 4], "report": [3, 4]}
-
-
-@on_small_cluster()
-async def test_the_hint_for_an_old_slot_of_a_pipeline_runs_that_slot(small):
-    await small.job("orders", **LATEST)
-    report = await small.job("report", **LATEST, needs=Needs(("orders",), 5.0))
-    await fail_until(small, 1, "orders")
-    [gave_up] = await small.rows(report)
-    await fail_until(small, 2)
-    small.given.clear()
-
-    hint = (await repair_of(small.store, report, gave_up)).hint
-    [run_id] = re.findall(r"run retry (\S+) --downstream", hint)
-    await runs.retry_downstream(small.services, LOCAL, run_id)
-    await passes(8)
-
-    assert [work.slot_us for work in small.given] == [gave_up.key.slot_us] * 2
+    moved_run = small.given[0].run
+    assert f"everbell run retry {moved_run.id}" in receivers.texts(A)[0]
 
 
 @on_small_cluster()
 async def test_the_advice_after_a_cancellation_leaves_earlier_slots_alone(small):
-    job = await small.job("export", **EACH, overlap="skip")
-    await fail_until(small, 1, "export")
+    job = await small.job("export", **OWES_EACH, overlap="skip")
+    await run_through(small, slot=1, failing=["export"])
+    # Slot 2 is skipped, because a long manual run is active.
     small.script = {("export", "work"): [(1000, FAILED)]}
     manual = await small.start(job)
     await passes(50)
@@ -370,22 +215,9 @@ async def test_the_advice_after_a_cancellation_leaves_earlier_slots_alone(small)
 
 
 @on_small_cluster()
-async def test_a_long_summary_of_recoveries_that_owe_nothing_has_no_command(small, monkeypatch):
-    monkeypatch.setattr(reader, "LISTED", 2)
-    receivers = await alerted(small, quiet="07:00-08:04", on=("recovered",))
-    for name in "abc":
-        await small.job(name, **LATEST)
-    await fail_until(small, 1, *"abc")
-    await fail_until(small, 4)
-
-    [text] = receivers.texts(A)
-    assert "failed retry" not in text
-
-
-@on_small_cluster()
 async def test_why_advises_the_repair_of_all_failed_slots(small):
-    job = await small.job("export", **EACH)
-    await fail_until(small, 2, "export")
+    job = await small.job("export", **OWES_EACH)
+    await run_through(small, slot=2, failing=["export"])
 
     answer = await why(small.services, job)
 
@@ -395,9 +227,9 @@ async def test_why_advises_the_repair_of_all_failed_slots(small):
 @pytest.mark.parametrize("source", ["alert", "why", "health"])
 @on_small_cluster()
 async def test_the_advice_about_a_missed_slot_runs_that_slot(small, source):
-    receivers = await alerted(small)
+    receivers = await add_alert(small)
     job = await small.job("invoice", schedule="1 8 * * *", misfire=Misfire(policy="skip"))
-    await down_until(small, 15, receivers)
+    await outage_through(small, receivers, slot=15)
     await passes(20)
 
     job = await small.store.get_job(job.id)
@@ -408,59 +240,425 @@ async def test_the_advice_about_a_missed_slot_runs_that_slot(small, source):
     assert await type_twice(small, texts[source]) == {"invoice": [1]}
 
 
+@pytest.mark.parametrize("on", ["skipped", "late"])
+@on_small_cluster()
+async def test_a_skipped_or_late_slot_outside_a_pipeline_has_no_repair(small, on):
+    job = await small.job("a", **OWES_LATEST, overlap="skip")
+    small.script = {("a", "work"): [(1000, FAILED)]}
+    await passes(130)  # slot 1 is still running, so slot 2 is skipped
+    run = max(await small.rows(job), key=lambda row: row.key)
+    event = AlertEvent(on=on, run=run.id, job_id=job.id, job="a", at_us=run.due_us, failures=0)
+    report = reader.Report(event, run)
+
+    adviser = repairs.Adviser(small.services.store, "")
+    advised = await adviser.with_repair(report, job, incident_runs.IncidentRuns())
+
+    assert advised == report
+
+
+@on_small_cluster()
+async def test_the_message_about_a_stall_says_why_and_has_no_repair(small):
+    receivers = await add_alert(small, on=("missed",))
+    await small.start(await small.job("a", run_on="host=off"))
+    await passes(601)  # a run that has waited for 600 seconds is a stall
+
+    await report_stalls(small.services)
+    await passes(2)
+
+    [text] = receivers.texts(A)
+    assert re.search("Why +no .*host=off", text)
+    assert "failed retry" not in text
+
+
+# --- what a recovery counts -----------------------------------------------------------------------
+
+
+async def export_fails_in(small, slots):
+    """Let `export` fail in these slots, and succeed in the others, up to the one after the last."""
+    for slot in range(1, max(slots) + 2):
+        await run_through(small, slot, failing=["export"] if slot in slots else [])
+
+
+def older_slots_in(text):
+    """Return what a recovery says about undone slots from before its incident."""
+    return re.findall(r"Before that:? +(.*)", text)
+
+
+@pytest.mark.parametrize("streak_max", [2000, 1], ids=["short", "too long to read"])
+@on_small_cluster()
+async def test_a_recovery_counts_what_its_command_runs(small, monkeypatch, streak_max):
+    for module in (repairs, incident_runs):
+        monkeypatch.setattr(module, "STREAK_MAX", streak_max)  # failures in a row that are read
+    receivers = await add_alert(small, on=("recovered",))
+    await small.job("export", **OWES_EACH)
+
+    await export_fails_in(small, slots=[1, 2, 3, 5, 6])
+
+    assert receivers.titles(A)[-1] == "export works again, but 2 scheduled runs are not done"
+    assert await type_twice(small, receivers.texts(A)[-1]) == {"export": [5, 6]}
+
+
+async def recovery_from_three_failures(small, failed_slots):
+    """Return the only message. It is about the last three slots; shorter incidents get none."""
+    receivers = await add_alert(small, after=3, on=("recovered",))
+    await small.job("export", **OWES_EACH)
+    await export_fails_in(small, failed_slots)
+    assert receivers.titles(A) == ["export works again, but 3 scheduled runs are not done"]
+    [text] = receivers.texts(A)
+    return text
+
+
+@on_small_cluster()
+async def test_a_recovery_counts_the_slots_of_older_incidents(small):
+    older = [1, 2, 4, 5, 7]
+
+    text = await recovery_from_three_failures(small, failed_slots=[*older, 9, 10, 11])
+
+    assert older_slots_in(text) == ["at least 5 more are not done"]
+
+
+@on_small_cluster()
+async def test_a_recovery_counts_older_slots_only_among_the_rows_that_it_reads(small, monkeypatch):
+    # It reads as many rows as its three failures, and four more: the slots 6 to 12.
+    monkeypatch.setattr(incident_runs, "OTHERS_MAX", 4)
+    older = [1, 2, 4, 5, 7]
+
+    text = await recovery_from_three_failures(small, failed_slots=[*older, 9, 10, 11])
+
+    assert older_slots_in(text) == ["at least 1 more is not done"]
+
+
+@on_small_cluster()
+async def test_the_recovery_of_a_first_incident_names_no_older_slots(small):
+    text = await recovery_from_three_failures(small, failed_slots=[1, 2, 3])
+
+    assert older_slots_in(text) == []
+
+
+@on_small_cluster()
+async def test_a_recovery_counts_older_slots_that_were_missed(small):
+    receivers = await add_alert(small, on=("recovered",))
+    await small.job("export", **OWES_EACH)
+    await outage_through(small, receivers, slot=4)  # only the slots 3 and 4 are caught up
+    await run_through(small, slot=5)
+
+    await run_through(small, slot=6, failing=["export"])
+    await run_through(small, slot=7)
+
+    assert older_slots_in(receivers.texts(A)[-1]) == ["at least 2 more are not done"]
+
+
+@on_small_cluster()
+async def test_a_recovery_leaves_out_older_slots_that_were_repaired(small):
+    receivers = await add_alert(small, on=("recovered",))
+    await small.job("export", **OWES_EACH)
+    await export_fails_in(small, slots=[1, 2])
+    await type_twice(small, receivers.texts(A)[0])
+
+    await run_through(small, slot=4, failing=["export"])
+    await run_through(small, slot=5)
+
+    second_recovery = receivers.texts(A)[1]
+    assert older_slots_in(second_recovery) == []
+
+
+@on_small_cluster()
+async def test_the_recovery_of_a_repaired_incident_points_to_older_slots(small):
+    receivers = await add_alert(small, after=2)
+    await small.job("export", **OWES_EACH)
+    await export_fails_in(small, slots=[1])  # too few failures for a message
+    await run_through(small, slot=4, failing=["export"])
+
+    await type_twice(small, receivers.texts(A)[0])  # repairs the slots 3 and 4
+    await run_through(small, slot=5)
+
+    recovery = receivers.texts(A)[-1]
+    assert older_slots_in(recovery) == ["at least 1 scheduled run is not done"]
+    assert "everbell failed list" in recovery
+    assert "everbell failed retry" not in recovery
+
+
+# --- summaries ------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def summaries_list_two_events(monkeypatch):
+    """A summary only counts further events, and doesn't read their incidents."""
+    monkeypatch.setattr(reader, "LISTED", 2)
+
+
+async def summary_of_three_recoveries(small):
+    """`c` fails in slot 1, and `a`, `b` and `c` in slot 2. All recover in slot 3."""
+    receivers = await add_alert(small, quiet="07:00-08:04", on=("recovered",))
+    for name in "abc":
+        await small.job(name, **OWES_EACH)
+    await run_through(small, slot=1, failing=["c"])
+    await run_through(small, slot=2, failing=["a", "b", "c"])
+    await run_through(small, slot=4)
+    [summary] = receivers.texts(A)
+    return summary
+
+
+@on_small_cluster()
+async def test_a_summary_has_one_command_for_all_events(small):
+    summary = await summary_of_three_recoveries(small)
+
+    assert await type_twice(small, summary) == {"a": [2], "b": [2], "c": [1, 2]}
+    assert "everbell failed list --include scheduled" in summary
+
+
+@on_small_cluster()
+async def test_a_long_summary_leaves_older_slots_of_an_unlisted_job_to_the_list_command(
+    small, summaries_list_two_events
+):
+    summary = await summary_of_three_recoveries(small)
+
+    # The command begins with the incidents of `a` and `b`, so it doesn't reach slot 1 of `c`.
+    assert await type_twice(small, summary) == {"a": [2], "b": [2], "c": [2]}
+    assert "everbell failed list --include scheduled" in summary
+
+
+@on_small_cluster()
+async def test_a_long_summary_of_failures_leaves_earlier_incidents_alone(
+    small, summaries_list_two_events
+):
+    for name in "abc":
+        await small.job(name, **OWES_EACH)
+    await run_through(small, slot=1, failing=["c"])
+    await run_through(small, slot=2)
+    receivers = await add_alert(small, quiet="07:00-08:04", on=("failure",))
+    await run_through(small, slot=3, failing=["a", "b", "c"])
+    await run_through(small, slot=4)
+
+    [summary] = receivers.texts(A)
+    assert await type_twice(small, summary) == {"a": [3], "b": [3], "c": [3]}
+
+
+@on_small_cluster()
+async def test_a_long_summary_of_recoveries_that_owe_nothing_has_no_command(
+    small, summaries_list_two_events
+):
+    receivers = await add_alert(small, quiet="07:00-08:04", on=("recovered",))
+    for name in "abc":
+        await small.job(name, **OWES_LATEST)
+    await run_through(small, slot=1, failing=["a", "b", "c"])
+    await run_through(small, slot=4)
+
+    [summary] = receivers.texts(A)
+    assert "failed retry" not in summary
+
+
+@on_small_cluster()
+async def test_a_summary_names_the_missed_slots_of_all_jobs_that_caught_up(small):
+    receivers = await add_alert(small, per_hour=30, on=("missed", "recovered"))
+    for name in ("sync", "export", "mail"):
+        await small.job(name, schedule="*/10 * * * *")
+    await outage_through(small, receivers, slot=31)  # 10 and 20 are missed, and 30 is caught up
+    await passes(400)  # at this rate, the summary follows after six minutes
+
+    summary = receivers.texts(A)[-1]
+    assert await count_earlier_slots(small, summary) == {"sync": 2, "export": 2, "mail": 2}
+
+
+async def miss_dump_copy_and_reboot(small):
+    """Let three commands miss their slots 3, 4 and 5, and wait for the alert's summary."""
+    receivers = await add_alert(small, per_hour=30, on=("missed",))
+    for name, minute in (("copy", 4), ("reboot", 5), ("dump", 3)):
+        await small.job(name, schedule=f"{minute} * * * *", misfire=Misfire(policy="skip"))
+    await outage_through(small, receivers, slot=12)
+    await passes(500)
+    return receivers
+
+
+@on_small_cluster()
+async def test_a_summary_has_commands_in_the_order_of_their_slots(small):
+    receivers = await miss_dump_copy_and_reboot(small)
+
+    # The first event, that of `dump`, is sent at once. So the summary has only the other two.
+    all_messages = "".join(receivers.texts(A))
+    retried_one_by_one = re.findall(r"one by one .*--job (\w+)", all_messages)
+    assert retried_one_by_one == ["copy", "reboot"]
+
+
+@on_small_cluster()
+async def test_one_retry_of_several_commands_warns_that_they_lose_their_order(small):
+    await miss_dump_copy_and_reboot(small)
+    warnings = []
+    services = replace(small.services, warn=warnings.append)
+    cursor = Cursor(small.clock.now_us())
+    include = ("scheduled", "never_ran")
+
+    await failed_work.retry(services, LOCAL, WorkSelection(), cursor, include=include, dry_run=True)
+
+    assert "start together" in warnings[0]
+
+
+@on_small_cluster()
+async def test_a_summary_has_a_separate_command_for_failed_requests(small):
+    receivers = await add_alert(small, per_hour=120, on=("recovered",))
+    reminders = [await small.job(name) for name in "abc"]
+    for job in reminders:
+        await runs.trigger(small.services, job, given=RunInput(data=1))
+    await run_through(small, slot=0, failing=["a", "b", "c"])
+
+    for job in reminders:
+        await small.start(job)
+    await passes(70)  # at this rate, the summary follows after a minute
+
+    summary = receivers.texts(A)[-1]
+    assert "Retry requests  everbell failed retry\n" in summary
+
+
+# --- pipelines ------------------------------------------------------------------------------------
+
+
+@on_small_cluster()
+async def test_a_follower_on_failure_is_run_manually(small):
+    receivers = await add_alert(small, jobs=("cleanup",))
+    await small.job("cleanup")
+    await small.job("export", **OWES_EACH, then=(Then(job="cleanup", on="failure"),))
+    await run_through(small, slot=1, failing=["export", "cleanup"])
+
+    assert "everbell job run cleanup" in receivers.texts(A)[0]
+
+
+@pytest.mark.parametrize("source", ["alert", "why"])
+@pytest.mark.parametrize("name", ["orders", "report"])
+@pytest.mark.parametrize("wait_s", [5.0, 50.0], ids=["report gave up", "report still waits"])
+@on_small_cluster()
+async def test_one_command_repairs_all_slots_of_a_pipeline(small, source, name, wait_s):
+    receivers = await add_alert(small, jobs=(name,))
+    needs = {"orders": None, "stock": None, "report": Needs(("orders", "stock"), wait_s)}
+    steps = {step: await small.job(step, **OWES_EACH, needs=needs[step]) for step in needs}
+    await run_through(small, slot=3, failing=["orders", "stock"])
+
+    answer = await why(small.services, steps[name])
+    texts = {"alert": receivers.texts(A)[0], "why": answer.hint}
+    received = await type_twice(small, texts[source])
+
+    assert received == {"orders": [1, 2, 3], "stock": [1, 2, 3], "report": [1, 2, 3]}
+
+
+@on_small_cluster()
+async def test_the_hint_of_a_pipeline_leaves_earlier_incidents_alone(small):
+    await small.job("orders", **OWES_EACH)
+    report = await small.job("report", **OWES_EACH, needs=Needs(("orders",), wait_s=5.0))
+    await run_through(small, slot=1, failing=["orders"])
+    await run_through(small, slot=2)
+    await run_through(small, slot=4, failing=["orders"])
+
+    answer = await why(small.services, report)
+
+    assert await type_twice(small, answer.hint) == {"orders": [3, 4], "report": [3, 4]}
+
+
+@on_small_cluster()
+async def test_the_hint_for_an_old_slot_of_a_pipeline_runs_that_slot_of_both_jobs(small):
+    await small.job("orders", **OWES_LATEST)
+    report = await small.job("report", **OWES_LATEST, needs=Needs(("orders",), wait_s=5.0))
+    await run_through(small, slot=1, failing=["orders"])
+    [gave_up] = await small.rows(report)
+    await run_through(small, slot=2)
+    small.given.clear()
+
+    repair = await repair_of(small.store, report, gave_up)
+    [run_id] = re.findall(r"run retry (\S+) --downstream", repair.hint)
+    await runs.retry_downstream(small.services, LOCAL, run_id)
+    await passes(8)
+
+    slots_us = [work.slot_us for work in small.given]
+    assert slots_us == [gave_up.key.slot_us] * 2
+
+
+@on_small_cluster()
+async def test_a_needed_slot_that_was_cancelled_gets_only_its_own_command(small):
+    receivers = await add_alert(small, jobs=("report",))
+    load = await small.job("load", **OWES_LATEST)
+    await small.job("report", **OWES_LATEST, needs=Needs(jobs=("load",), wait_s=10.0))
+    small.script = {("load", "work"): [(1000, FAILED)]}
+    await passes(62)
+    [running] = await small.rows(load)
+
+    await runs.cancel(small.services, LOCAL, running.id)
+    await passes(20)  # `report` gives up
+
+    [text] = receivers.texts(A)
+    assert "To continue" in text
+    assert "failed retry" not in text
+
+
+# --- jobs that run at most once: a run that timed out is doubtful, as it may have done its work ---
+
+
 async def advice_from(source, small, receivers, job):
+    """Return the first retry command in the alert's first message, or in the answer of `why`."""
     if source == "alert":
         text = receivers.texts(A)[0]
     else:
         answer = await why(small.services, job)
         text = "\n".join([*answer.facts, answer.hint])
-    return re.search("everbell failed retry.*", text)[0]
+    return retry_commands_in(text)[0]
+
+
+async def backup_then_upload(small):
+    upload = await small.job("upload", delivery="at_most_once")
+    backup = await small.job("backup", **AT_MOST_ONCE, then=(Then(job="upload"),))
+    return {"backup": backup, "upload": upload}
+
+
+@pytest.mark.parametrize("source", ["alert", "why"])
+@pytest.mark.parametrize(
+    ("name", "repaired"), [("backup", {"backup": [1], "upload": [1]}), ("upload", {"upload": [1]})]
+)
+@on_small_cluster()
+async def test_the_advice_repeats_a_slot_that_surely_failed(small, source, name, repaired):
+    receivers = await add_alert(small)
+    steps = await backup_then_upload(small)
+    await run_through(small, slot=1, failing=[name])
+
+    command = await advice_from(source, small, receivers, steps[name])
+
+    assert await type_twice(small, command) == repaired
 
 
 @pytest.mark.parametrize("source", ["alert", "why"])
 @pytest.mark.parametrize("name", ["backup", "upload"])
-@pytest.mark.parametrize("outcome", [FAILED, TIMED_OUT], ids=lambda outcome: outcome.state)
 @on_small_cluster()
-async def test_an_imported_line_runs_again_only_if_it_surely_failed(small, source, name, outcome):
-    receivers = await alerted(small)
-    steps = {"upload": await small.job("upload", delivery="at_most_once")}
-    steps["backup"] = await small.job("backup", **IMPORTED, then=(Then(job="upload"),))
-    small.script = {(name, "work"): [(0, outcome)]}
-    await passes(75)
-    small.script = {}
+async def test_the_advice_does_not_repeat_a_doubtful_slot(small, source, name):
+    receivers = await add_alert(small)
+    steps = await backup_then_upload(small)
+    await run_through(small, slot=1, timing_out=[name])
 
-    received = await type_twice(small, await advice_from(source, small, receivers, steps[name]))
+    command = await advice_from(source, small, receivers, steps[name])
 
-    assert received == ({name: [1], "upload": [1]} if outcome is FAILED else {})
+    assert await type_twice(small, command) == {}
 
 
 @on_small_cluster()
 async def test_the_advice_about_a_sure_failure_repeats_no_doubtful_slot_beside_it(small):
-    receivers = await alerted(small, after=2)
-    await small.job("pay", **EACH, delivery="at_most_once")
-    await passes(15)
-    for outcome in (TIMED_OUT, FAILED, TIMED_OUT):
-        small.script = {("pay", "work"): [(0, outcome)]}
-        await passes(60)
-    small.script = {}
+    receivers = await add_alert(small, after=2)
+    await small.job("pay", **OWES_EACH, delivery="at_most_once")
+    await run_through(small, slot=1, timing_out=["pay"])
+    await run_through(small, slot=2, failing=["pay"])
+    await run_through(small, slot=3, timing_out=["pay"])
 
-    commands = re.findall("everbell failed retry.*", receivers.texts(A)[0])
+    for_sure_failure, usual_command = retry_commands_in(receivers.texts(A)[0])
 
-    assert [await type_twice(small, command) for command in commands] == [{"pay": [2]}, {}]
+    assert await type_twice(small, for_sure_failure) == {"pay": [2]}
+    assert await type_twice(small, usual_command) == {}
 
 
 @on_small_cluster()
-async def test_a_summary_runs_only_the_imported_lines_that_surely_failed(small):
-    receivers = await alerted(small, quiet="07:00-08:02")
+async def test_a_summary_repeats_only_the_job_that_surely_failed(small):
+    receivers = await add_alert(small, quiet="07:00-08:02")
     for name in ("backup", "pay"):
         await small.job(name, schedule="1 8 * * *", delivery="at_most_once")
-    small.script = {("backup", "work"): [(0, FAILED)], ("pay", "work"): [(0, TIMED_OUT)]}
-    await passes(135)
-    small.script = {}
+    await run_through(small, slot=2, failing=["backup"], timing_out=["pay"])
 
-    commands = re.findall("everbell failed retry.*", receivers.texts(A)[0])
+    for_sure_failure, usual_command = retry_commands_in(receivers.texts(A)[0])
 
-    assert [await type_twice(small, command) for command in commands] == [{"backup": [1]}, {}]
+    assert await type_twice(small, for_sure_failure) == {"backup": [1]}
+    assert await type_twice(small, usual_command) == {}
 
 
 @pytest.mark.parametrize("source", ["alert", "why"])
@@ -468,108 +666,13 @@ async def test_a_summary_runs_only_the_imported_lines_that_surely_failed(small):
 async def test_the_advice_about_a_sure_failure_repeats_no_doubtful_job_of_its_pipeline(
     small, source
 ):
-    receivers = await alerted(small, jobs=("backup",))
-    job = await small.job("backup", **IMPORTED)
-    await small.job("pay", **IMPORTED)
-    await small.job("report", **LATEST, needs=Needs(("backup", "pay"), 5.0))
-    small.script = {("backup", "work"): [(0, FAILED)], ("pay", "work"): [(0, TIMED_OUT)]}
-    await passes(75)
-    small.script = {}
+    receivers = await add_alert(small, jobs=("backup",))
+    job = await small.job("backup", **AT_MOST_ONCE)
+    await small.job("pay", **AT_MOST_ONCE)
+    await small.job("report", **OWES_LATEST, needs=Needs(("backup", "pay"), wait_s=5.0))
+    await run_through(small, slot=1, failing=["backup"], timing_out=["pay"])
 
-    text = await advice_from(source, small, receivers, job)
+    command = await advice_from(source, small, receivers, job)
 
-    assert "--include at_most_once" not in text
-    assert "pay" not in await type_twice(small, text)
-
-
-@on_small_cluster()
-async def test_a_summary_has_commands_in_the_order_of_their_slots(small):
-    receivers = Receivers(small)
-    await receivers.alert(A, on=("missed",))
-    for name, minute in (("copy", 4), ("reboot", 5), ("dump", 3)):
-        await small.job(name, schedule=f"{minute} * * * *", misfire=Misfire(policy="skip"))
-    await down_until(small, 12, receivers)
-    await passes(500)
-
-    text = "".join(receivers.texts(A))
-    assert re.findall(r"one by one .*--job (\w+)", text) == ["copy", "reboot"]
-    warnings = []
-    services = replace(small.services, warn=warnings.append)
-    cursor = Cursor(small.clock.now_us())
-    include = ("scheduled", "never_ran")
-    await failed_work.retry(services, LOCAL, WorkSelection(), cursor, include=include, dry_run=True)
-    assert "start together" in warnings[0]
-
-
-@on_small_cluster()
-async def test_a_summary_has_a_separate_command_for_failed_requests(small):
-    receivers = Receivers(small)
-    await receivers.alert(A, per_hour=120, on=("recovered",))
-    reminders = [await small.job(name) for name in "abc"]
-    for job in reminders:
-        await runs.trigger(small.services, job, given=RunInput(data=1))
-    await fail_until(small, 0, *"abc")
-    for job in reminders:
-        await small.start(job)
-    await passes(70)
-
-    assert "Retry requests  everbell failed retry\n" in receivers.texts(A)[-1]
-
-
-@on_small_cluster()
-async def test_a_failure_whose_start_is_unknown_is_retried_from_its_own_slot(small, monkeypatch):
-    monkeypatch.setattr(incident_runs, "STREAK_MAX", 1)
-    receivers = await alerted(small, after=2)
-    await small.job("export", **EACH)
-    await fail_until(small, 2, "export")
-
-    [text] = receivers.texts(A)
-
-    assert "everbell failed list --include scheduled --job export" in text
-    assert await type_twice(small, text) == {"export": [2]}
-
-
-@on_small_cluster()
-async def test_a_needed_slot_that_was_cancelled_gets_only_its_own_command(small):
-    receivers = await alerted(small, jobs=("report",))
-    load = await small.job("load", **LATEST)
-    await small.job("report", **LATEST, needs=Needs(jobs=("load",), wait_s=10.0))
-    small.script = {("load", "work"): [(1000, FAILED)]}
-    await passes(62)
-    [running] = await small.rows(load)
-    await runs.cancel(small.services, LOCAL, running.id)
-    await passes(20)
-
-    [text] = receivers.texts(A)
-
-    assert "To continue" in text
-    assert "failed retry" not in text
-
-
-@pytest.mark.parametrize("on", ["skipped", "late"])
-@on_small_cluster()
-async def test_a_skipped_or_late_slot_outside_a_pipeline_has_no_repair(small, on):
-    job = await small.job("a", **LATEST, overlap="skip")
-    small.script = {("a", "work"): [(1000, FAILED)]}
-    await passes(130)
-    run = max(await small.rows(job), key=lambda row: row.key)
-    event = AlertEvent(on=on, run=run.id, job_id=job.id, job="a", at_us=run.due_us, failures=0)
-    report = reader.Report(event, run)
-
-    adviser = repairs.Adviser(small.services.store, "")
-
-    assert await adviser.with_repair(report, job, incident_runs.IncidentRuns()) == report
-
-
-@on_small_cluster()
-async def test_the_message_about_a_stall_says_why_and_has_no_repair(small):
-    receivers = await alerted(small, on=("missed",))
-    await small.start(await small.job("a", run_on="host=off"))
-    await passes(601)
-    await report_stalls(small.services)
-    await passes(2)
-
-    [text] = receivers.texts(A)
-
-    assert re.search("Why +no .*host=off", text)
-    assert "failed retry" not in text
+    assert "--include at_most_once" not in command
+    assert "pay" not in await type_twice(small, command)

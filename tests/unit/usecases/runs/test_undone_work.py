@@ -1,4 +1,9 @@
-"""Whole nodes on virtual time: work that didn't happen isn't taken for done."""
+"""Work that didn't happen isn't taken for done.
+
+Whole nodes run on a virtual clock that starts at 08:00:00, and a test begins half a second later.
+`small.script` has the (seconds, outcome) of a job's runs, and repeats the last one; without a
+script, a run succeeds at once. Work is *overdue*, and so a problem, 600 seconds after its time.
+"""
 
 from __future__ import annotations
 
@@ -28,106 +33,160 @@ from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 
 DAILY = "2 0 8 * * *"
-"""The first slot is 2 seconds after the start."""
+"""The first slot is at second 2."""
+ONCE_OVERDUE_S = 700
+"""After this time, work that is due now is overdue."""
 
 
-def worked(small):
+def started_jobs(small):
     return [name for name, kind, _ in small.calls if kind == "work"]
 
 
 async def problems(small, after_s=0):
+    """Return the codes of the problems that a health check would find `after_s` from now."""
     examiner = Examiner(small.store, small.clock.now_us() + after_s * US)
     return [problem.code for problem in (await examiner.search(None)).values()]
 
 
+async def delete_history(small):
+    await small.store.purge(small.clock.now_us(), limit=1000)
+
+
+# --- moved runs: `job run-instead` skips a slot, and does its work at another time ----------------
+
+
 async def move(small, job, to_s):
+    """Move the job's next slot to a second, and return the moved run."""
     request = skipping.SkipRequest(instead=True, at_us=BASE_US + to_s * US)
     return (await skipping.skip(small.services, LOCAL, job, request)).run
 
 
 async def pipeline(small):
+    """Create `load`, `report` and `send`. Each waits up to 20 seconds for the one before."""
     load = await small.job("load", schedule=DAILY)
     report = await small.job("report", schedule=DAILY, needs=Needs(jobs=("load",), wait_s=20))
     await small.job("send", schedule=DAILY, needs=Needs(jobs=("report",), wait_s=20))
     return load, report
 
 
-@pytest.mark.parametrize(("to_s", "start_s"), [(1, 10), (5, 10), (15, 15)])
+@pytest.mark.parametrize(
+    ("to_s", "start_s"),
+    [
+        pytest.param(1, 10, id="moved to before load starts"),
+        pytest.param(5, 10, id="moved to while load runs"),
+        pytest.param(15, 15, id="moved to after load ends"),
+    ],
+)
 @on_small_cluster()
 async def test_a_moved_run_waits_for_its_time_and_for_the_needs_of_its_slot(small, to_s, start_s):
-    small.script["load", "work"] = [(8, DONE)]
+    small.script["load", "work"] = [(8, DONE)]  # from second 2 to 10
     _, report = await pipeline(small)
     await move(small, report, to_s)
+
     await passes(start_s - 1)
-    assert worked(small) == ["load"]
+    assert started_jobs(small) == ["load"]
+
     await passes(4)
-    assert worked(small) == ["load", "report", "send"]
+    assert started_jobs(small) == ["load", "report", "send"]
 
 
-@pytest.mark.parametrize("is_retried_first", [False, True])
-@on_small_cluster()
-async def test_a_moved_run_that_gave_up_continues_only_after_a_repair(small, is_retried_first):
+async def moved_report_gives_up(small):
+    """Let `load` fail once, so the moved run of `report` waits in vain. Return both runs."""
     small.script["load", "work"] = [(0, FAILED), (1, DONE)]
     load, report = await pipeline(small)
-    moved = await move(small, report, 5)
+    moved = await move(small, report, to_s=5)
     await passes(30)
-    if is_retried_first:
-        await runs.retry(small.services, LOCAL, moved.id)
-        await passes(3)
-    assert worked(small) == ["load"]
-    [failed] = await small.rows(load)
-    await runs.retry_downstream(small.services, LOCAL, failed.id)
+    [failed_load] = await small.rows(load)
+    return failed_load, moved
+
+
+@on_small_cluster()
+async def test_a_moved_run_that_gave_up_continues_after_a_repair(small):
+    failed_load, _ = await moved_report_gives_up(small)
+    assert started_jobs(small) == ["load"]
+
+    await runs.retry_downstream(small.services, LOCAL, failed_load.id)
     await passes(8)
-    assert worked(small) == ["load", "load", "report", "send"]
+
+    assert started_jobs(small) == ["load", "load", "report", "send"]
+
+
+@on_small_cluster()
+async def test_the_retry_of_a_moved_run_that_gave_up_waits_for_a_repair(small):
+    failed_load, moved = await moved_report_gives_up(small)
+
+    await runs.retry(small.services, LOCAL, moved.id)
+    await passes(3)
+    assert started_jobs(small) == ["load"]
+
+    await runs.retry_downstream(small.services, LOCAL, failed_load.id)
+    await passes(8)
+    assert started_jobs(small) == ["load", "load", "report", "send"]
 
 
 @on_small_cluster()
 async def test_a_moved_run_waits_while_its_job_is_disabled(small):
     job = await small.job("a", schedule=DAILY)
-    await move(small, job, 5)
+    await move(small, job, to_s=5)
+
     await jobs.set_enabled(small.services, LOCAL, job.id, enabled=False)
     await passes(10)
-    assert worked(small) == []
-    assert await problems(small, after_s=700) == []
+    assert started_jobs(small) == []
+    assert await problems(small, after_s=ONCE_OVERDUE_S) == []
+
     await jobs.set_enabled(small.services, LOCAL, job.id, enabled=True)
     await passes(5)
-    assert worked(small) == ["a"]
+    assert started_jobs(small) == ["a"]
 
 
-@pytest.mark.parametrize("count", [1, 25])
+# --- slots that meet other runs -------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("count", [1, 25], ids=["one run", "more than the 20 that a check reads"])
 @on_small_cluster()
 async def test_a_slot_behind_runs_with_input_is_overdue_until_a_run_without_input(small, count):
+    # The first run with input takes 5 seconds, so the slot of second 2 is skipped.
     small.script["bill", "work"] = [(5, DONE), (0, DONE)]
     job = await small.job("bill", schedule=DAILY)
     for customer in range(count):
         await runs.trigger(small.services, job, given=RunInput(data=customer))
         await passes(1)
     await passes(10)
+
+    # These successes don't make up for the slot, so it becomes a problem once it is overdue.
     await report_stalls(small.services)
     assert await problems(small) == []
-    assert await problems(small, after_s=700) == ["missed"]
-    await small.store.purge(small.clock.now_us(), 1000)
-    assert await problems(small, after_s=700) == ["missed"]
+    assert await problems(small, after_s=ONCE_OVERDUE_S) == ["missed"]
+
+    # The problem outlasts the history.
+    await delete_history(small)
+    assert await problems(small, after_s=ONCE_OVERDUE_S) == ["missed"]
+
+    # A run without input ends it.
     await small.start(job)
     await passes(2)
-    assert await problems(small, after_s=700) == []
+    assert await problems(small, after_s=ONCE_OVERDUE_S) == []
 
 
 @on_small_cluster()
 async def test_a_manual_run_without_input_does_the_work_of_the_slot_behind_it(small):
-    small.script["bill", "work"] = [(5, DONE)]
+    small.script["bill", "work"] = [(5, DONE)]  # so the slot of second 2 is skipped
+
     await small.start(await small.job("bill", schedule=DAILY))
     await passes(10)
-    assert await problems(small, after_s=700) == []
+
+    assert await problems(small, after_s=ONCE_OVERDUE_S) == []
 
 
 @on_small_cluster()
 async def test_the_wait_of_held_slots_counts_from_their_release(small):
-    small.script["a", "work"] = [(3000, DONE)]
+    small.script["a", "work"] = [(3000, DONE)]  # the first slot keeps all others waiting
     job = await small.job("a", schedule="@every 60s")
     hold = await holds.add(small.services, LOCAL, "job", job.id)
-    await passes(800)
+    await passes(800)  # the first slots are more than 600 seconds old
+
     await holds.release(small.services, LOCAL, hold.id, "each")
+
     assert await problems(small) == []
     await passes(70)
     assert await problems(small) == []
@@ -135,36 +194,59 @@ async def test_the_wait_of_held_slots_counts_from_their_release(small):
     assert await problems(small) == ["hanging"]
 
 
-@pytest.mark.parametrize("options", [{"limits": ("db",)}, {"overlap": "replace"}])
+@pytest.mark.parametrize(
+    ("options", "first_run_s"),
+    [
+        pytest.param({"limits": ("db",)}, 0, id="the slots need a shared limit"),
+        pytest.param({"overlap": "replace"}, 5, id="the second slot replaces the first"),
+    ],
+)
 @on_small_cluster()
-async def test_a_delayed_follower_costs_no_slot_and_is_not_replaced(small, options):
-    small.script["b", "work"] = [(5 if "overlap" in options else 0, DONE), (0, DONE)]
+async def test_a_delayed_follower_costs_no_slot_and_is_not_replaced(small, options, first_run_s):
+    small.script["b", "work"] = [(first_run_s, DONE), (0, DONE)]
     follower = await small.job("b", schedule="@every 4s", **options)
-    await small.start(await small.job("a", then=(Then(job="b", delay_s=18),)))
+    leader = await small.job("a", then=(Then(job="b", delay_s=18),))
+
+    # While the follower's run waits out its delay, four slots of the same job are due.
+    await small.start(leader)
     await passes(22)
+
     rows = await small.rows(follower)
-    assert [row.state for row in rows if row.parent] == ["succeeded"]
-    assert "skipped" not in {row.state for row in rows}
+    [delayed_run] = [row for row in rows if row.parent]
+    assert delayed_run.state == "succeeded"
+    states = {row.state for row in rows}
+    assert "skipped" not in states
 
 
 @on_small_cluster()
 async def test_replace_cancels_only_the_oldest_of_several_allowed_runs(small):
     small.script["a", "work"] = [(100, DONE)]
     job = await small.job("a", schedule="@every 10s", overlap="replace", max_running=3)
-    await passes(45)
-    assert [row.state for row in await small.rows(job)] == ["cancelled", *["running"] * 3]
+
+    await passes(45)  # four slots
+
+    states = [row.state for row in await small.rows(job)]
+    assert states == ["cancelled", "running", "running", "running"]
+
+
+# --- warnings, backfills and deleted history ------------------------------------------------------
 
 
 @on_small_cluster()
 async def test_a_link_to_a_job_on_each_machine_is_reported_for_both_jobs(small):
-    text = "`reload` doesn't run after `renew`"
+    warning = "`reload` doesn't run after `renew`"
+
     reload = await small.job("reload", run_on="each")
     renew = await small.job("renew", then=(Then(job="reload"),))
+
     for saved in ([reload], [renew], [reload, renew]):
-        assert str(await job_warnings.of_jobs(small.services, LOCAL, saved)).count(text) == 1
+        warnings_on_saving = await job_warnings.of_jobs(small.services, LOCAL, saved)
+        assert str(warnings_on_saving).count(warning) == 1
     for job in (reload, renew):
-        assert text in str((await why(small.services, job, None)).facts)
-    assert text in str(await check_work(small.store, small.clock.now_us()))
+        explanation = await why(small.services, job, None)
+        assert warning in str(explanation.facts)
+    doctors_findings = await check_work(small.store, small.clock.now_us())
+    assert warning in str(doctors_findings)
 
 
 @on_small_cluster()
@@ -172,20 +254,24 @@ async def test_backfill_does_not_repeat_a_run_that_had_nothing_to_do(small):
     small.script["a", "work"] = [(0, Outcome(state="skipped", reason="nothing_to_do"))]
     job = await small.job("a", schedule=DAILY)
     await passes(5)
+
     request = BackfillRequest(from_us=BASE_US, to_us=small.clock.now_us())
-    assert (await backfill(small.services, LOCAL, job, request)).slots == ()
+    filled = await backfill(small.services, LOCAL, job, request)
+
+    assert filled.slots == ()
 
 
 @on_small_cluster()
 async def test_backfill_of_a_job_on_each_machine_points_to_its_copies(small):
     job = await small.job("a", schedule=DAILY, run_on="each")
     request = BackfillRequest(from_us=BASE_US, to_us=BASE_US)
+
     with pytest.raises(ConflictError, match="runs on each machine"):
         await backfill(small.services, LOCAL, job, request)
 
 
 async def job_after_forty_days(small):
-    """Return a daily job whose slots are decided, and whose expired runs are deleted."""
+    """Return a daily job whose slots are decided, and whose runs older than 30 days are deleted."""
     job = await small.job("a", schedule=DAILY)
     await passes(5)
     small.cluster.crash(small.cluster.lives[0], "by the test")
@@ -203,16 +289,25 @@ async def test_deleted_history_stays_unknown_after_the_setting_is_raised(small):
     settings = small.services.settings
     settings = replace(settings, engine=replace(settings.engine, history_days=90))
     services = dataclasses.replace(small.services, settings=settings)
-    assert (await verify(services, LOCAL, VerifyRequest())).findings == ()
-    request = BackfillRequest(from_us=BASE_US, to_us=BASE_US + DAY_US)
+    first_day = BackfillRequest(from_us=BASE_US, to_us=BASE_US + DAY_US)
+
+    # `verify` doesn't take the deleted days for a gap, and `backfill` refuses to repeat them.
+    verified = await verify(services, LOCAL, VerifyRequest())
+    assert verified.findings == ()
     with pytest.raises(ValidationError, match="deleted"):
-        await backfill(services, LOCAL, job, request)
+        await backfill(services, LOCAL, job, first_day)
+
+    # A new job has lost no history, so it can be backfilled for the same day.
     newer = await small.job("newer", schedule=DAILY)
-    assert len((await backfill(services, LOCAL, newer, request)).slots) == 1
+    filled = await backfill(services, LOCAL, newer, first_day)
+    assert len(filled.slots) == 1
 
 
 @on_small_cluster()
-async def test_verify_reports_an_empty_ledger(small):
+async def test_verify_reports_an_empty_ledger_as_one_unexplained_gap(small):
     await job_after_forty_days(small)
-    await small.store.purge(small.clock.now_us(), 1000)
-    assert (await verify(small.services, LOCAL, VerifyRequest())).unexplained == 1
+    await delete_history(small)  # including the last 30 days, which should have been kept
+
+    verified = await verify(small.services, LOCAL, VerifyRequest())
+
+    assert verified.unexplained == 1
