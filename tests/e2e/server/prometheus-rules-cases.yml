@@ -1,6 +1,6 @@
 # Node `a` has every problem from the third minute on; node `b` sees the same failing job, and
 # node `c` has lost the database.
-rule_files: [../../deploy/prometheus-rules.yml]
+rule_files: [../../../deploy/prometheus-rules.yml]
 tests:
   - interval: 1m
     input_series:
