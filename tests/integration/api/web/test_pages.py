@@ -168,6 +168,15 @@ async def test_a_form_with_an_error_marks_the_field_and_keeps_the_rest(world, ad
     assert kept == given
 
 
+async def test_an_interval_in_the_form_becomes_the_schedule(world, admin):
+    await admin.open("jobs/new")
+
+    await admin.press("Create job", name="new", argv="true", when="every", every="90m")
+
+    job = await stored(world)
+    assert job["schedule"] == "@every 1h30m"
+
+
 async def test_saving_changes_only_what_was_edited(world, admin):
     action = COMMAND | {"argv": ["printf", "a\nb $c"], "env": {"TOKEN": " s3cret ", "B": "1"}}
     rare = {"jitter": 5, "retry": {"max": 2, "multiplier": 3}, "data": {"a": [None]}}

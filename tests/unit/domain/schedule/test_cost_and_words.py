@@ -75,6 +75,11 @@ def test_rare_dates_are_found_at_least_40_years_ahead():
     assert [one.isoformat() for one in only] == ["2199-01-01T00:00:00+01:00"]
 
 
+def test_the_error_for_a_date_that_never_occurs_names_its_years():
+    with pytest.raises(ScheduleError, match="day of month 29 in February of 2101-2103"):
+        parse_schedule("0 0 0 29 2 * 2101-2103")
+
+
 def test_never_again_is_none():
     schedule = parse_schedule("0 0 0 1 1 * 2020")
     assert schedule.next_us(NOW_US) is None
