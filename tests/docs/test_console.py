@@ -1,11 +1,17 @@
-"""Every command that a page shows is run, and prints what the page says it prints."""
+"""Every command that a page shows is run, and prints what the page says it prints.
+
+A page has fenced blocks, and a `console` block has steps: a command and its output. A block's
+`info` is the word after its language, as in `console checkout`.
+"""
 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -31,7 +37,14 @@ REQUIREMENTS_OF_PAGES = {
 
 
 def pages_with(info: str) -> list[Path]:
+    """Return the pages that have a `console` block with this info."""
     return [p for p in PAGES if any(b.info == info for b in blocks(p, "console"))]
+
+
+def steps_of(page: Path, info: str) -> list:
+    """Return the steps of the page's `console` blocks with this info."""
+    selected = [block for block in blocks(page, "console") if block.info == info]
+    return [step for block in selected for step in steps(block)]
 
 
 def shown(page: Path) -> str:
@@ -46,57 +59,38 @@ def test_every_command_of_a_page_does_what_the_page_says(page: Path, tmp_path: P
     home.mkdir()
     # The program that starts faster doesn't follow a page's PYTHONPATH.
     shell = Shell(home, installed=page.name == "own-action.md")
-    for named in blocks(page, "python", "javascript", "go"):
-        if named.info:
-            (home / named.info).write_text(named.text)
+    for source in blocks(page, "python", "javascript", "go"):
+        if file_name := source.info:
+            (home / file_name).write_text(source.text)
+
     try:
-        plain = (block for block in blocks(page, "console") if not block.info)
-        check(shell, (step for block in plain for step in steps(block)), shown(page))
+        check(shell, steps_of(page, info=""), shown(page))
     finally:
         shell.close()
 
 
 @pytest.mark.parametrize("page", pages_with("checkout"), ids=shown)
 def test_documented_checkout_commands_exist(page: Path) -> None:
-    for block in blocks(page, "console"):
-        for step in steps(block) if block.info == "checkout" else []:
-            program, *words = step.command.partition("#")[0].split()
-            if program in {"export", "cd"}:
-                continue
-            harmless = {
-                "make": ["make", "-n", *words],
-                "pipx": ["test", "-f", f"{words[-1]}/pyproject.toml"],
-                "everbell": [sys.executable, "-m", "everbell", *words, "--help"],
-            }
-            done = subprocess.run(
-                harmless[program], cwd=ROOT, capture_output=True, text=True, check=False
-            )
-            assert done.returncode == 0, f"{step.command}: {done.stderr}"
+    for step in steps_of(page, info="checkout"):
+        program, *words = step.command.partition("#")[0].split()
+        if program in {"export", "cd"}:
+            continue
+        harmless_variants = {
+            "make": ["make", "-n", *words],
+            "pipx": ["test", "-f", f"{words[-1]}/pyproject.toml"],
+            "everbell": [sys.executable, "-m", "everbell", *words, "--help"],
+        }
+
+        done = subprocess.run(
+            harmless_variants[program], cwd=ROOT, capture_output=True, text=True, check=False
+        )
+
+        assert done.returncode == 0, f"{step.command}: {done.stderr}"
 
 
-def test_make_run_starts_a_node_with_a_first_job(tmp_path: Path) -> None:
-    said = make_run(tmp_path)
-    assert any("job 1 `hello` created" in line for line in said), said
-    # As if interrupted between storing the job and noting that: the next run continues.
-    (tmp_path / "run" / ".first-job").unlink()
-    again = make_run(tmp_path)
-    assert not any("created" in line or "error" in line for line in again), again
-
-
-def test_make_run_installs_no_development_tools() -> None:
-    planned = subprocess.run(
-        ["make", "--dry-run", "--always-make", "run"],
-        cwd=ROOT, capture_output=True, text=True, check=True,
-    ).stdout  # fmt: skip
-    assert [line.split()[-1] for line in planned.splitlines() if "sh scripts/" in line] == [
-        "node",
-        "scripts/run.sh",
-    ]
-
-
-def make_run(tmp_path: Path) -> list[str]:
-    """Return what `make run` says until the node is up; stop it then."""
-    port = str(free_port())
+def start_and_stop_make_run(directory: Path) -> SimpleNamespace:
+    """Run the script of `make run`, collect its output until the node is up, and terminate it."""
+    port = free_port()
     bin_dir = str(Path(sys.executable).parent)
     node = subprocess.Popen(
         ["sh", "scripts/run.sh"],
@@ -107,38 +101,76 @@ def make_run(tmp_path: Path) -> list[str]:
         env={
             **os.environ,
             "PATH": f"{bin_dir}:{os.environ['PATH']}",
-            "EVERBELL_RUN_DIR": str(tmp_path / "run"),
-            "EVERBELL_SERVER_PORT": port,
+            "EVERBELL_RUN_DIR": str(directory),
+            "EVERBELL_SERVER_PORT": str(port),
         },
     )
+    output = ""
     try:
-        assert node.stdout is not None
-        said: list[str] = []
         for line in node.stdout:
-            said.append(line)
+            output += line
             if "Ctrl-C to stop" in line:
                 break
-        assert any(f"http://127.0.0.1:{port}" in line for line in said), said
-        assert any(f"127.0.0.1:{port}/ui/sign-in?link=" in line for line in said), said
-        assert not any(line.startswith("next: ") for line in said), said
-        assert node.poll() is None, said
+        was_running = node.poll() is None
     finally:
         node.terminate()
-        code = node.wait(40)
-        assert node.stdout is not None
+        exit_code = node.wait(40)
         node.stdout.close()
-    assert code == 0, said
-    return said
+    return SimpleNamespace(port=port, output=output, was_running=was_running, exit_code=exit_code)
 
 
-def test_no_commands_hide_in_blocks_that_are_not_run() -> None:
-    loose = [f"{shown(p)}:{b.line}" for p in PAGES for b in blocks(p, "sh", "bash", "shell")]
-    known = {b.info for p in PAGES for b in blocks(p, "console")}
-    assert loose == []
-    assert known <= {"", "checkout", "containers", "postgres", "root"}
+def test_make_run_creates_a_first_job_once_and_starts_a_node_each_time(tmp_path: Path) -> None:
+    directory = tmp_path / "run"
+
+    # The first run creates the job.
+    first = start_and_stop_make_run(directory)
+    assert "job 1 `hello` created" in first.output
+
+    # The second run finds the job, even if the first was interrupted before it wrote its marker.
+    (directory / ".first-job").unlink()
+    second = start_and_stop_make_run(directory)
+    assert "created" not in second.output
+    assert "error" not in second.output
+
+    # Both show the address and a sign-in link, omit the advice of `init`, and stop cleanly.
+    for run in (first, second):
+        assert f"http://127.0.0.1:{run.port}" in run.output
+        assert f"127.0.0.1:{run.port}/ui/sign-in?link=" in run.output
+        assert not re.search(r"^next: ", run.output, re.MULTILINE)
+        assert run.was_running, run.output
+        assert run.exit_code == 0, run.output
 
 
-def test_readers_see_no_set_up_of_the_runner() -> None:
-    visible = ((page, HIDDEN.sub("", page.read_text())) for page in PAGES)
+def test_make_run_installs_no_development_tools() -> None:
+    dry_run = ["make", "--dry-run", "--always-make", "run"]
+
+    planned = subprocess.run(dry_run, cwd=ROOT, capture_output=True, text=True, check=True)
+
+    # With the argument `node`, setup.sh installs only what a node needs.
+    script_calls = re.findall(r"sh scripts/.*", planned.stdout)
+    assert script_calls == ["sh scripts/setup.sh node", "sh scripts/run.sh"]
+
+
+def test_no_commands_hide_in_shell_blocks_which_are_not_run() -> None:
+    shell_blocks = [
+        f"{shown(page)}:{block.line}"
+        for page in PAGES
+        for block in blocks(page, "sh", "bash", "shell")
+    ]
+
+    assert shell_blocks == []
+
+
+def test_every_console_block_is_of_a_kind_that_a_test_covers() -> None:
+    kinds = {block.info for page in PAGES for block in blocks(page, "console")}
+
+    assert kinds <= {"", "checkout", "containers", "postgres", "root"}
+
+
+def test_readers_see_no_commands_that_only_the_test_runner_needs() -> None:
     marks = ("init.log", "--retry-connrefused", "--retry-all", "$ eval ", "$ sleep ", "$ until ")
-    assert [(shown(page), it) for page, text in visible for it in marks if it in text] == []
+    visible = {shown(page): HIDDEN.sub("", page.read_text()) for page in PAGES}
+
+    found = [(page, mark) for page, text in visible.items() for mark in marks if mark in text]
+
+    assert found == []

@@ -1,4 +1,7 @@
-"""A database that can't be used is said by the command line: what, where, which key, what to do."""
+"""If a PostgreSQL database can't be used, the command line says why, and what to do about it.
+
+The server has two roles without privileges: `password_role` needs a password, and `plain` doesn't.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +10,20 @@ import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from subprocess import CompletedProcess
 
 import asyncpg
 import pytest
 
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE
 from everbell.stores.postgres import PostgresStore
 from support.callers.cli import everbell
 from support.processes.free_ports import free_port
 from support.servers.postgres_server import PostgresServer
 
 pytestmark = [pytest.mark.timeout(120), pytest.mark.requires("postgres")]
+ORDINARY_CONNECTIONS = 5
+"""The server allows 8 connections, and reserves 3 of them for superusers."""
 
 
 @pytest.fixture(scope="module")
@@ -41,105 +48,163 @@ def standby(server: PostgresServer) -> Iterator[PostgresServer]:
 
 
 @pytest.fixture(scope="module")
+def empty_database(server: PostgresServer) -> str:
+    return server.new_database()
+
+
+def plain_environment() -> dict[str, str]:
+    return {key: value for key, value in os.environ.items() if not key.startswith("EVERBELL_")}
+
+
+@pytest.fixture(scope="module")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory as `everbell init` leaves it."""
     made = tmp_path_factory.mktemp("home")
-    kept = {key: value for key, value in os.environ.items() if not key.startswith("EVERBELL_")}
-    assert everbell(made, kept, "init", ".").returncode == 0
+    assert everbell(made, plain_environment(), "init", ".").returncode == EXIT_OK
     return made
 
 
-def refused(
-    home: Path, url: str, words: tuple[str, ...] = ("job", "list"), **more: str
-) -> tuple[int, str]:
-    """Open the database by a command; return its exit code and what it said."""
-    kept = {key: value for key, value in os.environ.items() if not key.startswith("EVERBELL_")}
-    names = {f"EVERBELL_DATABASE_{key.upper()}": value for key, value in more.items()}
-    done = everbell(home, {**kept, "EVERBELL_DATABASE_URL": url, **names}, *words)
-    return done.returncode, done.stderr
+def list_jobs(home: Path, url: str, **variables: str) -> CompletedProcess[str]:
+    """Run `everbell job list`, which opens the database at a URL."""
+    env = {**plain_environment(), "EVERBELL_DATABASE_URL": url, **variables}
+    return everbell(home, env, "job", "list")
 
 
-def test_what_is_refused_is_said(server: PostgresServer, home: Path) -> None:
-    name = server.new_database()
-    server.sql("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
-    newer = server.new_database()
-    asyncio.run(_make_newer(server.url(newer)))
-    cases = {
-        server.url(name, "password_role", "secret-word"): (7, "password", "database.password"),
-        server.url("nowhere"): (7, "does not exist", "database.name"),
-        f"postgresql://x@127.0.0.1:{free_port()}/x": (7, "can't be reached", "database.addr"),
-        "postgresql://x@no-such-host.invalid/x": (7, "can't be reached", "database.url"),
-        server.url("latin"): (1, "LATIN1", "ENCODING 'UTF8'"),
-        server.url(newer): (1, "schema version 999", "use the newer Everbell"),
-        server.url(name, "plain"): (2, "has no tables yet", "everbell init"),
-        "postgresql://x@h:port/x": (2, "database.url", "postgresql://USER"),
-        "postgresql://x:secret-word@more@h/x": (2, "database.url", "%40"),
-        "postgresql://x:secret-word/more@h/x": (2, "database.url", "%2F"),
-    }
-    for url, (code, said, hint) in cases.items():
-        got, text = refused(home, url)
-        assert got == code, (url, got, text)
-        assert said in text, (url, got, text)
-        assert hint in text, (url, got, text)
-        assert "secret-word" not in text
-        assert "Traceback" not in text
-    got, text = refused(home, server.url(name, "plain"), ("init", ".", "--new"))
-    assert got == 7, text
-    assert "may not make a schema" in text, text
-    assert "GRANT CREATE ON DATABASE" in text
+def assert_refused(done: CompletedProcess[str], code: int, *, says: str, hint: str) -> None:
+    """Check the exit code and the message, which must show neither a password nor a traceback."""
+    assert done.returncode == code, done.stderr
+    assert says in done.stderr
+    assert hint in done.stderr
+    assert "secret-word" not in done.stderr
+    assert "Traceback" not in done.stderr
 
 
-async def _make_tables(url: str) -> None:
+async def create_tables(url: str) -> None:
     store = await PostgresStore.open(url)
     await store.close()
 
 
-async def _make_newer(url: str) -> None:
-    await _make_tables(url)
+async def create_tables_of_a_newer_release(url: str) -> None:
+    await create_tables(url)
     con = await asyncpg.connect(url)
     await con.execute("INSERT INTO everbell.schema_version VALUES (999)")
     await con.execute("DELETE FROM everbell.meta WHERE key = 'oldest_format'")
     await con.close()
 
 
-def test_half_of_tls_is_refused(server: PostgresServer, home: Path) -> None:
-    code, text = refused(home, server.url("postgres"), tls_ca="ca.pem")
-    assert code == 2
-    assert "database.tls" in text
+def test_a_wrong_password_names_its_setting(server, home, empty_database):
+    done = list_jobs(home, server.url(empty_database, "password_role", "secret-word"))
+
+    assert_refused(done, EXIT_UNREACHABLE, says="password", hint="database.password")
 
 
-def test_a_server_without_a_connection_left_is_said(server: PostgresServer, home: Path) -> None:
-    async def body() -> tuple[int, str]:
-        taken = [await asyncpg.connect(server.url(role="plain")) for _ in range(5)]
-        try:
-            return await asyncio.to_thread(
-                refused, home, server.url("postgres", "password_role", "right")
-            )
-        finally:
-            for con in taken:
-                await con.close()
+def test_a_missing_database_names_its_setting(server, home):
+    done = list_jobs(home, server.url("nowhere"))
 
-    code, text = asyncio.run(body())
-    assert code == 7
-    assert "database.connections" in text
+    assert_refused(done, EXIT_UNREACHABLE, says="does not exist", hint="database.name")
 
 
-def test_a_standby_is_refused_and_passed_over(
-    server: PostgresServer, standby: PostgresServer, home: Path
-) -> None:
-    code, text = refused(home, standby.url())
-    assert code == 7, text
-    assert "standby" in text, text
-    assert "primary" in text, text
-    asyncio.run(_make_tables(server.url("postgres")))
+def test_a_closed_port_names_its_setting(home):
+    done = list_jobs(home, f"postgresql://x@127.0.0.1:{free_port()}/x")
+
+    assert_refused(done, EXIT_UNREACHABLE, says="can't be reached", hint="database.addr")
+
+
+def test_an_unknown_host_names_its_setting(home):
+    done = list_jobs(home, "postgresql://x@no-such-host.invalid/x")
+
+    assert_refused(done, EXIT_UNREACHABLE, says="can't be reached", hint="database.url")
+
+
+def test_a_database_that_is_not_in_utf8_is_refused(server, home):
+    server.sql("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+
+    done = list_jobs(home, server.url("latin"))
+
+    assert_refused(done, EXIT_FAILED, says="LATIN1", hint="ENCODING 'UTF8'")
+
+
+def test_a_database_of_a_newer_release_is_refused(server, home):
+    url = server.url(server.new_database())
+    asyncio.run(create_tables_of_a_newer_release(url))
+
+    done = list_jobs(home, url)
+
+    assert_refused(done, EXIT_FAILED, says="schema version 999", hint="use the newer Everbell")
+
+
+def test_a_database_without_tables_needs_init(server, home, empty_database):
+    done = list_jobs(home, server.url(empty_database, "plain"))
+
+    assert_refused(done, EXIT_USAGE, says="has no tables yet", hint="everbell init")
+
+
+@pytest.mark.parametrize(
+    ("url", "hint"),
+    [
+        pytest.param("postgresql://x@h:port/x", "postgresql://USER", id="a port in letters"),
+        pytest.param("postgresql://x:secret-word@more@h/x", "%40", id="an @ in the password"),
+        pytest.param("postgresql://x:secret-word/more@h/x", "%2F", id="a / in the password"),
+    ],
+)
+def test_a_malformed_url_shows_how_to_write_it(home, url, hint):
+    done = list_jobs(home, url)
+
+    assert_refused(done, EXIT_USAGE, says="database.url", hint=hint)
+
+
+def test_init_names_the_privilege_that_its_role_lacks(server, home, empty_database):
+    env = {**plain_environment(), "EVERBELL_DATABASE_URL": server.url(empty_database, "plain")}
+
+    done = everbell(home, env, "init", ".", "--new")
+
+    assert done.returncode == EXIT_UNREACHABLE, done.stderr
+    assert "may not make a schema" in done.stderr
+    assert "GRANT CREATE ON DATABASE" in done.stderr
+
+
+def test_an_incomplete_tls_configuration_is_refused(server, home):
+    done = list_jobs(home, server.url("postgres"), EVERBELL_DATABASE_TLS_CA="ca.pem")
+
+    assert done.returncode == EXIT_USAGE
+    assert "database.tls" in done.stderr
+
+
+async def test_a_server_without_a_free_connection_names_the_setting(server, home):
+    url = server.url("postgres", "password_role", "right")
+    taken = [await asyncpg.connect(server.url(role="plain")) for _ in range(ORDINARY_CONNECTIONS)]
+
+    try:
+        done = await asyncio.to_thread(list_jobs, home, url)
+    finally:
+        for con in taken:
+            await con.close()
+
+    assert done.returncode == EXIT_UNREACHABLE
+    assert "database.connections" in done.stderr
+
+
+def test_a_standby_is_refused(standby, home):
+    done = list_jobs(home, standby.url())
+
+    assert done.returncode == EXIT_UNREACHABLE, done.stderr
+    assert "standby" in done.stderr
+    assert "primary" in done.stderr
+
+
+def test_a_standby_is_skipped_if_the_url_also_names_the_primary(server, standby, home):
+    asyncio.run(create_tables(server.url("postgres")))
     standby_first = f"127.0.0.1:{standby.port},127.0.0.1:{server.port}"
-    code, text = refused(home, f"postgresql://postgres@{standby_first}/postgres")
-    assert code == 0, text
+
+    done = list_jobs(home, f"postgresql://postgres@{standby_first}/postgres")
+
+    assert done.returncode == EXIT_OK, done.stderr
 
 
-async def test_what_a_connection_is_for_is_shown(server: PostgresServer) -> None:
+async def test_a_connection_has_the_name_of_its_node_and_three_timeouts(server):
     store = await PostgresStore.open(server.url(server.new_database()), name="node-7")
-    settings = await store._session.read(
+
+    name, statement_timeout, lock_timeout, idle_timeout = await store._session.read(
         lambda sql: sql.row(
             "SELECT current_setting('application_name'), current_setting('statement_timeout'),"
             " current_setting('lock_timeout'),"
@@ -147,5 +212,9 @@ async def test_what_a_connection_is_for_is_shown(server: PostgresServer) -> None
         )
     )
     await store.close()
-    assert settings[0] == "everbell node-7"
-    assert "0" not in settings[1:]
+
+    no_timeout = "0"
+    assert name == "everbell node-7"
+    assert statement_timeout != no_timeout
+    assert lock_timeout != no_timeout
+    assert idle_timeout != no_timeout

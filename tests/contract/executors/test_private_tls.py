@@ -1,4 +1,9 @@
-"""No job uses another's trust, identity or connection."""
+"""Callbacks with their own TLS: no job uses another's trust, identity or connection.
+
+In `Tls`, `ca` is what a job trusts, and `client` is the certificate and key that it presents.
+The authority `ca.pem` has signed `server.pem` (named "localhost") and `node.pem` (named "node").
+`other.pem` is an unrelated authority. Each certificate has a `.key` file.
+"""
 
 import asyncio
 import contextlib
@@ -40,15 +45,18 @@ def server_context(directory):
     return context
 
 
+def name_in(certificate):
+    return certificate["subject"][0][0][1] if certificate else "anonymous"
+
+
 @pytest.fixture
 async def receiver(pem, tmp_path):
-    """A server that records the name in each client's certificate."""
+    """A server that records the name in each request's certificate, or "anonymous" without one."""
     state = SimpleNamespace(names=[], connections=set(), context=server_context(tmp_path))
 
     async def reply(request):
         await request.read()
-        certificate = request.get_extra_info("peercert")
-        state.names.append(certificate["subject"][0][0][1] if certificate else "")
+        state.names.append(name_in(request.get_extra_info("peercert")))
         state.connections.add(request.transport)
         return web.Response()
 
@@ -66,57 +74,71 @@ async def call(http, url, tls, *, batch=False, **work):
     return await http.run(replace(assignment(action), **work), asyncio.Event(), ListSink())
 
 
-def identities(pem):
-    return {
-        "node": Tls(pem("ca.pem"), pem("node.pem", "node.key")),
-        "": Tls(pem("server.pem")),
-        "localhost": Tls(pem("ca.pem"), pem("server.pem", "server.key")),
-    }
+@pytest.fixture
+def three_identities(pem):
+    """The TLS of three jobs, which the receiver sees as "node", "anonymous" and "localhost"."""
+    return [
+        Tls(ca=pem("ca.pem"), client=pem("node.pem", "node.key")),
+        Tls(ca=pem("server.pem")),
+        Tls(ca=pem("ca.pem"), client=pem("server.pem", "server.key")),
+    ]
 
 
-@pytest.mark.parametrize("cached", [1, 128])
-async def test_each_job_has_its_own_identity_and_trust(http, receiver, pem, monkeypatch, cached):
-    monkeypatch.setattr(contexts, "CONTEXTS_MAX", cached)
+@pytest.mark.parametrize("cache_size", [1, 128], ids=["contexts are evicted", "contexts are kept"])
+async def test_each_job_has_its_own_identity_and_trust(
+    http, receiver, pem, three_identities, monkeypatch, cache_size
+):
+    monkeypatch.setattr(contexts, "CONTEXTS_MAX", cache_size)
 
-    for tls in 2 * list(identities(pem).values()):
+    # Three jobs that trust the receiver call it in turn, twice.
+    for tls in three_identities * 2:
         await call(http, receiver.url, tls)
-    for tls in (None, Tls(pem("other.pem")), Tls(client=pem("node.pem", "node.key"))):
-        assert (await call(http, receiver.url, tls)).error.endswith("--tls-ca")
 
-    assert receiver.names == 2 * list(identities(pem))
+    # Three jobs that don't trust it follow, while those connections could be reused.
+    without_tls = await call(http, receiver.url, None)
+    other_ca = await call(http, receiver.url, Tls(ca=pem("other.pem")))
+    only_client = await call(http, receiver.url, Tls(client=pem("node.pem", "node.key")))
+
+    assert receiver.names == ["node", "anonymous", "localhost", "node", "anonymous", "localhost"]
+    assert without_tls.error.endswith("--tls-ca")
+    assert other_ca.error.endswith("--tls-ca")
+    assert only_client.error.endswith("--tls-ca")
 
 
 async def test_projects_share_no_connection(http, receiver, pem):
-    for project in "ab":
-        await call(http, receiver.url, Tls(pem("ca.pem")), project_uuid=project)
+    await call(http, receiver.url, Tls(ca=pem("ca.pem")), project_uuid="a")
+    await call(http, receiver.url, Tls(ca=pem("ca.pem")), project_uuid="b")
 
     assert len(receiver.connections) == 2
 
 
 async def test_a_burst_shares_one_context(pem):
     cache = contexts.TlsContexts()
-    keys = [contexts.ProjectTls("a", Tls(pem("ca.pem"))) for _ in range(5)]
+    equal_keys = [contexts.ProjectTls("a", Tls(ca=pem("ca.pem"))) for _ in range(5)]
 
-    assert len(set(await asyncio.gather(*map(cache.get, keys)))) == 1
+    returned = await asyncio.gather(*map(cache.get, equal_keys))
 
-
-async def test_each_identity_has_its_own_batch(http, receiver, pem):
-    jobs = 2 * list(identities(pem).values())
-
-    await asyncio.gather(*(call(http, receiver.url, tls, batch=True) for tls in jobs))
-
-    assert sorted(receiver.names) == sorted(identities(pem))
+    assert len(set(returned)) == 1
 
 
-async def test_the_name_is_still_checked(http, receiver, pem):
-    outcome = await call(http, f"https://127.0.0.1:{receiver.port}/", Tls(pem("ca.pem")))
+async def test_each_identity_has_its_own_batch(http, receiver, three_identities):
+    six_calls = [call(http, receiver.url, tls, batch=True) for tls in three_identities * 2]
+
+    await asyncio.gather(*six_calls)
+
+    assert sorted(receiver.names) == ["anonymous", "localhost", "node"]
+
+
+async def test_the_host_name_is_checked_with_a_private_authority(http, receiver, pem):
+    outcome = await call(http, f"https://127.0.0.1:{receiver.port}/", Tls(ca=pem("ca.pem")))
 
     assert "mismatch" in outcome.error
 
 
-async def test_a_proxy_gets_no_identity(clock, receiver, pem, tmp_path, monkeypatch):
-    presented = []
-    tunnels = []
+@pytest.fixture
+async def proxy(receiver, tmp_path):
+    """An HTTPS proxy to the receiver. It records each client's certificate, or None without one."""
+    state = SimpleNamespace(certificates=[], tunnels=[])
 
     async def copy(reader, writer):
         with contextlib.suppress(OSError), contextlib.closing(writer):
@@ -124,55 +146,64 @@ async def test_a_proxy_gets_no_identity(clock, receiver, pem, tmp_path, monkeypa
                 writer.write(data)
 
     async def tunnel(reader, writer):
-        tunnels.append(asyncio.current_task())
-        presented.append(writer.get_extra_info("peercert"))
+        state.tunnels.append(asyncio.current_task())
+        state.certificates.append(writer.get_extra_info("peercert"))
         await reader.readuntil(b"\r\n\r\n")
         from_target, to_target = await asyncio.open_connection("127.0.0.1", receiver.port)
         writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
         await asyncio.gather(copy(reader, to_target), copy(from_target, writer))
 
-    system = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    monkeypatch.setattr(connector, "_SSL_CONTEXT_VERIFIED", system)
-    proxy = await asyncio.start_server(tunnel, "127.0.0.1", 0, ssl=server_context(tmp_path))
-    url = f"https://localhost:{proxy.sockets[0].getsockname()[1]}"
-    http = HttpExecutor(Callbacks(proxy=url, no_proxy=()), clock, "test")
+    listener = await asyncio.start_server(tunnel, "127.0.0.1", 0, ssl=server_context(tmp_path))
+    state.url = f"https://localhost:{listener.sockets[0].getsockname()[1]}"
+    yield state
+    listener.close()
 
-    with contextlib.closing(proxy):
-        untrusted = await call(http, receiver.url, Tls(pem("ca.pem")))
-        system.load_verify_locations(cadata=pem("ca.pem"))
-        for tls in 2 * list(identities(pem).values()):
-            await call(http, receiver.url, tls)
-        await http.close()
-        await asyncio.gather(*tunnels)
+
+async def test_a_jobs_tls_applies_to_the_receiver_and_not_to_the_proxy(
+    clock, receiver, proxy, pem, three_identities, monkeypatch
+):
+    system_trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    monkeypatch.setattr(connector, "_SSL_CONTEXT_VERIFIED", system_trust)
+    http = HttpExecutor(Callbacks(proxy=proxy.url, no_proxy=()), clock, "test")
+
+    # The job trusts the proxy's authority, but the system doesn't.
+    untrusted = await call(http, receiver.url, Tls(ca=pem("ca.pem")))
+
+    # Once the system trusts it, three jobs call through the proxy in turn, twice.
+    system_trust.load_verify_locations(cadata=pem("ca.pem"))
+    for tls in three_identities * 2:
+        await call(http, receiver.url, tls)
+    await http.close()
+    await asyncio.gather(*proxy.tunnels)
 
     assert untrusted.error.startswith("the proxy is unavailable: the certificate")
-    assert receiver.names == 2 * list(identities(pem))
-    assert not any(presented)
+    assert receiver.names == ["node", "anonymous", "localhost", "node", "anonymous", "localhost"]
+    assert not any(proxy.certificates)
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 async def test_wrong_tls_does_not_count_for_the_breaker(http, receiver, pem, version):
     receiver.context.verify_mode = ssl.CERT_REQUIRED
     receiver.context.maximum_version = version
-    request_permit = Mock()
+    request_permit = Mock()  # the circuit breaker learns of results through it
+    unknown_client = pem("other.pem", "other.key")
 
-    for tls, option in (
-        (None, "--tls-ca"),
-        (Tls(pem("other.pem")), "--tls-ca"),
-        (Tls(pem("ca.pem")), "--tls-client"),
-        (Tls(pem("ca.pem"), pem("other.pem", "other.key")), "--tls-client"),
-    ):
-        assert option in (await call(http, receiver.url, tls, request_permit=request_permit)).error
+    async def error_with(tls):
+        outcome = await call(http, receiver.url, tls, request_permit=request_permit)
+        return outcome.error
 
+    assert "--tls-ca" in await error_with(None)
+    assert "--tls-ca" in await error_with(Tls(ca=pem("other.pem")))
+    assert "--tls-client" in await error_with(Tls(ca=pem("ca.pem")))
+    assert "--tls-client" in await error_with(Tls(ca=pem("ca.pem"), client=unknown_client))
     request_permit.on_result.assert_not_called()
 
 
 async def test_an_outage_counts_for_the_breaker(http, pem):
     request_permit = Mock()
+    closed_url = f"https://127.0.0.1:{free_port()}/"
 
-    await call(
-        http, f"https://127.0.0.1:{free_port()}/", Tls(pem("ca.pem")), request_permit=request_permit
-    )
+    await call(http, closed_url, Tls(ca=pem("ca.pem")), request_permit=request_permit)
 
     assert request_permit.on_result.call_args.kwargs == {"has_failed": True}
 
@@ -180,10 +211,10 @@ async def test_an_outage_counts_for_the_breaker(http, pem):
 @pytest.mark.parametrize(
     "saved",
     [
-        lambda text: "\ufeff" + text.replace("\n", "\r\n"),
-        lambda text: "Bag Attributes\n    friendlyName: Müller\n" + text,
-        lambda text: text.replace("\n", " \n\n  "),
-        str.strip,
+        pytest.param(lambda text: "\ufeff" + text.replace("\n", "\r\n"), id="BOM and CRLF"),
+        pytest.param(lambda text: "Bag Attributes\n    friendlyName: Müller\n" + text, id="header"),
+        pytest.param(lambda text: text.replace("\n", " \n\n  "), id="blank lines and indentation"),
+        pytest.param(str.strip, id="no final line break"),
     ],
 )
 async def test_pem_works_as_people_save_it(http, receiver, pem, saved):
@@ -195,47 +226,103 @@ async def test_pem_works_as_people_save_it(http, receiver, pem, saved):
     assert receiver.names == ["node"]
 
 
-async def test_unusable_pem_is_refused_with_the_name_of_its_secret(http, receiver, pem):
+def tls_from_secrets(pem, url, changed):
+    """Return a job's TLS, filled from the secrets CA and PEM. They are valid unless ``changed``."""
+    job = Definition(name="a", action=HttpAction(url=url, tls=REFERENCES))
+    valid = {"CA": pem("ca.pem"), "PEM": pem("node.pem", "node.key")}
+    return fill(job, valid | changed).action.tls
+
+
+@pytest.mark.parametrize(
+    ("secret", "files", "problem"),
+    [
+        pytest.param("CA", [], "is not a valid", id="empty authority"),
+        pytest.param("CA", ["ca.key"], "is not a valid", id="key as authority"),
+        pytest.param("PEM", ["node.pem"], "must have", id="no key"),
+        pytest.param("PEM", ["node.key"], "must have", id="no certificate"),
+        pytest.param(
+            "PEM", ["node.pem", "other.key"], "has a key that doesn't belong", id="wrong key"
+        ),
+    ],
+)
+async def test_unusable_pem_is_refused_with_the_name_of_its_secret(
+    http, receiver, pem, secret, files, problem
+):
+    tls = tls_from_secrets(pem, receiver.url, {secret: pem(*files)})
+
+    with pytest.raises(RefusedError, match=rf"\(secret '{secret}'\) {problem}"):
+        await call(http, receiver.url, tls)
+
+
+@pytest.mark.parametrize(
+    "form",
+    [serialization.PrivateFormat.PKCS8, serialization.PrivateFormat.TraditionalOpenSSL],
+    ids=["PKCS8", "traditional"],
+)
+async def test_an_encrypted_key_is_refused_with_the_name_of_its_secret(http, receiver, pem, form):
     key = serialization.load_pem_private_key(pem("node.key").encode(), None)
     encryption = serialization.BestAvailableEncryption(b"password")
-    cases = [
-        ("CA", "", "is not a valid"),
-        ("CA", pem("ca.key"), "is not a valid"),
-        ("PEM", pem("node.pem"), "must have"),
-        ("PEM", pem("node.key"), "must have"),
-        ("PEM", pem("node.pem", "other.key"), "has a key that doesn't belong"),
-    ]
-    for form in (serialization.PrivateFormat.PKCS8, serialization.PrivateFormat.TraditionalOpenSSL):
-        encrypted = key.private_bytes(serialization.Encoding.PEM, form, encryption).decode()
-        cases.append(("PEM", pem("node.pem") + encrypted, "has an encrypted key"))
-    job = Definition(name="a", action=HttpAction(url=receiver.url, tls=REFERENCES))
-    valid = {"CA": pem("ca.pem"), "PEM": pem("node.pem", "node.key")}
+    encrypted = key.private_bytes(serialization.Encoding.PEM, form, encryption).decode()
+    tls = tls_from_secrets(pem, receiver.url, {"PEM": pem("node.pem") + encrypted})
 
-    for name, value, problem in cases:
-        with pytest.raises(RefusedError, match=rf"\(secret '{name}'\) {problem}"):
-            await call(http, receiver.url, fill(job, valid | {name: value}).action.tls)
+    with pytest.raises(RefusedError, match=r"\(secret 'PEM'\) has an encrypted key"):
+        await call(http, receiver.url, tls)
 
 
-@pytest.mark.parametrize("check", [False, True])
-def test_invalid_tls_is_refused_without_repeating_it(pem, check):
-    job = Definition(name="a", action=HttpAction(url="", tls=Tls(client="${secret.PEM}")))
-    for scheme, tls, field in (
-        ("HTTP", REFERENCES, "tls"),
-        ("https", Tls(client=pem("node.pem", "node.key")), "tls/client"),
-        ("https", Tls(client="${secret.A}${secret.B}"), "tls/client"),
-        ("https", escaped(job).action.tls, "tls/client"),
-        ("https", Tls(pem("ca.pem", "ca.key")), "tls/ca"),
-        ("https", Tls(pem("ca.pem") * 200), "tls/ca"),
-        ("https", Tls("ca.pem"), "tls/ca"),
-        ("https", Tls(""), "tls/ca"),
-    ):
-        (problem,) = action_problems(HttpAction(url=f"{scheme}://localhost", tls=tls), check=check)
+def escaped_tls(tls):
+    """Return the TLS with its references to secrets turned into plain text."""
+    return escaped(Definition(name="a", action=HttpAction(url="", tls=tls))).action.tls
 
-        assert problem.pointer == f"/action/{field}"
-        assert "BEGIN" not in repr(problem)
+
+# A job has an action, and can have a second one as its check. The same rules apply to both.
+in_action_and_check = pytest.mark.parametrize("is_check", [False, True], ids=["action", "check"])
+INVALID_CLIENTS = {
+    "key in plain text": lambda pem: Tls(client=pem("node.pem", "node.key")),
+    "two secrets": lambda _: Tls(client="${secret.A}${secret.B}"),
+    "escaped reference": lambda _: escaped_tls(Tls(client="${secret.PEM}")),
+}
+INVALID_AUTHORITIES = {
+    "with a private key": lambda pem: Tls(ca=pem("ca.pem", "ca.key")),
+    "too long": lambda pem: Tls(ca=pem("ca.pem") * 200),
+    "a file name": lambda _: Tls(ca="ca.pem"),
+    "empty": lambda _: Tls(ca=""),
+}
+
+
+@in_action_and_check
+def test_tls_with_an_http_url_is_refused(is_check):
+    action = HttpAction(url="HTTP://localhost", tls=REFERENCES)
+
+    [problem] = action_problems(action, check=is_check)
+
+    assert problem.pointer == "/action/tls"
+    assert "BEGIN" not in repr(problem)
+
+
+@in_action_and_check
+@pytest.mark.parametrize("make_tls", INVALID_CLIENTS.values(), ids=list(INVALID_CLIENTS))
+def test_an_invalid_client_is_refused_without_showing_its_pem(pem, make_tls, is_check):
+    action = HttpAction(url="https://localhost", tls=make_tls(pem))
+
+    [problem] = action_problems(action, check=is_check)
+
+    assert problem.pointer == "/action/tls/client"
+    assert "BEGIN" not in repr(problem)
+
+
+@in_action_and_check
+@pytest.mark.parametrize("make_tls", INVALID_AUTHORITIES.values(), ids=list(INVALID_AUTHORITIES))
+def test_an_invalid_authority_is_refused_without_showing_its_pem(pem, make_tls, is_check):
+    action = HttpAction(url="https://localhost", tls=make_tls(pem))
+
+    [problem] = action_problems(action, check=is_check)
+
+    assert problem.pointer == "/action/tls/ca"
+    assert "BEGIN" not in repr(problem)
 
 
 async def test_the_certificate_is_sent_after_the_handshake(http, pem, tmp_path):
+    tls = Tls(ca=pem("ca.pem"), client=pem("node.pem", "node.key"))
     context = server_context(tmp_path)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.post_handshake_auth = True
@@ -258,8 +345,8 @@ async def test_the_certificate_is_sent_after_the_handshake(http, pem, tmp_path):
         listener.settimeout(10)
         url = f"https://localhost:{listener.getsockname()[1]}/"
         certificate, outcome = await asyncio.gather(
-            asyncio.to_thread(serve, listener), call(http, url, identities(pem)["node"])
+            asyncio.to_thread(serve, listener), call(http, url, tls)
         )
 
     assert not outcome.error
-    assert certificate["subject"][0][0][1] == "node"
+    assert name_in(certificate) == "node"

@@ -1,4 +1,13 @@
-"""Whoever migrates, what a migration creates belongs to the owner."""
+"""Whoever migrates, what a migration creates belongs to the owner.
+
+The roles:
+- `keeper` is the owner, and `postgres` is the superuser.
+- `deployer` is a member of keeper, and inherits its rights.
+- `switcher` is a member of keeper that gets its rights only with SET ROLE.
+- `guest` has only the rights that a test grants.
+
+In the fixture `database`, keeper owns everything, and the tables need an upgrade from version OLD.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +27,8 @@ from support.contracts.making import add_job, claimed
 from support.databases import moving
 from support.servers.postgres_server import PostgresServer, programs
 
+OLD = 24
+"""A schema version before 1.3."""
 RELEASED = 30
 """The schema version of 1.3."""
 NEWEST = schema.migrations()[-1][0]
@@ -43,21 +54,29 @@ class Database:
     def sql(self, text: str, role: str = "postgres") -> None:
         self.server.sql(f"SET ROLE {role}; SET search_path = everbell; {text}", self.name)
 
-    def migrate_as_released(self, role: str, first: int, last: int) -> None:
-        """Migrate as the releases up to 1.3 do: with the rights of the login."""
+    def grant_use_to(self, role: str) -> None:
+        """Let a role use the existing objects, without owning them."""
+        self.sql(GRANTS.format(role))
+
+    def migrate_as_released(self, role: str, *, since: int = OLD, to: int) -> None:
+        """Migrate as the releases up to 1.3 do: the new objects belong to ``role``."""
         script = f"SET ROLE {role}; SET search_path = everbell;"
-        for number, sql in schema.migrations()[first - 1 : last]:
+        for number, sql in schema.migrations()[since:to]:
             script += f"{sql}\n; INSERT INTO schema_version VALUES ({number});"
         psql = [programs() / "psql", "-Xq1", "-v", "ON_ERROR_STOP=1", self.server.url(self.name)]
         subprocess.run(psql, input=script, text=True, capture_output=True, check=True)
 
-    async def use(self, role: str) -> None:
-        """Upgrade the tables if necessary, and claim a run."""
+    async def start_node_as(self, role: str) -> None:
+        """Do what a node does: create or upgrade the tables if necessary, and claim a run."""
         store = await PostgresStore.open(self.server.url(self.name, role))
         try:
             await claimed(store, await add_job(store, f"job-of-{role}"))
         finally:
             await store.close()
+
+    async def assert_usable_by(self, role: str) -> None:
+        """Fail with the database's error if a node with this role can't start and claim a run."""
+        await self.start_node_as(role)
 
     async def values(self, query: str) -> set[object]:
         con = await asyncpg.connect(self.server.url(self.name))
@@ -65,6 +84,10 @@ class Database:
             return {row[0] for row in await con.fetch(query)}
         finally:
             await con.close()
+
+    async def owners(self) -> set[object]:
+        """Return the roles that own anything in the schema."""
+        return await self.values(OWNERS)
 
     async def version(self) -> object:
         [number] = await self.values("SELECT max(number) FROM everbell.schema_version")
@@ -87,11 +110,10 @@ def server(postgres_server: PostgresServer) -> PostgresServer:
 
 @pytest.fixture(scope="session")
 def template(server: PostgresServer) -> str:
-    """A database in which keeper owns everything, a few versions before 1.3."""
     database = Database(server)
     database.sql("CREATE SCHEMA everbell AUTHORIZATION keeper")
-    database.sql("CREATE TABLE schema_version (number bigint PRIMARY KEY)", "keeper")
-    database.migrate_as_released("keeper", 1, 24)
+    database.sql("CREATE TABLE schema_version (number bigint PRIMARY KEY)", role="keeper")
+    database.migrate_as_released("keeper", since=0, to=OLD)
     return database.name
 
 
@@ -100,12 +122,16 @@ def database(server: PostgresServer, template: str) -> Database:
     return Database(server, template)
 
 
-@pytest.mark.parametrize("role", ["postgres", "deployer", "switcher"])
-async def test_an_upgrade_creates_everything_as_the_owner(database: Database, role: str) -> None:
-    database.sql(GRANTS.format("switcher"))
-    await database.use(role)
-    assert await database.values(OWNERS) == {"keeper"}
-    await database.use("keeper")
+@pytest.mark.parametrize("upgrader", ["postgres", "deployer", "switcher"])
+async def test_an_upgrade_creates_everything_as_the_owner(
+    database: Database, upgrader: str
+) -> None:
+    database.grant_use_to("switcher")
+
+    await database.start_node_as(upgrader)
+
+    assert await database.owners() == {"keeper"}
+    await database.assert_usable_by("keeper")
 
 
 async def test_a_move_creates_everything_as_the_schemas_owner(
@@ -114,8 +140,10 @@ async def test_a_move_creates_everything_as_the_schemas_owner(
     database = Database(server)
     database.sql("CREATE SCHEMA everbell AUTHORIZATION keeper")
     await moving.fill(tmp_path / "source.db")
+
     await moving.moved(tmp_path / "source.db", server.url(database.name))
-    assert await database.values(OWNERS) == {"keeper"}
+
+    assert await database.owners() == {"keeper"}
 
 
 async def test_a_role_may_still_create_its_own_tables_in_another_roles_schema(
@@ -124,101 +152,134 @@ async def test_a_role_may_still_create_its_own_tables_in_another_roles_schema(
     database = Database(server)
     database.sql("CREATE SCHEMA everbell AUTHORIZATION keeper")
     database.sql("GRANT ALL ON SCHEMA everbell TO guest")
-    await database.use("guest")
-    assert await database.values(OWNERS) == {"guest"}
+
+    await database.start_node_as("guest")
+
+    assert await database.owners() == {"guest"}
 
 
-@pytest.mark.parametrize("role", ["postgres", "keeper"])
+@pytest.mark.parametrize("upgrader", ["postgres", "keeper"])
 async def test_tables_in_an_administrators_schema_keep_their_owner(
-    database: Database, role: str
+    database: Database, upgrader: str
 ) -> None:
     database.sql("ALTER SCHEMA everbell OWNER TO postgres; GRANT ALL ON SCHEMA everbell TO keeper")
-    await database.use(role)
-    assert await database.values(OWNERS) == {"keeper"}
+
+    await database.start_node_as(upgrader)
+
+    assert await database.owners() == {"keeper"}
 
 
 async def test_a_role_that_cant_act_as_the_owner_changes_nothing(database: Database) -> None:
-    database.sql(GRANTS.format("guest") + "GRANT CREATE ON SCHEMA everbell TO guest")
+    database.grant_use_to("guest")
+    database.sql("GRANT CREATE ON SCHEMA everbell TO guest")
+
     with pytest.raises(StoreUnavailable, match="guest may not change") as caught:
-        await database.use("guest")
+        await database.start_node_as("guest")
+
     assert "as keeper" in caught.value.hint
-    assert await database.version() == 24
+    assert await database.version() == OLD
 
 
-@pytest.mark.parametrize("role", ["postgres", "deployer"])
-async def test_an_upgrade_repairs_the_previous_one_of_its_login(
-    database: Database, role: str
+@pytest.mark.parametrize("upgrader", ["postgres", "deployer"])
+async def test_an_upgrade_gives_the_owner_what_its_login_created_in_an_earlier_one(
+    database: Database, upgrader: str
 ) -> None:
-    database.migrate_as_released(role, 25, RELEASED)
+    # The upgrade to 1.3 left objects that belong to the upgrader. An operator has added a view.
+    database.migrate_as_released(upgrader, to=RELEASED)
     database.sql("CREATE VIEW report AS SELECT 1; GRANT SELECT ON report TO PUBLIC")
-    await database.use(role)
-    await database.use("keeper")
-    assert await database.values("SELECT viewowner FROM pg_views WHERE viewname = 'report'") == {
-        "postgres"
-    }
+
+    await database.start_node_as(upgrader)
+
+    # The operator's view keeps its owner, and everything else belongs to keeper.
+    await database.assert_usable_by("keeper")
+    view_owner = await database.values("SELECT viewowner FROM pg_views WHERE viewname = 'report'")
+    assert view_owner == {"postgres"}
     database.sql("DROP VIEW report")
-    assert await database.values(OWNERS) == {"keeper"}
+    assert await database.owners() == {"keeper"}
 
 
 async def test_an_owner_who_cant_finish_an_upgrade_changes_nothing(database: Database) -> None:
-    database.migrate_as_released("postgres", 25, RELEASED)
+    database.migrate_as_released("postgres", to=RELEASED)
+
     with pytest.raises(StoreUnavailable) as caught:
-        await database.use("keeper")
+        await database.start_node_as("keeper")
+
     assert await database.version() == RELEASED
+
+    # The hint of the error makes the upgrade possible.
     database.follow(caught.value.hint)
-    await database.use("keeper")
+    await database.assert_usable_by("keeper")
 
 
 async def test_an_owner_still_upgrades_beside_a_table_that_was_only_granted(
     database: Database,
 ) -> None:
-    database.migrate_as_released("keeper", 25, RELEASED)
+    database.migrate_as_released("keeper", to=RELEASED)
     database.sql("ALTER TABLE secrets OWNER TO postgres; GRANT ALL ON secrets TO keeper")
-    await database.use("keeper")
+
+    await database.start_node_as("keeper")
+
     assert await database.version() == NEWEST
 
 
-@pytest.mark.parametrize(("migrator", "role"), [("postgres", "keeper"), ("deployer", "guest")])
-async def test_the_hint_of_a_refusal_works(database: Database, migrator: str, role: str) -> None:
-    database.sql(GRANTS.format("guest"))
-    database.migrate_as_released(migrator, 25, NEWEST)
+@pytest.mark.parametrize(("upgrader", "role"), [("postgres", "keeper"), ("deployer", "guest")])
+async def test_a_role_that_an_upgrade_locked_out_gets_a_hint_that_works(
+    database: Database, upgrader: str, role: str
+) -> None:
+    database.grant_use_to("guest")
+    database.migrate_as_released(upgrader, to=NEWEST)
+
     with pytest.raises(StoreUnavailable, match=f"{role} may not use") as caught:
-        await database.use(role)
+        await database.start_node_as(role)
     database.follow(caught.value.hint)
-    await database.use(role)
+
+    await database.assert_usable_by(role)
 
 
 async def test_the_repair_covers_every_kind_of_object(server: PostgresServer) -> None:
+    # The owner of `jobs` counts as the right one, so every other object has the wrong owner.
     database = Database(server)
-    await database.use("postgres")
+    await database.start_node_as("postgres")
     database.sql("ALTER SCHEMA everbell OWNER TO keeper; ALTER TABLE jobs OWNER TO keeper")
-    checkup = await check_up(server.url(database.name), None, SystemClock())
-    database.follow(checkup.owner_repair)
-    assert await database.values(OWNERS) == {"keeper"}
-    checkup = await check_up(server.url(database.name, "keeper"), None, SystemClock())
-    assert not checkup.wrong_owner.count
+
+    before = await check_up(server.url(database.name), None, SystemClock())
+    database.follow(before.owner_repair)
+
+    assert await database.owners() == {"keeper"}
+    after = await check_up(server.url(database.name, "keeper"), None, SystemClock())
+    assert not after.wrong_owner.count
 
 
-@pytest.mark.parametrize("role", ["keeper", "postgres"])
-async def test_added_objects_need_and_get_no_rights(database: Database, role: str) -> None:
-    database.sql(GRANTS.format("guest"))
-    database.sql("CREATE TABLE notes (day int)", "keeper")
+@pytest.mark.parametrize("upgrader", ["keeper", "postgres"])
+async def test_an_upgrade_leaves_objects_that_an_operator_added_alone(
+    database: Database, upgrader: str
+) -> None:
+    # guest may use Everbell's objects, but none of those that are added afterwards.
+    database.grant_use_to("guest")
+    database.sql("CREATE TABLE notes (day int)", role="keeper")
     database.sql(
         "CREATE VIEW report AS SELECT 1;"
         " CREATE TABLE sums (day int) PARTITION BY RANGE (day);"
-        " CREATE TABLE other_sums PARTITION OF sums DEFAULT"
+        " CREATE TABLE other_sums PARTITION OF sums DEFAULT",
+        role="postgres",
     )
-    await database.use(role)
-    await database.use("guest")
-    may_read = "SELECT has_table_privilege('guest', 'everbell.notes', 'SELECT')"
-    assert await database.values(may_read) == {False}
-    owner = "SELECT tableowner FROM pg_tables WHERE tablename = 'other_sums'"
-    assert await database.values(owner) == {"postgres"}
+
+    await database.start_node_as(upgrader)
+
+    # A node needs no rights on the added objects, and gets none.
+    await database.assert_usable_by("guest")
+    guest_may_read_notes = "SELECT has_table_privilege('guest', 'everbell.notes', 'SELECT')"
+    assert await database.values(guest_may_read_notes) == {False}
+
+    # An added partition isn't given to keeper.
+    owner_of_partition = "SELECT tableowner FROM pg_tables WHERE tablename = 'other_sums'"
+    assert await database.values(owner_of_partition) == {"postgres"}
 
 
 async def test_an_older_dump_is_upgraded_and_held(database: Database, tmp_path: Path) -> None:
+    # The database is as pg_restore leaves it after loading a dump of 1.3.
     key = "k" * 32
-    database.migrate_as_released("keeper", 25, RELEASED)
+    database.migrate_as_released("keeper", to=RELEASED)
     database.sql(
         f"INSERT INTO meta VALUES ('secret_check', '{key_check(key.encode())}'),"
         " ('default_project', '1');"
@@ -227,8 +288,13 @@ async def test_an_older_dump_is_upgraded_and_held(database: Database, tmp_path: 
     url = database.server.url(database.name, "keeper")
     env = {"EVERBELL_DATABASE_URL": url, "EVERBELL_SECRET_KEY": key}
     restore = ("restore", "--after-pg-restore", "--hold", "--yes")
-    assert "has no job" in everbell(tmp_path, env, *restore, "--skip", "typo").stderr
+
+    # A command that names an unknown job upgrades nothing.
+    mistyped = everbell(tmp_path, env, *restore, "--skip", "typo")
+    assert "has no job" in mistyped.stderr
     assert await database.version() == RELEASED
+
+    # The correct command succeeds, and leaves a global hold.
     done = everbell(tmp_path, env, *restore)
     assert done.returncode == 0, done.stderr
     assert await database.values("SELECT scope FROM everbell.holds") == {"all"}

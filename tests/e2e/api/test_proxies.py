@@ -1,4 +1,8 @@
-"""Proxies in front of a node, with the settings that the page about HTTPS shows."""
+"""nginx and Caddy in front of a node, with the settings that docs/reference/servers.md shows.
+
+The node trusts the `X-Forwarded-For` header of its proxy. Each request of the test forges that
+header, so the proxy must replace it with the client's real address.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +12,14 @@ import ssl
 import subprocess
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from support.processes.agents import as_admin
 from support.processes.free_ports import free_port
 from support.processes.nodes import STEADY_NODE, NodeProcess, until
 from support.requirements import require
@@ -21,83 +27,107 @@ from support.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.timeout(240)
 PAGE = Path(__file__).resolve().parents[3] / "docs/reference/servers.md"
-Make = Callable[..., NodeProcess]
+REAL_ADDRESS = "127.0.0.1"
+FORGED_ADDRESS = "198.51.100.77"
+TRUSTING_NODE = STEADY_NODE.replace("[node]", 'trusted_proxies = ["127.0.0.1"]\n\n[node]')
 
 
-def example(language: str) -> str:
-    """Return the page's settings for a proxy."""
+def documented_settings(proxy: str, node: NodeProcess) -> str:
+    """Return the page's settings for a proxy, with the port of the test's node."""
     section = PAGE.read_text().partition("### nginx and Caddy")[2].partition("\n##")[0]
-    (found,) = re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
-    return str(found)
+    (settings,) = re.findall(rf"```{proxy}\n(.*?)```", section, re.DOTALL)
+    return str(settings).replace("127.0.0.1:9091", f"127.0.0.1:{node.port}")
 
 
-def ask(node: NodeProcess, port: int, path: str, ca: Path, body: Any = None) -> tuple[int, Any]:
-    """Send a request by HTTPS, with a forged address of its client."""
-    request = urllib.request.Request(
-        f"https://localhost:{port}{path}",
-        headers={
+def set_up_nginx(settings: str, port: int, directory: Path) -> list[str]:
+    """Write the settings with the test's port and certificate; return the command to start it."""
+    settings = settings.replace("listen 443 ", f"listen {port} ")
+    settings = settings.replace("cron.example.com", "localhost", 1)
+    settings = re.sub(r"/etc/\S+fullchain.pem", f"{directory}/server.pem", settings)
+    settings = re.sub(r"/etc/\S+privkey.pem", f"{directory}/server.key", settings)
+
+    base = f"pid {directory}/pid; error_log stderr; daemon off; events {{}}\n"
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    temporary = "".join(f"{kind}_temp_path {directory}/{kind};" for kind in kinds)
+    config = directory / "proxy.conf"
+    config.write_text(f"{base} http {{ access_log off; {temporary}\n{settings} }}")
+    return ["nginx", "-p", str(directory), "-c", str(config)]
+
+
+def set_up_caddy(settings: str, port: int, directory: Path) -> list[str]:
+    """Write the settings with the test's port and certificate; return the command to start it."""
+    tls = f"tls {directory}/server.pem {directory}/server.key"
+    settings = settings.replace("cron.example.com {", f"https://localhost:{port} {{\n    {tls}")
+
+    config = directory / "proxy.conf"
+    config.write_text(f"{{\n    admin off\n    auto_https disable_redirects\n}}\n{settings}")
+    return ["caddy", "run", "--adapter", "caddyfile", "--config", str(config)]
+
+
+class ForgingClient:
+    """Calls the proxy by HTTPS, and claims to come from `FORGED_ADDRESS`."""
+
+    def __init__(self, node: NodeProcess, port: int, ca: Path) -> None:
+        self.url = f"https://localhost:{port}"
+        self.context = ssl.create_default_context(cafile=str(ca))
+        self.headers = {
             **node.headers,
-            "x-forwarded-for": "198.51.100.77",
+            "x-forwarded-for": FORGED_ADDRESS,
             "content-type": "application/json",
-        },
-        data=None if body is None else json.dumps(body).encode(),
-    )
-    context = ssl.create_default_context(cafile=str(ca))
+        }
+
+    def call(self, path: str, body: Any = None) -> tuple[int, Any]:
+        """Send a GET, or a POST if there is a body; return the response's status and content."""
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(self.url + path, headers=self.headers, data=data)
+        try:
+            with urllib.request.urlopen(request, timeout=20, context=self.context) as response:
+                return response.status, json.load(response)
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code, json.load(error)
+
+
+@contextmanager
+def running_proxy(command: list[str], client: ForgingClient, log_path: Path) -> Iterator[None]:
+    """Start a proxy, and wait until the client reaches the node through it."""
+    with log_path.open("wb") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def is_ready() -> bool:
+        assert process.poll() is None, log_path.read_text()
+        status, _ = client.call("/readyz")
+        return status == 200
+
     try:
-        with urllib.request.urlopen(request, timeout=20, context=context) as answer:
-            return answer.status, json.load(answer)
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, json.load(error)
+        until(is_ready, 20, "the proxy answers")
+        yield
+    finally:
+        process.terminate()
+        process.wait(20)
 
 
-@pytest.mark.parametrize("proxy", ["nginx", "caddy"])
-def test_the_proxies_of_the_page_pass_requests_on(
-    new_node: Make, tmp_path: Path, proxy: str
+@pytest.mark.parametrize(
+    ("proxy", "set_up"), [("nginx", set_up_nginx), ("caddy", set_up_caddy)], ids=["nginx", "caddy"]
+)
+def test_a_documented_proxy_passes_a_request_on_and_ignores_a_forged_address(
+    new_node: Callable[..., NodeProcess], tmp_path: Path, proxy: str, set_up: Callable
 ) -> None:
     require(proxy)
     make_certificates(tmp_path)
-    trusted = 'trusted_proxies = ["127.0.0.1"]\n'
-    node = new_node(config=STEADY_NODE.replace("[node]", f"{trusted}\n[node]"))
-    admin = json.loads(node.cli("credential", "create", "--scope", "admin", "--json"))["data"]
-    node.headers = {"x-api-key": admin["api_key"], "x-secret-key": admin["api_secret"]}
+    node = as_admin(new_node(config=TRUSTING_NODE))
     node.start()
     port = free_port()
-    text = example(proxy).replace("127.0.0.1:9091", f"127.0.0.1:{node.port}")
-    if proxy == "nginx":
-        text = text.replace("listen 443 ", f"listen {port} ")
-        text = text.replace("cron.example.com", "localhost", 1)
-        text = re.sub(r"/etc/\S+fullchain.pem", f"{tmp_path}/server.pem", text)
-        text = re.sub(r"/etc/\S+privkey.pem", f"{tmp_path}/server.key", text)
-        base = f"pid {tmp_path}/pid; error_log stderr; daemon off; events {{}}\n"
-        temporary = "".join(
-            f"{name}_temp_path {tmp_path}/{name};"
-            for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-        )
-        text = f"{base} http {{ access_log off; {temporary}\n{text} }}"
-        command = ["nginx", "-p", str(tmp_path), "-c", str(tmp_path / "proxy.conf")]
-    else:
-        own = f"tls {tmp_path}/server.pem {tmp_path}/server.key"
-        text = text.replace("cron.example.com {", f"https://localhost:{port} {{\n    {own}")
-        text = f"{{\n    admin off\n    auto_https disable_redirects\n}}\n{text}"
-        command = ["caddy", "run", "--adapter", "caddyfile", "--config", f"{tmp_path}/proxy.conf"]
-    (tmp_path / "proxy.conf").write_text(text)
-    with (tmp_path / "proxy.log").open("wb") as log:
-        running = subprocess.Popen(command, stdout=log, stderr=log)
-    try:
+    command = set_up(documented_settings(proxy, node), port, tmp_path)
+    client = ForgingClient(node, port, tmp_path / "ca.pem")
 
-        def answers() -> bool:
-            assert running.poll() is None, (tmp_path / "proxy.log").read_text()
-            try:
-                return ask(node, port, "/readyz", tmp_path / "ca.pem")[0] == 200
-            except OSError:
-                return False
+    with running_proxy(command, client, tmp_path / "proxy.log"):
+        # A change reaches the node through the proxy.
+        status, _ = client.call("/projects", {"name": "new"})
+        assert status == 201
 
-        until(answers, 20, "the proxy answers")
-        assert ask(node, port, "/projects", tmp_path / "ca.pem", {"name": "new"})[0] == 201
-        entry = ask(node, port, "/audit", tmp_path / "ca.pem")[1]["data"][0]
-        assert entry["what"] == "project.create"
-        assert entry["address"] == "127.0.0.1"
-    finally:
-        running.terminate()
-        running.wait(20)
+        # The audit log records it with the client's real address, and not the forged one.
+        _, audit = client.call("/audit")
+        newest_entry = audit["data"][0]
+        assert newest_entry["what"] == "project.create"
+        assert newest_entry["address"] == REAL_ADDRESS

@@ -1,4 +1,9 @@
-"""The dashboard in a real browser where people put it: behind nginx, and in an application."""
+"""The dashboard in a real browser where people put it: behind nginx, and in an application.
+
+A page receives its updates through a stream of events. If the dashboard is mounted in another
+application, each stream ends after five seconds (`MOUNTED_STREAM_S`), because an open stream keeps
+that application from stopping. The page then opens the next stream.
+"""
 
 import subprocess
 import sys
@@ -37,10 +42,13 @@ window.EventSource = class extends EventSource {
   }
 };
 """
+"""Lets a test see a page's streams: `streams.opened` and `streams.errors` count over all of them,
+and `streams.lines` has the events with a run's output that the current stream has delivered."""
 
 
 @contextmanager
 def serving(command, url, directory):
+    """Start a web server, and wait until Everbell is ready at its `url`."""
     with subprocess.Popen(command, cwd=directory) as process:
         try:
             until(lambda: urllib.request.urlopen(f"{url}readyz").close() or True, 30, url)
@@ -49,42 +57,61 @@ def serving(command, url, directory):
             process.terminate()
 
 
-def use(browser, node, url):
-    """Sign in under a prefix, and see a job appear, run and end without a reload."""
+def sign_in_link(node, url):
+    """Return the link that `everbell open` prints, for a dashboard below `url`."""
+    _, _, rest = node.cli("open").strip().partition("/ui/")
+    return f"{url}ui/{rest}"
+
+
+def sign_in_and_run_a_job(browser, node, url):
+    """Return the URLs outside `url` that the browser has requested, and the session's cookie."""
     with browser.new_context() as context:
         page, requested = context.new_page(), []
-        page.on("request", lambda it: requested.append(it.url))
+        page.on("request", lambda request: requested.append(request.url))
+
+        # A visitor must sign in, and then sees an empty dashboard.
         page.goto(url)
         expect(page.get_by_role("heading", level=1)).to_have_text("Sign in")
-        sign_in(page, f"{url}ui/{node.cli('open').strip().partition('/ui/')[2]}")
+        sign_in(page, sign_in_link(node, url))
         expect(page.get_by_role("heading", level=1)).to_have_text("Nothing is planned yet")
+
+        # A new job and its output appear without a reload.
         node.cli("job", "create", "hello", "--", "echo", "hi there")
         page.get_by_role("link", name="hello").first.click()
         page.get_by_role("button", name="Run now").click()
         expect(page.get_by_role("log")).to_contain_text("hi there")
-        assert all(it.startswith(url) for it in requested)
-        [session] = [it for it in context.cookies() if "session" in it["name"]]
-        assert (url + "ui").endswith(session["path"])
-        assert session["httpOnly"] is True
-        assert session["path"] != "/ui"
+
+        outside_prefix = [address for address in requested if not address.startswith(url)]
+        [session] = [cookie for cookie in context.cookies() if "session" in cookie["name"]]
+        return outside_prefix, session
 
 
-@pytest.mark.requires("nginx")
-def test_behind_nginx_under_a_prefix(browser, new_node, tmp_path):
-    node, port = new_node(), free_port()
-    node.start()
+def set_up_nginx(node, port, directory):
+    """Write the documented settings for the prefix /cron/; return the command that starts nginx."""
     examples = blocks(ROOT / "docs/reference/servers.md", "nginx")
     [location] = [block for block in examples if block.text.startswith("location")]
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    temporary = "".join(f"{name}_temp_path {tmp_path}/{name};" for name in kinds)
-    (tmp_path / "nginx.conf").write_text(
-        f"pid {tmp_path}/pid; error_log stderr; daemon off; events {{}}"
+    temporary = "".join(f"{name}_temp_path {directory}/{name};" for name in kinds)
+    (directory / "nginx.conf").write_text(
+        f"pid {directory}/pid; error_log stderr; daemon off; events {{}}"
         f" http {{ access_log off; {temporary} server {{ listen 127.0.0.1:{port};\n"
         f"{location.text.replace('9091', str(node.port))} }} }}"
     )
+    return ["nginx", "-p", directory, "-c", directory / "nginx.conf"]
+
+
+@pytest.mark.requires("nginx")
+def test_behind_nginx_the_dashboard_works_and_stays_under_its_prefix(browser, new_node, tmp_path):
+    node, port = new_node(), free_port()
+    node.start()
     url = f"http://127.0.0.1:{port}/cron/"
-    with serving(["nginx", "-p", tmp_path, "-c", tmp_path / "nginx.conf"], url, tmp_path):
-        use(browser, node, url)
+
+    with serving(set_up_nginx(node, port, tmp_path), url, tmp_path):
+        requests_outside_prefix, session_cookie = sign_in_and_run_a_job(browser, node, url)
+
+    assert requests_outside_prefix == []
+    assert session_cookie["path"] == "/cron/ui"
+    assert session_cookie["httpOnly"] is True
 
 
 @dataclass
@@ -96,6 +123,7 @@ class Mounted:
 
 @pytest.fixture
 def mounted(new_node):
+    """A FastAPI application with Everbell at /tools/everbell/."""
     node = new_node()
     (node.directory / "program.py").write_text(PROGRAM)
     url = f"http://127.0.0.1:{node.port}/tools/everbell/"
@@ -106,35 +134,53 @@ def mounted(new_node):
 
 @pytest.fixture
 def tab(browser, mounted):
+    """A signed-in tab of the mounted dashboard. Its next page has `WATCH_STREAMS`."""
     with browser.new_context() as context:
         page = context.new_page()
-        sign_in(page, f"{mounted.url}ui/{mounted.node.cli('open').partition('/ui/')[2]}")
+        sign_in(page, sign_in_link(mounted.node, mounted.url))
         context.add_init_script(WATCH_STREAMS)
         yield page
 
 
 def wait_for_next_stream(tab):
-    opened = tab.evaluate("streams.opened")
-    until(lambda: tab.evaluate("streams.opened") > max(opened, 1), 10, "the tab reconnects")
+    """Wait until the page opens a further stream. Its first stream doesn't count."""
+    current = max(tab.evaluate("streams.opened"), 1)
+    until(lambda: tab.evaluate("streams.opened") > current, 10, "the tab reconnects")
 
 
-def test_mounted_in_a_fastapi_application(browser, mounted):
-    use(browser, mounted.node, mounted.url)
+def intercept_next_stream(tab):
+    """Keep requests for a stream from being sent; return the list that will collect them."""
+    intercepted = []
+    tab.route("**/events", lambda route: intercepted.append(route))
+    return intercepted
+
+
+def test_a_mounted_dashboard_works_and_stays_under_its_prefix(browser, mounted):
+    requests_outside_prefix, session_cookie = sign_in_and_run_a_job(
+        browser, mounted.node, mounted.url
+    )
+
+    assert requests_outside_prefix == []
+    assert session_cookie["path"] == "/tools/everbell/ui"
+    assert session_cookie["httpOnly"] is True
 
 
 def test_a_mounted_list_reconnects_quietly_and_shows_a_change_between_streams(mounted, tab):
+    # The list of jobs has its first stream, and a person is typing into the search field.
     mounted.node.cli("job", "create", "first", "--", "true")
     with tab.expect_response("**/events"):
         tab.goto(f"{mounted.url}ui/jobs")
-    delayed = []
-    tab.route("**/events", lambda route: delayed.append(route))
+    intercepted = intercept_next_stream(tab)
     search = tab.get_by_label("Name, command or #tag")
     search.fill("half a wor")
 
-    until(lambda: tab.title() and delayed, 10, "the stream ends")  # a call lets Playwright route
+    # A job is created after that stream has ended, and before the next one opens.
+    # Playwright intercepts requests only during one of its calls, such as `title()`.
+    until(lambda: tab.title() and intercepted, 10, "the stream ends")
     mounted.node.cli("job", "create", "second", "--", "true")
-    delayed[0].continue_()
+    intercepted[0].continue_()
 
+    # The job appears, and the person isn't disturbed.
     expect(tab.locator("#rows")).to_contain_text("second")
     expect(search).to_be_focused()
     expect(search).to_have_value("half a wor")
@@ -142,20 +188,28 @@ def test_a_mounted_list_reconnects_quietly_and_shows_a_change_between_streams(mo
 
 
 def test_mounted_output_continues_in_the_next_stream_without_repetition(mounted, tab):
-    script = "printf 'one\\n.'; for n in 1 2; do sleep 1; printf .; done"
-    script += "; until test -e $0; do sleep 0.1; done; echo two; echo three"
+    script = (
+        "printf 'one\\n.'; "  # a whole line, and the start of a second line
+        "for n in 1 2; do sleep 1; printf .; done; "  # the second line grows to "..."
+        "until test -e $0; do sleep 0.1; done; "  # it stays unfinished until the gate exists
+        "echo two; echo three"
+    )
     gate = mounted.node.directory / "gate"
     mounted.node.cli("job", "create", "follow", "--", "sh", "-c", script, str(gate))
+
+    # The page follows the output up to the unfinished line.
     tab.goto(f"{mounted.url}ui/jobs/follow")
     tab.get_by_role("button", name="Run now").click()
     lines = tab.locator(".log li")
     expect(lines).to_have_text(["one", "..."])
 
+    # The first event of the next stream has the whole unfinished line again.
     wait_for_next_stream(tab)
-    first_event = until(lambda: tab.evaluate("streams.lines[0]"), 10, "the open line")
+    first_event = until(lambda: tab.evaluate("streams.lines[0]"), 10, "the unfinished line")
     gate.touch()
-
     assert "..." in first_event
+
+    # When the script has continued, the page shows each part of the output once.
     expect(lines).to_have_text(["one", "...two", "three"])
     assert tab.evaluate("streams.errors") == 0
 
@@ -176,13 +230,18 @@ def test_a_tab_says_when_its_node_is_gone_and_resumes_after_a_kill(browser, new_
     node.start()
     with browser.new_context() as context:
         page = context.new_page()
-        sign_in(page, f"http://127.0.0.1:{node.port}/ui/{node.cli('open').partition('/ui/')[2]}")
+        sign_in(page, sign_in_link(node, f"http://127.0.0.1:{node.port}/"))
+
+        # The tab notices that the node is gone.
         node.kill()
         expect(page.locator(".status")).to_contain_text("Not live since")
+
+        # After a restart, the tab is live again, and shows a job that was created meanwhile.
         node.cli("job", "create", "second", "--", "true")
         node.start()
         expect(page.locator("#ledger")).to_contain_text("second")
         expect(page.locator(".status")).to_be_empty()
+
         # An open stream doesn't delay a shutdown, which would log the cancelled request.
         assert node.stop() == 0
-        assert "ancel" not in node.log()
+        assert "ancel" not in node.log()  # "Cancel" or "cancel"

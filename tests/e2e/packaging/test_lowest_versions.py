@@ -1,7 +1,10 @@
 """Everbell with the lowest versions of its dependencies and extras that pyproject.toml allows.
 
-The tests of other libraries' private parts also run here, and in `make test-deep` on the newest
-Python. With the newest libraries, they run like all other tests.
+`lowest_python(...)` runs the interpreter of an environment that has those versions.
+
+Everbell also relies on some private parts of other libraries, which any version may change. The
+tests that would notice such a change normally run with the newest libraries. The last section runs
+them again with the lowest versions, and in `make test-deep` on other versions of Python.
 """
 
 from __future__ import annotations
@@ -24,43 +27,10 @@ from support.processes.nodes import STEADY_NODE, until
 from support.requirements import require
 from support.servers.redis_server import RedisServer
 
-PYTHON = Path(sys.prefix) / "lowest/bin/python"
+LOWEST_PYTHON = Path(sys.prefix) / "lowest/bin/python"
 NEWEST_PYTHON = Path(sys.prefix) / "newest/bin/python"
 PYTHON_WITH_SLOW_EXIT = Path(sys.prefix) / "python-3.13.5/bin/python"
 """Its exit waits for multiprocessing's resource tracker. Those of 3.11 and the newest don't."""
-GIVEN_UP_WORK = (
-    "e2e/python/test_scripts_as_jobs.py::test_work_that_a_shutdown_gives_up_ends_unnoticed"
-)
-AT_EXIT = "test_a_job_can_use_threads_and_start_runs_while_its_program_exits"
-# If a library changed one of its private parts, only these tests would notice.
-OF_DEPENDENCIES = (
-    # aiohttp's `_factory`, and its repetition of requests
-    "contract/executors/test_http.py::test_headers_can_have_64_kib",
-    "contract/executors/test_exchange.py",
-    "contract/executors/test_private_tls.py",
-    "contract/executors/test_resending.py",
-    "contract/executors/test_silent_names.py",
-    "integration/client/test_repetition.py::test_aiohttp_does_not_repeat_a_deletion",
-    # uvicorn's protocol and server
-    "unit/api/test_connections.py",
-    "integration/api/test_uvicorn_hooks.py",
-)
-OF_HOSTS = (
-    # how Sentry and OpenTelemetry trace aiohttp
-    "integration/python/test_instrumented.py",
-    # the modules of gunicorn, Werkzeug and Flask; `load_wsgi`
-    "integration/python/test_process_roles.py",
-    # loguru's module; Python's `_initializing`
-    "integration/python/test_optional_libraries.py",
-    # asyncio's running loop and task
-    "integration/python/test_gevent.py",
-    # threading's `_register_atexit`
-    f"e2e/python/test_python_programs.py::{AT_EXIT}",
-    # what Python joins at exit
-    GIVEN_UP_WORK,
-    # how a pool breaks, which depends on Python's default start method
-    "e2e/python/test_scripts_as_jobs.py::test_a_run_whose_pool_a_stop_signal_breaks_is_repeated",
-)
 IMPORT_ALL = """
 import importlib, pkgutil, django, everbell
 django.setup()
@@ -68,7 +38,7 @@ for module in pkgutil.walk_packages(everbell.__path__, "everbell."):
     if not module.name.endswith(("__main__", ".django.backend")) and ".testing" not in module.name:
         importlib.import_module(module.name)
 """
-PAGE = """
+PRINT_CHAT_REQUEST = """
 import requests
 from everbell.executors.notify import chat
 def show(*_, data, **__):
@@ -77,6 +47,7 @@ def show(*_, data, **__):
 requests.Session.request = show
 chat.main()
 """
+"""Reads a message from stdin, and prints the request that the chat library would send for it."""
 PROBE_REDIS = """
 import asyncio, sys
 from everbell.config.schema import Redis, RedisTls
@@ -90,6 +61,7 @@ async def main(*addresses):
         await parts.close()
 asyncio.run(main(*sys.argv[1:]))
 """
+"""Prints for each address whether Redis can be reached there by TLS."""
 CHECK_PASSWORD = """
 from everbell.domain.rights.passwords import hashed, matches
 stored = hashed("right", bytes(16), b"pepper")
@@ -109,9 +81,10 @@ def environment(directory, **more):
     return {**os.environ, "PYTHONPATH": path, **more}
 
 
-def python(directory, *words, stdin="", code=0, **more):
+def lowest_python(directory, *words, stdin="", code=0, **more):
+    """Run Python with `more` variables, check its exit code, and return what it has printed."""
     done = subprocess.run(
-        [PYTHON, *words], input=stdin, cwd=directory, env=environment(directory, **more),
+        [LOWEST_PYTHON, *words], input=stdin, cwd=directory, env=environment(directory, **more),
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode == code, done.stdout + done.stderr
@@ -136,68 +109,125 @@ def collector():
         server.shutdown()
 
 
-@pytest.mark.parametrize("extras", [False, True])
-def test_jobs_run_through_the_command_line_and_the_api(new_node, request, collector, extras):
-    config = STEADY_NODE
-    if extras:
-        server, redis = map(request.getfixturevalue, ("postgres_server", "redis_server"))
-        config += f'[database]\nurl = "{server.url(server.new_database())}"\n'
-        config += f'[redis]\naddr = "{redis.addr}"\n'
-        config += "[telemetry]\ntraces = true\nmetrics = true\n"
-        config += f'traces_endpoint = "http://127.0.0.1:{collector.server_port}/v1/traces"\n'
-        config += '[log]\nformat = "text"\n'
-    node = new_node(config=config)
-    home, url = node.directory, f"http://127.0.0.1:{node.port}"
+@pytest.fixture
+def config_with_extras(request, collector):
+    """The settings of a node with PostgreSQL, Redis, traces and metrics."""
+    server, redis = map(request.getfixturevalue, ("postgres_server", "redis_server"))
+    return STEADY_NODE + (
+        f'[database]\nurl = "{server.url(server.new_database())}"\n'
+        f'[redis]\naddr = "{redis.addr}"\n'
+        "[telemetry]\ntraces = true\nmetrics = true\n"
+        f'traces_endpoint = "http://127.0.0.1:{collector.server_port}/v1/traces"\n'
+        '[log]\nformat = "text"\n'
+    )
+
+
+def start_with_lowest_versions(node):
+    home = node.directory
     with (home / "node.log").open("ab") as log:
-        command = [PYTHON, "-m", "everbell", "start"]
+        command = [LOWEST_PYTHON, "-m", "everbell", "start"]
         node.process = subprocess.Popen(command, cwd=home, env=environment(home), stderr=log)
     until(node.ready, 30, "the node is ready")
 
-    def everbell(*words, stdin=""):
-        return python(home, "-m", "everbell", *words, stdin=stdin)
 
-    everbell("secret", "set", "NAME", stdin="world")
+def everbell(node, *words, stdin=""):
+    return lowest_python(node.directory, "-m", "everbell", *words, stdin=stdin)
+
+
+def assert_a_command_runs_with_a_secret(node):
+    """Run the job `hello`, which prints the length of the secret "world"."""
+    everbell(node, "secret", "set", "NAME", stdin="world")
     line = ("--env", "NAME=${secret.NAME}", "--", "sh", "-c", "echo hello ${#NAME}")
-    everbell("job", "create", "hello", "--every", "1h", "--timeout", "1m", *line)
-    assert "hello 5" in everbell("job", "run", "hello", "--wait")
+    everbell(node, "job", "create", "hello", "--every", "1h", "--timeout", "1m", *line)
+
+    assert "hello 5" in everbell(node, "job", "run", "hello", "--wait")
     [run] = node.runs("&job=hello")
-    assert "hello 5" in node.call("GET", f"/api/v1/runs/{run['id']}/output?follow=1")[1]
-    action = {"kind": "http", "url": f"{url}/healthz", "method": "GET"}
+    _, followed_output = node.call("GET", f"/api/v1/runs/{run['id']}/output?follow=1")
+    assert "hello 5" in followed_output
+
+
+def assert_a_callback_succeeds(node):
+    action = {"kind": "http", "url": f"http://127.0.0.1:{node.port}/healthz", "method": "GET"}
     node.make("/api/v1/jobs", {"name": "call", "action": action, "schedule": "@every 1s"})
+
     until(lambda: node.runs("&job=call&state=succeeded"), 20, "the callback succeeds")
-    closed = {"kind": "http", "url": f"http://127.0.0.1:{free_port()}/"}
+
+
+def assert_a_callback_to_a_closed_port_fails(node):
+    action = {"kind": "http", "url": f"http://127.0.0.1:{free_port()}/"}
     once = {"schedule": "@every 1s", "repeat": False, "retry": {"max": 0}}
-    node.make("/api/v1/jobs", {"name": "closed", "action": closed, **once})
+    node.make("/api/v1/jobs", {"name": "closed", "action": action, **once})
+
     [failed] = until(lambda: node.runs("&job=closed&state=failed"), 20, "the callback fails")
     assert "refused" in failed["error"]
-    assert "hello" in everbell("job", "list")
-    with urllib.request.urlopen(f"{url}/ui/") as page:
-        assert b"<form" in page.read()
-    if extras:
-        assert "everbell_runs_total" in node.call("GET", "/metrics")[1]
+
+
+def sign_in_page(node):
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.port}/ui/") as page:
+        return page.read()
+
+
+def test_jobs_run_on_a_node_without_extras(new_node, collector):
+    node = new_node(config=STEADY_NODE)
+    start_with_lowest_versions(node)
+
+    # Commands, callbacks, the command line and the dashboard work.
+    assert_a_command_runs_with_a_secret(node)
+    assert_a_callback_succeeds(node)
+    assert_a_callback_to_a_closed_port_fails(node)
+    assert "hello" in everbell(node, "job", "list")
+    assert b"<form" in sign_in_page(node)
+
+    # The node stops cleanly, has sent no trace of the run, and leaves a consistent ledger.
     assert node.stop() == 0
     assert "Traceback" not in node.log()
-    assert any(b"run hello" in body for body in collector.bodies) == extras
-    everbell("verify")
+    assert b"run hello" not in b"\n".join(collector.bodies)
+    everbell(node, "verify")
+
+
+def test_jobs_run_with_postgresql_redis_and_telemetry(new_node, config_with_extras, collector):
+    node = new_node(config=config_with_extras)
+    start_with_lowest_versions(node)
+
+    # Commands, callbacks, the command line, the dashboard and metrics work.
+    assert_a_command_runs_with_a_secret(node)
+    assert_a_callback_succeeds(node)
+    assert_a_callback_to_a_closed_port_fails(node)
+    assert "hello" in everbell(node, "job", "list")
+    assert b"<form" in sign_in_page(node)
+    _, metrics = node.call("GET", "/metrics")
+    assert "everbell_runs_total" in metrics
+
+    # The node stops cleanly, has sent a trace of the run, and leaves a consistent ledger.
+    assert node.stop() == 0
+    assert "Traceback" not in node.log()
+    assert b"run hello" in b"\n".join(collector.bodies)
+    everbell(node, "verify")
 
 
 def test_every_module_can_be_imported(tmp_path):
     settings = {"DJANGO_SETTINGS_MODULE": "support.shop.settings", "SHOP_DIR": str(tmp_path)}
-    python(tmp_path, "-c", IMPORT_ALL, **settings)
+
+    lowest_python(tmp_path, "-c", IMPORT_ALL, code=0, **settings)
 
 
 def test_a_django_project_registers_its_jobs(tmp_path):
     (tmp_path / "settings.py").write_text(DJANGO)
-    manage = ("-m", "django")
-    python(tmp_path, *manage, "migrate", DJANGO_SETTINGS_MODULE="settings")
-    listed = python(tmp_path, *manage, "everbell", "job", "list", DJANGO_SETTINGS_MODULE="settings")
+    settings = {"DJANGO_SETTINGS_MODULE": "settings"}
+
+    lowest_python(tmp_path, "-m", "django", "migrate", **settings)
+
+    listed = lowest_python(tmp_path, "-m", "django", "everbell", "job", "list", **settings)
     assert "check-project" in listed
 
 
 def test_the_chat_library_resolves_an_incident(tmp_path):
     incident = {"key": "job-7", "level": "success", "text": "works again", "machine": "web1"}
     message = {"url": "pagerduty://abc123", "title": "", "text": "", "incidents": [incident]}
-    sent = json.loads(python(tmp_path, "-c", PAGE, stdin=json.dumps(message)))
+
+    printed = lowest_python(tmp_path, "-c", PRINT_CHAT_REQUEST, stdin=json.dumps(message))
+
+    sent = json.loads(printed)
     assert sent["event_action"] == "resolve"
     assert sent["dedup_key"] == "job-7"
 
@@ -206,60 +236,111 @@ def test_the_redis_driver_checks_the_name_in_a_certificate():
     server = RedisServer(tls=True)
     try:
         other_name = f"127.0.0.1:{server.port}"
-        answers = python(server.directory, "-c", PROBE_REDIS, server.addr, other_name)
+        printed = lowest_python(server.directory, "-c", PROBE_REDIS, server.addr, other_name)
     finally:
         server.close()
-    assert answers.split() == ["True", "False"]
+
+    by_certified_name, by_other_name = printed.split()
+    assert by_certified_name == "True"
+    assert by_other_name == "False"
 
 
 def test_passwords_are_hashed_and_checked(tmp_path):
-    assert python(tmp_path, "-c", CHECK_PASSWORD).split() == ["True", "False"]
+    right_matches, wrong_matches = lowest_python(tmp_path, "-c", CHECK_PASSWORD).split()
+
+    assert right_matches == "True"
+    assert wrong_matches == "False"
 
 
 def test_sqlite_does_not_have_the_bug_that_loses_commits_in_wal_mode(tmp_path):
-    number = python(tmp_path, "-c", "import apsw; print(apsw.SQLITE_VERSION_NUMBER)")
-    assert int(number) >= 3_051_003
+    version = lowest_python(tmp_path, "-c", "import apsw; print(apsw.SQLITE_VERSION_NUMBER)")
+
+    assert int(version) >= 3_051_003  # 3.51.3 has the fix
 
 
-def test_a_wrong_option_is_reported_as_such(tmp_path):
-    python(tmp_path, "-m", "everbell", "run", "list", "--state", "faild", code=2)
+def test_a_wrong_option_is_a_usage_error(tmp_path):
+    lowest_python(tmp_path, "-m", "everbell", "run", "list", "--state", "faild", code=2)
 
 
 def test_the_shell_completes_a_command_of_a_group(tmp_path):
-    asked = {"_EVERBELL_COMPLETE": "bash_complete", "COMP_WORDS": "everbell job cre"}
-    assert "create" in python(tmp_path, "-m", "everbell", COMP_CWORD="2", **asked)
+    typed = {"_EVERBELL_COMPLETE": "bash_complete", "COMP_WORDS": "everbell job cre"}
+
+    completions = lowest_python(tmp_path, "-m", "everbell", COMP_CWORD="2", **typed)
+
+    assert "create" in completions
 
 
-def run_tests(interpreter, names, directory):
+# --- other tests, run again with other versions ---------------------------------------------------
+
+GIVEN_UP_WORK = (
+    "e2e/python/test_scripts_as_jobs.py::test_work_that_a_shutdown_gives_up_ends_unnoticed"
+)
+AT_EXIT = "test_a_job_can_use_threads_and_start_runs_while_its_program_exits"
+# Each comment names the private parts on which the tests below it depend.
+TESTS_OF_DEPENDENCIES = (
+    # aiohttp's `_factory`, and its repetition of requests
+    "contract/executors/test_http.py::test_headers_can_have_64_kib",
+    "contract/executors/test_exchange.py",
+    "contract/executors/test_private_tls.py",
+    "contract/executors/test_resending.py",
+    "contract/executors/test_silent_names.py",
+    "integration/client/test_repetition.py::test_aiohttp_does_not_repeat_a_deletion",
+    # uvicorn's protocol and server
+    "unit/api/test_connections.py",
+    "integration/api/test_uvicorn_hooks.py",
+)
+# Hosts are the programs in which Everbell is embedded: their libraries, and Python itself.
+TESTS_OF_HOSTS = (
+    # how Sentry and OpenTelemetry trace aiohttp
+    "integration/python/test_instrumented.py",
+    # the modules of gunicorn, Werkzeug and Flask; `load_wsgi`
+    "integration/python/test_process_roles.py",
+    # loguru's module; Python's `_initializing`
+    "integration/python/test_optional_libraries.py",
+    # asyncio's running loop and task
+    "integration/python/test_gevent.py",
+    # threading's `_register_atexit`
+    f"e2e/python/test_python_programs.py::{AT_EXIT}",
+    # what Python joins at exit
+    GIVEN_UP_WORK,
+    # how a pool breaks, which depends on Python's default start method
+    "e2e/python/test_scripts_as_jobs.py::test_a_run_whose_pool_a_stop_signal_breaks_is_repeated",
+)
+
+
+def assert_tests_pass(interpreter, names, directory):
+    """Run these tests in another interpreter. A failure shows its report, which names the test."""
     assert interpreter.exists(), f"{interpreter} is missing; `make test-deep` installs it"
     tests = [f"tests/{name}" for name in names]
     options = ["-q", "-p", "no:cacheprovider", f"--basetemp={directory / 'tests'}"]
     command = [interpreter, "-m", "pytest", *options, *tests]
+
     done = subprocess.run(
         command, cwd=ROOT, env=environment(directory), capture_output=True, text=True, check=False
     )
+
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_private_parts_of_dependencies_have_their_effect(tmp_path):
-    run_tests(PYTHON, OF_DEPENDENCIES, tmp_path)
+def test_the_private_parts_of_aiohttp_and_uvicorn_work_in_their_lowest_versions(tmp_path):
+    assert_tests_pass(LOWEST_PYTHON, TESTS_OF_DEPENDENCIES, tmp_path)
 
 
 @pytest.mark.deep
-def test_the_private_parts_of_old_hosts_have_their_effect(tmp_path):
-    run_tests(PYTHON, OF_HOSTS, tmp_path)
+def test_the_private_parts_of_hosts_work_in_their_lowest_versions(tmp_path):
+    assert_tests_pass(LOWEST_PYTHON, TESTS_OF_HOSTS, tmp_path)
 
 
 @pytest.mark.deep
-def test_the_private_parts_have_their_effect_on_the_newest_python(tmp_path):
-    run_tests(NEWEST_PYTHON, OF_DEPENDENCIES + OF_HOSTS, tmp_path)
+def test_all_private_parts_work_on_the_newest_python(tmp_path):
+    assert_tests_pass(NEWEST_PYTHON, TESTS_OF_DEPENDENCIES + TESTS_OF_HOSTS, tmp_path)
 
 
 @pytest.mark.deep
 def test_given_up_work_ends_on_a_python_that_waits_for_its_resource_tracker(tmp_path):
-    run_tests(PYTHON_WITH_SLOW_EXIT, [GIVEN_UP_WORK], tmp_path)
+    assert_tests_pass(PYTHON_WITH_SLOW_EXIT, [GIVEN_UP_WORK], tmp_path)
 
 
 @pytest.mark.deep
 def test_lazy_annotations_work_on_the_newest_python(tmp_path):
-    run_tests(NEWEST_PYTHON, ["integration/python/test_annotations.py"], tmp_path)
+    assert_tests_pass(NEWEST_PYTHON, ["integration/python/test_annotations.py"], tmp_path)

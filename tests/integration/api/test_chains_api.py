@@ -1,4 +1,8 @@
-"""Followers and checks as the API takes, shows and refuses them."""
+"""Followers and checks as the API takes, shows and refuses them.
+
+A job's `then` lists its followers, which run after it, by name, id or uuid. A follower doesn't have
+to exist yet. "a > b" means that b follows a. A `check` is an action that decides whether to run.
+"""
 
 import pytest
 
@@ -7,23 +11,25 @@ def then(*names):
     return [{"job": name} for name in names]
 
 
-async def test_what_was_given_is_shown_and_can_be_sent_back(world):
+async def test_a_check_followers_and_limits_are_shown_sent_back_and_removed(world):
     check = {"kind": "http", "url": "http://example.com/any", "method": "GET"}
-    follow = [{"job": "next", "on": "failure", "delay": 5}]
-    made = await world.job(check=check, then=follow, limits=["db"])
-    assert made["check"]["url"] == check["url"]
-    assert made["then"] == follow
-    assert made["limits"] == ["db"]
-    again = await world.local.put(f"/jobs/{made['id']}", made)
-    assert again.status == 200, again.text
-    assert again.data["check"] == made["check"]
-    assert again.data["then"] == made["then"]
-    got = await world.local.patch(
-        f"/jobs/{made['id']}", {"check": None, "then": None, "limits": None}
-    )
-    assert got.data["check"] is None
-    assert got.data["then"] == []
-    assert got.data["limits"] == []
+    followers = [{"job": "next", "on": "failure", "delay": 5}]
+
+    job = await world.job(check=check, then=followers, limits=["db"])
+    assert job["check"]["url"] == "http://example.com/any"
+    assert job["then"] == followers
+    assert job["limits"] == ["db"]
+
+    path = f"/jobs/{job['id']}"
+    sent_back = await world.local.put(path, job)
+    assert sent_back.status == 200, sent_back.text
+    assert sent_back.data["check"] == job["check"]
+    assert sent_back.data["then"] == job["then"]
+
+    cleared = await world.local.patch(path, {"check": None, "then": None, "limits": None})
+    assert cleared.data["check"] is None
+    assert cleared.data["then"] == []
+    assert cleared.data["limits"] == []
 
 
 @pytest.mark.parametrize(
@@ -33,7 +39,7 @@ async def test_what_was_given_is_shown_and_can_be_sent_back(world):
         ({"then": [{"job": "b", "delay": -1}]}, "/then/0/delay"),
         ({"then": [{"job": "b", "on": "never"}]}, "/then/0/on"),
         ({"then": then("b", "b")}, "/then/1"),
-        ({"then": then(*(f"j{k}" for k in range(17)))}, "/then"),
+        ({"then": then(*(f"j{k}" for k in range(17)))}, "/then"),  # at most 16
         ({"limits": ["a b"]}, "/limits/0"),
         ({"limits": ["a", "a"]}, "/limits/1"),
         ({"check": {"kind": "http", "url": "http://169.254.169.254/"}}, "/check"),
@@ -44,48 +50,89 @@ async def test_what_was_given_is_shown_and_can_be_sent_back(world):
 )
 async def test_invalid_fields_are_reported(world, fields, pointer):
     body = {"name": "a", "action": {"kind": "http", "url": "http://example.com/"}, **fields}
-    got = await world.local.post("/jobs", body)
-    assert got.status == 422, got.text
-    assert pointer in [one["pointer"] for one in got.json()["errors"]]
+
+    refused = await world.local.post("/jobs", body)
+
+    assert refused.status == 422, refused.text
+    pointers = [error["pointer"] for error in refused.json()["errors"]]
+    assert pointer in pointers
 
 
-async def test_circles_are_refused_however_they_are_made(world):
-    async def refused(method, path, body):
-        got = await world.local.request(method, path, body)
-        assert got.status == 422, got.text
-        assert "forms a cycle" in got.json()["detail"]
-        return got.json()["errors"][0]
+@pytest.fixture
+async def chain(world):
+    """The jobs of the chain a > b > c, by name."""
+    return {
+        "a": await world.job(name="a", then=then("b")),
+        "b": await world.job(name="b", then=then("c")),
+        "c": await world.job(name="c"),
+    }
 
-    hook = {"kind": "http", "url": "http://example.com/hook"}
-    a = await world.job(name="a", then=then("b"))
-    b = await world.job(name="b", then=then("c"))
-    c = await world.job(name="c")
-    wrong = await refused("PATCH", f"/jobs/{c['id']}", {"then": then("a")})
-    assert wrong["pointer"] == "/then/0/job"
-    assert "c > a > b > c" in wrong["message"]
-    await refused("PATCH", f"/jobs/{c['id']}", {"then": then("x", b["uuid"])})
-    await refused("PATCH", f"/jobs/{c['id']}", {"then": then(str(c["id"]))})
-    await refused("PATCH", f"/jobs/{a['id']}", {"then": then("a")})
-    # By an id, while the job gets another name; by a name that a job is about to get.
+
+async def edit(world, job, **fields):
+    return await world.local.patch(f"/jobs/{job['id']}", fields)
+
+
+def assert_refused_as_cycle(response):
+    assert response.status == 422, response.text
+    assert "forms a cycle" in response.json()["detail"]
+    assert response.json()["errors"]
+
+
+async def test_a_link_back_to_the_first_job_is_refused_with_the_whole_cycle(world, chain):
+    response = await edit(world, chain["c"], then=then("a"))
+
+    assert_refused_as_cycle(response)
+    error = response.json()["errors"][0]
+    assert error["pointer"] == "/then/0/job"
+    assert "c > a > b > c" in error["message"]
+
+
+async def test_a_link_back_by_uuid_is_refused_after_a_harmless_link(world, chain):
+    response = await edit(world, chain["c"], then=then("absent", chain["b"]["uuid"]))
+
+    assert_refused_as_cycle(response)
+
+
+async def test_a_job_can_not_follow_itself_by_id_or_name(world, chain):
+    by_id = await edit(world, chain["c"], then=then(str(chain["c"]["id"])))
+    by_name = await edit(world, chain["a"], then=then("a"))
+
+    assert_refused_as_cycle(by_id)
+    assert_refused_as_cycle(by_name)
+
+
+async def test_a_rename_does_not_hide_a_cycle_through_an_id(world, chain):
+    c = chain["c"]
     d = await world.job(name="d", then=then(str(c["id"])))
-    await refused("PATCH", f"/jobs/{c['id']}", {"name": "z", "then": then("d")})
-    await world.job(name="e", then=then("later"))
-    f = await world.job(name="f", then=then("e"))
-    await refused("PATCH", f"/jobs/{f['id']}", {"name": "later"})
-    both = [
-        {"name": name, "action": hook, "then": then(other)}
-        for name, other in (("p", "q"), ("q", "p"))
-    ]
-    await refused("POST", "/jobs", both)
-    # What was c is not c any more: the way back is cut.
-    assert (await world.local.patch(f"/jobs/{c['id']}", {"name": "z"})).status == 200
-    assert (await world.local.patch(f"/jobs/{d['id']}", {"then": then("a")})).status == 200
+
+    assert_refused_as_cycle(await edit(world, c, name="z", then=then("d")))
+
+    # The rename alone is allowed. So is d > a > b > z, because the link z > d wasn't stored.
+    assert (await edit(world, c, name="z")).status == 200
+    assert (await edit(world, d, then=then("a"))).status == 200
+
+
+async def test_a_rename_that_closes_a_cycle_is_refused(world):
+    await world.job(name="second", then=then("later"))
+    first = await world.job(name="first", then=then("second"))
+
+    assert_refused_as_cycle(await edit(world, first, name="later"))
+
+
+async def test_two_new_jobs_can_not_follow_each_other(world):
+    hook = {"kind": "http", "url": "http://example.com/hook"}
+    p = {"name": "p", "action": hook, "then": then("q")}
+    q = {"name": "q", "action": hook, "then": then("p")}
+
+    assert_refused_as_cycle(await world.local.post("/jobs", [p, q]))
 
 
 async def test_a_rename_leaves_no_duplicate_link(world):
     await world.job(name="old")
     await world.job(name="first", then=then("old", "new"))
+
     await world.local.patch("/jobs/old", {"name": "new"})
     edited = await world.local.patch("/jobs/first", {"description": "still editable"})
+
     assert edited.status == 200, edited.text
     assert [link["job"] for link in edited.data["then"]] == ["new"]

@@ -1,4 +1,8 @@
-"""Hooks around calls, and failures in the application's log and in Sentry."""
+"""Hooks around calls, and failures in the application's log and in Sentry.
+
+A hook (`app.around`) is a generator. The job's function runs at its `yield`, which returns the
+result or raises the error. `freeze(app)` runs the jobs in virtual time.
+"""
 
 import contextlib
 import json
@@ -47,7 +51,10 @@ def test_hooks_wrap_the_check_and_the_function_with_the_first_hook_outside(funct
 
     with freeze(app) as time:
         time.advance(hours=1, seconds=1)
-    assert results == ["work", "outer inner"]
+
+    check_result, function_result = results
+    assert check_result == "work"
+    assert function_result == "outer inner"
 
 
 @for_sync_and_async
@@ -66,6 +73,7 @@ def test_a_hook_sees_the_error_of_each_attempt_and_cannot_swallow_it(function):
     with freeze(app) as time:
         time.run_now(job, divisor=0)
         time.advance(minutes=1)
+
         assert time.last(job).state == "failed"
     assert failed_attempts == [1, 2]
 
@@ -81,16 +89,19 @@ def test_the_final_failure_is_logged_once_without_the_frames_of_hooks(function, 
             yield
 
     app.around(yields_once)
+
     with freeze(app) as time:
         time.run_now(job, divisor=0)
         time.advance(minutes=1)
         output = time.last(job).output
+
     assert "ZeroDivisionError" in output
     assert "attempts/hooks.py" not in output
+
     [record] = [record for record in caplog.records if record.levelno >= logging.ERROR]
     error_type, _, trace = record.exc_info
     assert error_type is ZeroDivisionError
-    assert trace.tb_frame.f_code is function.__code__
+    assert trace.tb_frame.f_code is function.__code__, "the traceback begins in the job's function"
 
 
 def yields_once(run):
@@ -123,6 +134,7 @@ def test_a_broken_hook_fails_the_attempt(hook, error):
     app = Everbell("shop")
     app.around(hook)
     job = app.add(print)
+
     with freeze(app) as time:
         assert error in time.run_now(job).error
 
@@ -132,18 +144,81 @@ def test_a_hook_must_be_a_generator():
         Everbell("shop").around(on_loop)
 
 
+# --- a real program with Sentry, loguru and structlog ---------------------------------------------
+
+SECRET = "tok-4f9a8c1e77"
+
+
+@pytest.mark.slow
+@pytest.mark.system
+def test_a_program_with_sentry_and_other_log_libraries(tmp_path):
+    """The program takes seconds to run, so all these checks share one run of it."""
+    report = run_program(tmp_path)
+
+    # The secret is not in Sentry's events, and only in the log lines that the job wrote itself.
+    assert SECRET not in report.stdout  # its last line has the events
+    lines_with_secret = [line for line in report.stderr.splitlines() if SECRET in line]
+    for line in lines_with_secret:
+        assert line.startswith("calling with")
+
+    # Sentry gets one event for each failed run, even after a retry, and even if it reads the log.
+    reported_jobs = [event["tags"]["everbell.job"] for event in report.sentry_events]
+    assert reported_jobs == ["no_secret", "with_secret", "hangs", "no_secret", "in_child"]
+
+    # Each event has the error of its run.
+    errors = [event["exception"]["values"][-1] for event in report.sentry_events]
+    no_secret, with_secret, hangs, no_secret_again, in_child = errors
+    assert hangs["type"] == "TimeoutError"
+    for error in (no_secret, with_secret, no_secret_again, in_child):
+        assert error["type"] == "PermissionError"
+
+    # Without a secret, the event has the job's frames. With one, the traceback is only text.
+    functions = [frame["function"] for frame in no_secret["stacktrace"]["frames"]]
+    assert functions == ["pay"]
+    assert ", in pay" in with_secret["value"]
+
+    # A job in a child process can start another job, and its secret is masked too.
+    assert in_child["value"].startswith("Bearer *** result of logs")
+
+    # That child runs the hook itself, and doesn't become a second node.
+    assert len(report.node_pids) == 1, report.stderr
+    [node_pid] = report.node_pids
+    assert "hook in process" in report.in_child_output
+    assert f"hook in process {node_pid}\n" not in report.in_child_output
+
+    # The lines of other log libraries reach the run's output once, and also the console.
+    for line in ("from loguru", "from structlog"):
+        assert report.logs_output.count(line) == 1
+        assert line in report.console
+
+
+def run_program(directory):
+    """Run `PROGRAM` with the secret as its input. Return its output and its report's fields."""
+    (directory / "payments.py").write_text(PROGRAM)
+    ended = subprocess.run(
+        [sys.executable, "payments.py"], cwd=directory, input=SECRET, text=True, capture_output=True
+    )
+    assert ended.returncode == 0, ended.stderr
+
+    *printed, report_line = ended.stdout.splitlines()
+    console = "\n".join([ended.stderr, *printed])
+    report = json.loads(report_line)
+    return SimpleNamespace(stdout=ended.stdout, stderr=ended.stderr, console=console, **report)
+
+
 PROGRAM = """
 import asyncio, json, logging, os, sys
 from everbell import Everbell
 
 app = Everbell("shop", settings={"engine.poll": 0.1})
-WITH_SECRET = {"token": "${secret.TOKEN}"}
+TOKEN = {"token": "${secret.TOKEN}"}
 
 @app.around
 def announce(run):
-    print("hook in", os.getpid())
+    print("hook in process", os.getpid())
     yield
 
+# Fails, with the token in a log line, a local variable, the error and its cause.
 def pay(token=None):
     header = f"Bearer {token}"
     logging.getLogger("shop").warning("calling with %s", header)
@@ -160,9 +235,14 @@ def logs():
     import loguru, structlog
     loguru.logger.info("from loguru")
     structlog.get_logger().info("from structlog")
-    return "started by the child"
+    return "result of logs"
 
-app.start_background(delay_s=0)
+def run_to_its_end(job):
+    run = job.run_now_sync()
+    run.wait_sync(120)
+    return run
+
+app.start_background(delay_s=0)  # the child process reaches this line too
 if __name__ == "__main__":
     import loguru, sentry_sdk
     from sentry_sdk.integrations.logging import LoggingIntegration
@@ -170,94 +250,41 @@ if __name__ == "__main__":
 
     events = []
 
-    class Local(sentry_sdk.Transport):
+    class CollectEvents(sentry_sdk.Transport):
         def capture_envelope(self, envelope):
             events.extend(filter(None, [envelope.get_event()]))
 
-    app.wait_background(120)
-    app.call(secrets.put(app.services, app.actor, "TOKEN", sys.stdin.read()))
-    failing = [
-        app.add(pay, name="secret", kwargs=WITH_SECRET, retry={"max": 1, "delay": 0}),
-        app.add(hangs, kwargs=WITH_SECRET, timeout=0.05),
-        app.add(pay, name="open"),
-        app.add(in_child, kwargs=WITH_SECRET, mode="subprocess"),
-    ]
-    reads_log = LoggingIntegration(breadcrumb_level=logging.INFO, event_level=logging.ERROR)
-    for integrations, jobs in (([], failing[2:3]), ([reads_log], failing)):
+    def start_sentry(integrations):
         sentry_sdk.init(
-            "http://key@127.0.0.1/1", transport=Local, integrations=integrations,
+            "http://key@127.0.0.1/1", transport=CollectEvents, integrations=integrations,
             auto_enabling_integrations=False, attach_stacktrace=True, release="1",
         )
-        for job in jobs:
-            run = job.run_now_sync()
-            run.wait_sync(120)
-    logged = logs.run_now_sync()
-    logged.wait_sync(120)
-    outputs = [app.call(handle.output()) for handle in (run, logged)]
-    pids = [node.pid for node in app.call(app.services.store.list_nodes())]
-    print(json.dumps([events, outputs, pids]))
+
+    # Store the secret, and add four jobs that fail.
+    app.wait_background(120)
+    app.call(secrets.put(app.services, app.actor, "TOKEN", sys.stdin.read()))
+    with_secret = app.add(pay, name="with_secret", kwargs=TOKEN, retry={"max": 1, "delay": 0})
+    hanging = app.add(hangs, kwargs=TOKEN, timeout=0.05)
+    no_secret = app.add(pay, name="no_secret")
+    child = app.add(in_child, kwargs=TOKEN, mode="subprocess")
+    reads_log = LoggingIntegration(breadcrumb_level=logging.INFO, event_level=logging.ERROR)
+
+    # One job fails with a Sentry that doesn't read the log.
+    start_sentry([])
+    run_to_its_end(no_secret)
+
+    # All four fail with a Sentry that does. Then `logs` succeeds.
+    start_sentry([reads_log])
+    run_to_its_end(with_secret)
+    run_to_its_end(hanging)
+    run_to_its_end(no_secret)
+    child_run = run_to_its_end(child)
+    logs_run = run_to_its_end(logs)
+
+    print(json.dumps({
+        "sentry_events": events,
+        "in_child_output": app.call(child_run.output()),
+        "logs_output": app.call(logs_run.output()),
+        "node_pids": [node.pid for node in app.call(app.services.store.list_nodes())],
+    }))
 """
-
-
-SECRET = "tok-4f9a8c1e77"
-
-
-@pytest.mark.slow
-@pytest.mark.system
-def test_a_program_with_sentry_and_other_log_libraries(tmp_path):
-    """The program takes seconds to run, so all these checks share one run of it."""
-    report = run_program(tmp_path)
-    check_that_the_secret_is_hidden(report)
-    check_that_sentry_gets_each_final_failure_once(report)
-    check_that_the_child_of_a_run_has_the_hook_but_no_node(report)
-    check_that_other_log_libraries_reach_the_run_and_the_console(report)
-
-
-def run_program(directory):
-    (directory / "payments.py").write_text(PROGRAM)
-    ended = subprocess.run(
-        [sys.executable, "payments.py"], cwd=directory, input=SECRET, text=True, capture_output=True
-    )
-    assert ended.returncode == 0, ended.stderr
-    *printed, last_line = ended.stdout.splitlines()
-    events, (child_output, logs_output), node_pids = json.loads(last_line)
-    return SimpleNamespace(
-        stdout=ended.stdout,
-        stderr=ended.stderr,
-        console="\n".join([ended.stderr, *printed]),
-        sentry_events=events,
-        child_output=child_output,
-        logs_output=logs_output,
-        node_pids=node_pids,
-    )
-
-
-def check_that_the_secret_is_hidden(report):
-    assert SECRET not in report.stdout  # its last line has Sentry's events
-    leaks = {line for line in report.stderr.splitlines() if SECRET in line}
-    assert all(line.startswith("calling with") for line in leaks), "only the job's own lines"
-
-
-def check_that_sentry_gets_each_final_failure_once(report):
-    jobs = [event["tags"]["everbell.job"] for event in report.sentry_events]
-    errors = [event["exception"]["values"][-1] for event in report.sentry_events]
-    # "open" runs twice: with a Sentry that doesn't read the log, and with one that does.
-    assert jobs == ["open", "secret", "hangs", "open", "in_child"]
-    without_secret, with_secret, timed_out, _, in_child = errors
-    assert timed_out["type"] == "TimeoutError"
-    assert {error["type"] for error in errors if error is not timed_out} == {"PermissionError"}
-    assert [frame["function"] for frame in without_secret["stacktrace"]["frames"]] == ["pay"]
-    assert ", in pay" in with_secret["value"]  # its traceback is only a text
-    assert in_child["value"].startswith("Bearer *** started by the child")
-
-
-def check_that_the_child_of_a_run_has_the_hook_but_no_node(report):
-    assert len(report.node_pids) == 1, report.stderr
-    assert "hook in" in report.child_output
-    assert f"hook in {report.node_pids[0]}\n" not in report.child_output
-
-
-def check_that_other_log_libraries_reach_the_run_and_the_console(report):
-    for line in ("from loguru", "from structlog"):
-        assert report.logs_output.count(line) == 1
-        assert line in report.console

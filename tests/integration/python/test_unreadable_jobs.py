@@ -1,10 +1,13 @@
-"""An application starts although a later release has stored some of its jobs."""
+"""After a rollback, this release copes with jobs that a later release has stored.
+
+Such a job is unreadable: its definition has a field that this release doesn't know.
+"""
 
 import asyncio
-import contextlib
 import json
 import os
 
+import pytest
 from msgspec.structs import replace
 
 from everbell import Everbell
@@ -16,7 +19,8 @@ from support.contracts.making import add_job, node
 from support.databases import aged
 
 
-def add_newer_field(path, job_id):
+def make_unreadable(path, job_id):
+    """Add the unknown field `priority` to a stored job."""
     with aged.connect(path) as db:
         newer = "json_set(definition, '$.priority', 7)"
         db.execute(f"UPDATE definitions SET definition = {newer} WHERE job_id = ?", (job_id,))
@@ -37,8 +41,8 @@ async def test_a_declared_job_waits_and_the_others_run(tmp_path, monkeypatch, ca
         return app
 
     async with application().running():
-        pass
-    add_newer_field(tmp_path / "shop.db", 1)
+        pass  # stores both jobs
+    make_unreadable(tmp_path / "shop.db", job_id=1)  # the job `newer`
     has_run.clear()
 
     async with application().running():
@@ -46,34 +50,53 @@ async def test_a_declared_job_waits_and_the_others_run(tmp_path, monkeypatch, ca
 
     assert "job newer waits for a newer Everbell" in caplog.text
     with aged.connect(tmp_path / "shop.db") as db:
-        assert "priority" in db.execute("SELECT definition FROM definitions WHERE job_id = 1").get
+        definition = db.execute("SELECT definition FROM definitions WHERE job_id = 1").get
+    assert "priority" in definition
 
 
-async def test_all_jobs_are_read_only_once_after_a_rollback(sqlite_file, monkeypatch):
+@pytest.fixture
+async def store(sqlite_file):
+    opened = await SqliteStore.open(sqlite_file)
+    yield opened
+    await opened.close()
+
+
+async def unreadable_names(store):
+    return [job.name for job in await unreadable.unreadable_jobs(store)]
+
+
+async def test_all_jobs_are_read_only_once_after_a_rollback(store, sqlite_file, monkeypatch):
+    # A listing reads only the first `ALWAYS_READ` jobs. It knows the others only from a search.
     monkeypatch.setattr(unreadable, "ALWAYS_READ", 1)
-    store = await SqliteStore.open(sqlite_file)
-    async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(store.close)
-        _, second, third = [await add_job(store, name) for name in ("first", "second", "third")]
-        add_newer_field(sqlite_file, second.id)
-        await unreadable.search_after_rollback(store)
-        assert await unreadable.unreadable_jobs(store) == []
+    await add_job(store, "first")
+    second = await add_job(store, "second")
+    third = await add_job(store, "third")
+    make_unreadable(sqlite_file, second.id)
 
-        await store.heartbeat(replace(node("later"), format=FORMAT + 1))
-        await unreadable.search_after_rollback(store)
-        add_newer_field(sqlite_file, third.id)
-        await unreadable.search_after_rollback(store)
+    # No node of a later release has used the database, so the search reads nothing.
+    await unreadable.search_after_rollback(store)
+    assert await unreadable_names(store) == []
 
-        assert [job.name for job in await unreadable.unreadable_jobs(store)] == ["second"]
+    # After the heartbeat of such a node, the search reads all jobs.
+    await store.heartbeat(replace(node("later"), format=FORMAT + 1))
+    await unreadable.search_after_rollback(store)
+    assert await unreadable_names(store) == ["second"]
+
+    # Without a further heartbeat, it doesn't read them again. If it did, it would find `third`.
+    make_unreadable(sqlite_file, third.id)
+    await unreadable.search_after_rollback(store)
+    assert await unreadable_names(store) == ["second"]
 
 
 def test_an_import_replaces_its_unreadable_job_instead_of_adding_another(tmp_path):
     (tmp_path / "lines").write_text("0 3 * * * echo hi\n")
-    for words in (["init", "."], ["import", "crontab", "lines"]):
-        assert everbell(tmp_path, os.environ, *words).returncode == 0
-    add_newer_field(next(tmp_path.glob("*.db")), 1)
+    assert everbell(tmp_path, os.environ, "init", ".").returncode == 0
+    assert everbell(tmp_path, os.environ, "import", "crontab", "lines").returncode == 0
+    database = next(tmp_path.glob("*.db"))
+    make_unreadable(database, job_id=1)
 
     everbell(tmp_path, os.environ, "import", "crontab", "lines")
 
-    [job] = json.loads(everbell(tmp_path, os.environ, "job", "list", "--json").stdout)["data"]
+    listing = everbell(tmp_path, os.environ, "job", "list", "--json")
+    [job] = json.loads(listing.stdout)["data"]
     assert job["schedule"] == "0 3 * * *"

@@ -1,8 +1,14 @@
-"""Calls that are merged into bulk operations have the answers and effects of single calls."""
+"""Calls that are merged into bulk operations have the answers and effects of single calls.
+
+``batching(store)`` merges concurrent calls. Most tests make the same calls merged and one by one,
+and the single calls are the reference. ``claimed`` starts the run of a job's next slot. A store
+``remember``s a value under a scope and a key, where the first write wins, and ``recall``s it.
+"""
 
 import asyncio
 import random
 from itertools import product
+from typing import NamedTuple
 
 import pytest
 from msgspec.structs import replace
@@ -30,15 +36,33 @@ from support.contracts.making import (
 
 KEYS = ("", "7", "é'\"")
 VALUES = (b"", b"\x00\xff", b"text")
+UNKNOWN_ID = 99
+UNKNOWN_RUN = RunKey(NOW, UNKNOWN_ID)
 
 
-async def assert_same_answers(store, call, cases):
-    """Check that ``call(store, case)`` answers the same if all cases are merged."""
+class Call(NamedTuple):
+    """A call of a store's method."""
+
+    method: str
+    args: tuple
+    kwargs: dict
+
+    def on(self, store):
+        return getattr(store, self.method)(*self.args, **self.kwargs)
+
+
+def call(method, *args, **kwargs):
+    return Call(method, args, kwargs)
+
+
+async def assert_same_answers(store, calls):
+    """Check that each call has the same answer merged as alone. A failure names the call."""
     merging = batching(store)
-    cases = list(cases)
-    merged = await asyncio.gather(*(call(merging, case) for case in cases))
-    assert merged == [await call(store, case) for case in cases]
-    assert any(merged)
+    merged_answers = await asyncio.gather(*(one.on(merging) for one in calls))
+
+    for one, merged_answer in zip(calls, merged_answers, strict=True):
+        assert merged_answer == await one.on(store), one
+    assert any(merged_answers), "all answers are empty, so the calls prove nothing"
 
 
 async def jobs_with_runs(store):
@@ -48,18 +72,15 @@ async def jobs_with_runs(store):
         await store.finish([end(await claimed(store, mixed), state=state)], NOW)
     await claimed(store, mixed)
     await store.enqueue(replace(new_run(mixed), input="{}"), NOW)
+
     many = await add_job(store, "many")
-    unclaimed_slots = tuple(
-        unclaimed(NOW + slot * SEC, "skipped") for slot in range(RUNS_OF_JOB_MAX + 2)
-    )
-    await store.decide(
-        "n1", [decision(many, unclaimed_slots=unclaimed_slots, next_us=NOW + 99 * SEC)], NOW
-    )
+    skipped = tuple(unclaimed(NOW + slot * SEC, "skipped") for slot in range(RUNS_OF_JOB_MAX + 2))
+    await store.decide("n1", [decision(many, unclaimed_slots=skipped, next_us=NOW + 99 * SEC)], NOW)
     return [mixed, many, await add_job(store, "none")]
 
 
 async def failed_attempts(store, job, count):
-    """Return a new run of the job, whose attempts have failed so often. Its node has the retry."""
+    """Return a new run of the job with ``count`` failed attempts. Its node has the retry."""
     run = await claimed(store, job)
     for _ in range(count):
         [finished] = await store.finish([end(run, state="failed", next_due_us=NOW + SEC)], NOW)
@@ -67,11 +88,26 @@ async def failed_attempts(store, job, count):
     return run
 
 
+def rounds_of_random_writes(scope, seed):
+    """Yield lists of calls that compete for the three ``KEYS``. The seed decides which calls."""
+    pick = random.Random(seed).choice
+    for now_us in (NOW, NOW + 1):
+        yield [call("remember", scope, pick(KEYS), pick(VALUES), now_us) for _ in range(3)]
+        yield [
+            call("revise", scope, pick(KEYS), now_us, old=pick(VALUES), new=pick(VALUES))
+            for _ in range(12)
+        ]
+
+
 class BulkContract:
     """``BulkStore``, as ``core.batching`` uses it."""
 
-    @pytest.mark.parametrize("first_slots", [[None], [NOW + SEC], [NOW + SEC, NOW]])
-    async def test_lists_of_runs(self, store, first_slots):
+    @pytest.mark.parametrize(
+        "first_slots",
+        [[None], [NOW + SEC], [NOW + SEC, NOW]],
+        ids=["all slots", "one start", "two starts"],
+    )
+    async def test_merged_lists_of_runs_equal_single_ones(self, store, first_slots):
         jobs = await jobs_with_runs(store)
         filters = [
             RunFilter(),
@@ -80,53 +116,73 @@ class BulkContract:
             RunFilter().only_with_permit(),
             RunFilter().only_waiting(NOW),
         ]
-        cases = [
-            (replace(where, job_id=job.id, from_us=from_us), limit)
+        calls = [
+            call("list_runs", replace(where, job_id=job.id, from_us=from_us), limit)
             for where, job, from_us, limit in product(filters, jobs, first_slots, (1, 2, 100))
         ]
 
-        await assert_same_answers(store, lambda asked, case: asked.list_runs(*case), cases)
+        await assert_same_answers(store, calls)
 
-    async def test_runs_and_jobs_by_key(self, store):
-        jobs = await jobs_with_runs(store)
-        keys = [run.key for run in await store.list_runs(RunFilter(job_id=jobs[0].id), 10)] * 2
-        ids = [[3, 1], [1], [99], []]
-        names = [[(1, "many")], [(1, "none"), (1, "many")], [(2, "many")]]
-        slots = [[(1, NOW), (2, NOW)], [(3, NOW)], [(1, NOW)]]
+    async def test_merged_lookups_of_runs_and_jobs_equal_single_ones(self, store):
+        mixed, many, no_runs = await jobs_with_runs(store)
+        project_id = mixed.project_id
 
-        await assert_same_answers(store, lambda asked, key: asked.get_run(key), keys)
-        await assert_same_answers(store, lambda asked, key: asked.read_input(key), keys)
-        await assert_same_answers(store, lambda asked, case: asked.get_jobs(case), ids)
-        await assert_same_answers(store, lambda asked, case: asked.named_jobs(case), names)
-        await assert_same_answers(store, lambda asked, case: asked.slot_runs(case), slots)
+        # Runs and their inputs by key. Each key is requested twice.
+        keys = [run.key for run in await store.list_runs(RunFilter(job_id=mixed.id), 10)] * 2
+        await assert_same_answers(store, [call("get_run", key) for key in keys])
+        await assert_same_answers(store, [call("read_input", key) for key in keys])
+
+        # Jobs by id.
+        id_lists = [[no_runs.id, mixed.id], [mixed.id], [UNKNOWN_ID], []]
+        await assert_same_answers(store, [call("get_jobs", ids) for ids in id_lists])
+
+        # Jobs by project and name.
+        by_name = [
+            call("named_jobs", [(project_id, "many")]),
+            call("named_jobs", [(project_id, "none"), (project_id, "many")]),
+            call("named_jobs", [(project_id + 1, "many")]),  # another project
+        ]
+        await assert_same_answers(store, by_name)
+
+        # Runs by job and slot.
+        by_slot = [
+            call("slot_runs", [(mixed.id, NOW), (many.id, NOW)]),
+            call("slot_runs", [(no_runs.id, NOW)]),
+            call("slot_runs", [(mixed.id, NOW)]),
+        ]
+        await assert_same_answers(store, by_slot)
+
+        # An unknown run is an error, as in a single call.
         with pytest.raises(NotFoundError):
-            await batching(store).get_run(RunKey(NOW, 99))
+            await batching(store).get_run(UNKNOWN_RUN)
 
     async def test_attempts_of_runs_are_in_order(self, store):
         job = await add_job(store)
         retried = await failed_attempts(store, job, 2)
         fresh = await claimed(store, job)
-        keys = [retried.key, fresh.key, retried.key, RunKey(NOW, 99)]
 
-        by_run = await store.attempts_of_runs(keys)
+        by_run = await store.attempts_of_runs([retried.key, fresh.key, retried.key, UNKNOWN_RUN])
 
         assert list(by_run) == [retried.key]
         assert [attempt.attempt for attempt in by_run[retried.key]] == [1, 2]
 
-    async def test_merged_attempts(self, store):
+    async def test_merged_attempts_equal_single_ones(self, store):
         job = await add_job(store)
-        keys = [(await failed_attempts(store, job, count)).key for count in (2, 0, 1)]
+        runs = [await failed_attempts(store, job, count) for count in (2, 0, 1)]
 
-        await assert_same_answers(store, lambda asked, key: asked.attempts(key), keys * 2)
+        await assert_same_answers(store, [call("attempts", run.key) for run in runs * 2])
 
-    async def test_merged_last_releases(self, store):
+    async def test_merged_last_releases_equal_single_ones(self, store):
         released = await add_job(store, "released")
         other = await add_job(store, "other")
         stored = await store.add_hold(hold("job", released.id))
         await store.release(stored.id, "skip", NOW + SEC)
-        cases = product((released.id, other.id, released.id), (NOW, NOW + SEC))
+        calls = [
+            call("last_release_us", job.id, before_us)
+            for job, before_us in product((released, other, released), (NOW, NOW + SEC))
+        ]
 
-        await assert_same_answers(store, lambda asked, case: asked.last_release_us(*case), cases)
+        await assert_same_answers(store, calls)
 
     async def test_runs_with_a_permit_are_the_active_ones_and_queued_retries(self, store):
         job = await add_job(store)
@@ -134,8 +190,8 @@ class BulkContract:
         retry = await failed_attempts(store, job, 1)
         await store.hand_back([retry], NOW)
         active = await claimed(store, job)
-        await store.finish([end(await claimed(store, job))], NOW)
-        await store.enqueue(new_run(job), NOW)
+        await store.finish([end(await claimed(store, job))], NOW)  # a run that has ended
+        await store.enqueue(new_run(job), NOW)  # a run that has never started
         where = RunFilter().only_with_permit()
 
         runs = await store.runs_of_jobs({job.id: None, idle.id: None}, where, 10)
@@ -144,35 +200,35 @@ class BulkContract:
         assert [run.state for run in runs[job.id]] == ["claimed", "queued"]
         assert runs[idle.id] == []
 
-    async def test_recalled_values(self, store):
-        for scope, number in product("ab", range(3)):
+    async def test_merged_recalls_equal_single_ones(self, store):
+        for scope, number in product(("a", "b"), range(3)):
             await store.remember(scope, KEYS[number], VALUES[number], NOW + number)
+        calls = [
+            call("recall", scopes, since_us, key=key)
+            for scopes in (["a"], ["b", "a"], ["c"])  # "c" is empty
+            for since_us in (NOW + 2, NOW + 1)  # the last entry of a scope, or the last two
+            for key in (None, *KEYS)  # None = all keys
+        ]
 
-        def recall(asked, case):
-            scopes, since_us, key = case
-            return asked.recall(scopes, since_us, key=key)
-
-        cases = product((["a"], ["b", "a"], ["c"]), (NOW + 2, NOW + 1), (None, *KEYS))
-        await assert_same_answers(store, recall, cases)
+        await assert_same_answers(store, calls)
 
     @pytest.mark.parametrize("seed", range(3))
     async def test_writes_of_the_same_keys_happen_in_order(self, store, seed):
-        def rounds(asked, scope):
-            pick = random.Random(seed).choice
-            for now_us in (NOW, NOW + 1):
-                yield [asked.remember(scope, pick(KEYS), pick(VALUES), now_us) for _ in range(3)]
-                yield [
-                    asked.revise(scope, pick(KEYS), now_us, old=pick(VALUES), new=pick(VALUES))
-                    for _ in range(12)
-                ]
+        # Write to one scope with merged calls.
+        merging = batching(store)
+        merged_answers = []
+        for calls in rounds_of_random_writes("merged", seed):
+            merged_answers += await asyncio.gather(*(one.on(merging) for one in calls))
 
-        merged = [await asyncio.gather(*calls) for calls in rounds(batching(store), "merged")]
-        single = [[await call for call in calls] for calls in rounds(store, "single")]
+        # The same writes, one by one in another scope, get the same answers.
+        single_calls = [one for calls in rounds_of_random_writes("single", seed) for one in calls]
+        for one, merged_answer in zip(single_calls, merged_answers, strict=True):
+            assert merged_answer == await one.on(store), one
 
-        assert merged == single
+        # Both scopes end with the same values, written at the same times.
         for since_us in (NOW, NOW + 1):
-            entries = await store.recall(["single"], since_us)
-            expected = [("merged", key, value) for _, key, value in entries]
+            single_entries = await store.recall(["single"], since_us)
+            expected = [("merged", key, value) for _, key, value in single_entries]
             assert await store.recall(["merged"], since_us) == expected
 
     async def test_of_several_nodes_one_stores_each_value(self, store):
@@ -183,8 +239,10 @@ class BulkContract:
             *(nodes[name].remember("race", key, name, NOW) for name, key in writes)
         )
 
+        # The winner of a key gets None, and the other nodes get the winner's value.
         winners = {key: name for _, key, name in await store.recall(["race"])}
-        assert answers == [None if winners[key] == name else winners[key] for name, key in writes]
+        expected = [None if winners[key] == name else winners[key] for name, key in writes]
+        assert answers == expected
 
     async def test_the_last_report_about_a_job_stays(self, store):
         alert = await add_job(store, "alert")
@@ -192,7 +250,7 @@ class BulkContract:
         first = PendingReport(alert.id, job.id, "failure", NOW, 1, NOW)
         last = replace(first, event="parked")
 
-        await store.add_report(first, last, replace(first, job_id=99))
+        await store.add_report(first, last, replace(first, job_id=UNKNOWN_ID))
 
         assert await store.pending_reports(alert.id, 10) == [last]
 
@@ -200,23 +258,29 @@ class BulkContract:
         healthy, failing, reported = [await add_job(store, name) for name in "abc"]
         await store.change_job(replace(failing, failures=1), 1, NOW)
         await store.remember(alert_state_scope(reported.id), "9", b"\xff", NOW)
+        ids = [healthy.id, failing.id, reported.id, UNKNOWN_ID]
 
-        found = await store.jobs_with_failures_or_spells([healthy.id, failing.id, reported.id, 99])
+        found = await store.jobs_with_failures_or_spells(ids)
 
-        assert found == {failing.id: Trouble(1, {}), reported.id: Trouble(0, {"9": b"\xff"})}
+        assert found == {
+            failing.id: Trouble(failures=1, alert_states={}),
+            reported.id: Trouble(failures=0, alert_states={"9": b"\xff"}),
+        }
 
-    async def test_versions_of_several_jobs(self, store):
+    async def test_versions_of_several_jobs_equal_those_of_each_job(self, store):
         plain = await add_job(store, "plain")
         edited = await add_job(store, "edited")
         await store.change_job(replace(edited, enabled=False), 1, NOW + 1)
-        ids = [edited.id, plain.id, 999]
+        ids = [edited.id, plain.id, UNKNOWN_ID]
 
         versions = await store.versions_of_jobs(ids)
 
-        assert [len(versions[job_id]) for job_id in ids] == [2, 1, 0]
-        assert versions == {job_id: await store.job_versions(job_id) for job_id in ids}
+        counts = {job_id: len(versions[job_id]) for job_id in ids}
+        read_one_by_one = {job_id: await store.job_versions(job_id) for job_id in ids}
+        assert counts == {edited.id: 2, plain.id: 1, UNKNOWN_ID: 0}
+        assert versions == read_one_by_one
 
-    async def test_merged_ends_of_output(self, store):
+    async def test_merged_ends_of_output_equal_single_ones(self, store):
         job = await add_job(store)
         long, retried, silent = [(await claimed(store, job)).key for _ in range(3)]
         await store.append_output(
@@ -228,13 +292,12 @@ class BulkContract:
                 chunk(retried, 0, b"second", attempt=2),
             ]
         )
+        calls = [
+            call("read_output", key, attempt, -size, size)  # the last `size` bytes
+            for key, attempt, size in product((long, retried, silent), (1, 2), (1, 2, 4, 7, 9, 99))
+        ]
 
-        def read_end(store, case):
-            key, attempt, size = case
-            return store.read_output(key, attempt, -size, size)
-
-        cases = product((long, retried, silent), (1, 2), (1, 2, 4, 7, 9, 99))
-        await assert_same_answers(store, read_end, cases)
+        await assert_same_answers(store, calls)
 
     async def test_outputs_are_read_up_to_their_measured_sizes(self, store):
         job = await add_job(store)
@@ -252,18 +315,26 @@ class BulkContract:
         await store.append_output([chunk(retried, 6, b"later", attempt=2)])
         outputs = await store.read_outputs(dict(zip(attempts, sizes, strict=True)))
 
-        assert sizes == [6, 0, 12]
+        assert sizes == [6, 0, 12]  # the two bytes of "é" begin at offset 10
         assert outputs == [b"second", b"", b"\x00\xff\xc3\xa9"]
 
-    @pytest.mark.parametrize("is_first_stale", [False, True])
-    async def test_results_queue_a_shared_message_once(self, store, is_first_stale):
+    @pytest.mark.parametrize(
+        ("first_run_changes", "parent_index"),
+        [
+            pytest.param({}, 0, id="the first result queues it"),
+            pytest.param({"token": 999}, 1, id="the second queues it if the first is stale"),
+        ],
+    )
+    async def test_results_queue_a_shared_message_once(
+        self, store, first_run_changes, parent_index
+    ):
         alert, *jobs = [await add_job(store, name) for name in "abcd"]
-        runs = [one.runs[0] for one in await store.decide("n1", list(map(decision, jobs)), NOW)]
-        if is_first_stale:
-            runs[0] = replace(runs[0], token=999)
+        answers = await store.decide("n1", [decision(job) for job in jobs], NOW)
+        runs = [answer.runs[0] for answer in answers]
+        runs[0] = replace(runs[0], **first_run_changes)
         message = new_run(alert, trigger="chain")
 
         await store.finish([end(run, then=(replace(message, parent=run.id),)) for run in runs], NOW)
 
         [queued] = await store.list_runs(RunFilter(job_id=alert.id), 10)
-        assert queued.parent == runs[1 if is_first_stale else 0].id
+        assert queued.parent == runs[parent_index].id

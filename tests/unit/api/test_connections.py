@@ -1,6 +1,11 @@
-"""What one connection may send before a request is whole, and beside its body."""
+"""The limits on what a connection may send outside of a body, and on what it may leave unread.
+
+There are no sockets: tests pass bytes to the HTTP protocol, and a ``Wire`` records what it does.
+The *head* of a request is its first line and its headers.
+"""
 
 import asyncio
+from contextlib import closing
 
 import pytest
 import uvicorn
@@ -9,12 +14,17 @@ from uvicorn.server import ServerState
 from everbell.config.schema import Api, Server, Settings
 from everbell.serving.connections import MAX_PIPELINED, MAX_UNREAD, bounded_protocol
 
-HEAD = b"POST /jobs HTTP/1.1\r\nhost: h\r\n"
-LIMIT = 65_536
+WHOLE_REQUEST = b"GET / HTTP/1.1\r\nhost: h\r\n\r\n"
+UNFINISHED_HEAD = b"POST /jobs HTTP/1.1\r\nhost: h\r\n"
+CHUNKED_HEAD = UNFINISHED_HEAD + b"transfer-encoding: chunked\r\n\r\n"
+FILLER = b"y" * 4096
+MAX_HEADERS = 65_536
+MAX_ACCEPTED = MAX_HEADERS + 16_384
+"""The server allows 8 KiB above its limit. Another 8 KiB cover the piece that exceeds that."""
 
 
 class Wire(asyncio.Transport):
-    """Keeps what the server writes."""
+    """Keeps what the server writes. ``unread`` is how many bytes wait for the client."""
 
     def __init__(self):
         super().__init__({"peername": ("127.0.0.1", 5000), "sockname": ("127.0.0.1", 9091)})
@@ -45,24 +55,25 @@ class Wire(asyncio.Transport):
 
 
 class Site:
-    """One connection to an application that reads each body, then waits for ``answer``."""
+    """One connection to an application that reads each body, then waits for ``may_respond``."""
 
-    def __init__(self, most=100):
-        self.answer = asyncio.Event()
+    def __init__(self, max_connections=100):
+        self.may_respond = asyncio.Event()
         self.bodies = []
         self.config = uvicorn.Config(self.app, interface="asgi3", lifespan="off", log_config=None)
         self.state = ServerState()
-        settings = Settings(api=Api(max_headers=LIMIT), server=Server(max_connections=most))
-        self.kind = bounded_protocol(settings)
-        self.opened = []
+        server = Server(max_connections=max_connections)
+        settings = Settings(api=Api(max_headers=MAX_HEADERS), server=server)
+        self.protocol_class = bounded_protocol(settings)
+        self.connections = []
         self.protocol = self.connect()
         self.wire = self.protocol.transport
 
     def connect(self):
-        made = self.kind(config=self.config, server_state=self.state, app_state={})
-        made.connection_made(Wire())
-        self.opened.append(made)
-        return made
+        connection = self.protocol_class(config=self.config, server_state=self.state, app_state={})
+        connection.connection_made(Wire())
+        self.connections.append(connection)
+        return connection
 
     async def app(self, scope, receive, send):
         whole, more = b"", True
@@ -73,16 +84,16 @@ class Site:
             whole += part["body"]
             more = part["more_body"]
         self.bodies.append(whole)
-        await self.answer.wait()
+        await self.may_respond.wait()
         await send({"type": "http.response.start", "status": 204, "headers": []})
         await send({"type": "http.response.body", "body": b""})
 
-    async def feed(self, part, most=10 * LIMIT):
-        """Send a part again and again; return how many bytes the server took."""
+    async def repeat(self, piece, up_to_bytes=10 * MAX_HEADERS):
+        """Send a piece until the server closes the connection; return how many bytes it took."""
         sent = 0
-        while sent < most and not self.wire.closed:
-            self.protocol.data_received(part)
-            sent += len(part)
+        while sent < up_to_bytes and not self.wire.closed:
+            self.protocol.data_received(piece)
+            sent += len(piece)
             await asyncio.sleep(0)
         return sent
 
@@ -92,109 +103,157 @@ class Site:
             await asyncio.sleep(0)
 
     def close(self):
-        for one in self.opened:
-            one.connection_lost(None)
+        for connection in self.connections:
+            connection.connection_lost(None)
 
 
 @pytest.fixture
 async def site():
-    made = Site()
-    yield made
-    made.close()
+    with closing(Site()) as site:
+        yield site
 
 
 @pytest.mark.parametrize(
-    "part", [b"y" * 4096, b"a:\r\n" * 1024, b"a: b\r\n" * 700], ids=["one", "empty", "short"]
+    ("start", "piece"),
+    [
+        pytest.param(b"x: ", FILLER, id="one long header"),
+        pytest.param(b"", b"a:\r\n" * 1024, id="empty headers"),
+        pytest.param(b"", b"a: b\r\n" * 700, id="short headers"),
+    ],
 )
-async def test_a_head_without_end_ends_the_connection(site, part):
-    start = HEAD + b"x: " if part.startswith(b"y") else HEAD
-    site.protocol.data_received(start)
-    assert await site.feed(part) <= LIMIT + 16_384
+async def test_endless_headers_end_the_connection_with_431(site, start, piece):
+    site.protocol.data_received(UNFINISHED_HEAD + start)
+
+    accepted = await site.repeat(piece)
+
+    assert accepted <= MAX_ACCEPTED
     assert site.wire.written.startswith(b"HTTP/1.1 431 ")
 
 
 async def test_many_tiny_headers_end_the_connection_sooner(site):
-    site.protocol.data_received(HEAD)
-    assert await site.feed(b"a:\r\n" * 64) <= LIMIT / 4
+    """Each header counts as 32 bytes more than its length."""
+    site.protocol.data_received(UNFINISHED_HEAD)
+
+    accepted = await site.repeat(b"a:\r\n" * 64)
+
+    assert accepted <= MAX_HEADERS / 4
 
 
-async def test_an_address_without_end_ends_the_connection(site):
+async def test_an_endless_url_ends_the_connection(site):
     site.protocol.data_received(b"GET /")
-    assert await site.feed(b"y" * 4096) <= LIMIT + 16_384
+
+    accepted = await site.repeat(FILLER)
+
+    assert accepted <= MAX_ACCEPTED
 
 
-async def test_a_head_without_end_after_a_request_that_still_runs_spoils_no_answer(site):
-    site.protocol.data_received(b"GET / HTTP/1.1\r\nhost: h\r\n\r\n" + HEAD + b"x: ")
-    assert await site.feed(b"y" * 4096) <= LIMIT + 16_384
+async def test_an_endless_head_gets_no_431_while_an_earlier_request_awaits_its_response(site):
+    site.protocol.data_received(WHOLE_REQUEST + UNFINISHED_HEAD + b"x: ")
+
+    accepted = await site.repeat(FILLER)
+
+    assert accepted <= MAX_ACCEPTED
     assert site.wire.written == b""
 
 
 @pytest.mark.parametrize(
-    ("start", "part"),
+    ("start", "piece"),
     [
-        (b"0\r\n", b"trailer: " + b"y" * 4096 + b"\r\n"),
-        (b"0\r\n", b"a:\r\n" * 1024),
-        (b"1;", b"y" * 4096),
-        (b"", b"1;" + b"y" * 4096 + b"\r\nx\r\n"),
+        pytest.param(b"0\r\n", b"trailer: " + FILLER + b"\r\n", id="trailers"),
+        pytest.param(b"0\r\n", b"a:\r\n" * 1024, id="tiny trailers"),
+        pytest.param(b"1;", FILLER, id="one extension"),
+        pytest.param(b"", b"1;" + FILLER + b"\r\nx\r\n", id="extensions"),
     ],
-    ids=["trailers", "tiny trailers", "one extension", "extensions"],
 )
-async def test_what_comes_beside_a_body_is_bounded(site, start, part):
-    site.protocol.data_received(HEAD + b"transfer-encoding: chunked\r\n\r\n" + start)
-    assert await site.feed(part) <= LIMIT + 16_384
+async def test_endless_trailers_or_chunk_extensions_end_the_connection(site, start, piece):
+    site.protocol.data_received(CHUNKED_HEAD + start)
+
+    accepted = await site.repeat(piece)
+
+    assert accepted <= MAX_ACCEPTED
 
 
 async def test_long_bodies_and_tiny_chunks_are_read_whole(site):
-    site.answer.set()
-    site.protocol.data_received(HEAD + b"transfer-encoding: chunked\r\n\r\n")
-    await site.feed(b"1\r\nx\r\n" * 1000, 40 * LIMIT)
-    site.protocol.data_received(b"%x\r\n" % (5 * LIMIT))
-    await site.feed(b"y" * 4096, 5 * LIMIT)
+    site.may_respond.set()
+
+    # The body has chunks of one byte, then one large chunk, and then a trailer.
+    site.protocol.data_received(CHUNKED_HEAD)
+    await site.repeat(b"1\r\nx\r\n" * 1000, up_to_bytes=40 * MAX_HEADERS)
+    site.protocol.data_received(b"%x\r\n" % (5 * MAX_HEADERS))
+    await site.repeat(FILLER, up_to_bytes=5 * MAX_HEADERS)
     site.protocol.data_received(b"\r\n0\r\nlast: 1\r\n\r\n")
     await site.settle()
-    assert len(site.bodies[0]) > 10 * LIMIT
+    assert len(site.bodies[0]) > 10 * MAX_HEADERS
     assert site.wire.written.startswith(b"HTTP/1.1 204 ")
-    site.protocol.data_received(b"GET / HTTP/1.1\r\nhost: h\r\n\r\n")
+
+    # The connection still serves the next request.
+    site.protocol.data_received(WHOLE_REQUEST)
     await site.settle()
     assert site.wire.written.count(b"HTTP/1.1 204 ") == 2
 
 
-async def test_requests_that_wait_on_one_connection_are_few(site):
-    one = b"GET / HTTP/1.1\r\nhost: h\r\n\r\n"
-    site.protocol.data_received(one * MAX_PIPELINED)
+async def test_too_many_pipelined_requests_end_the_connection(site):
+    site.protocol.data_received(WHOLE_REQUEST * MAX_PIPELINED)
     assert not site.wire.closed
-    site.protocol.data_received(one * 1000)
+
+    site.protocol.data_received(WHOLE_REQUEST * 1000)
+
     assert site.wire.closed
     assert len(site.protocol.pipeline) <= MAX_PIPELINED
 
 
-async def test_unread_responses_take_a_bounded_amount_of_memory(site):
-    reads_slowly = [site.connect() for _ in range(4)]
-    for one in reads_slowly:
-        one.transport.unread = MAX_UNREAD // 3
-        one.pause_writing()
-    assert [one.transport.closed for one in reads_slowly] == [True, False, False, False]
-    reads_slowly[1].resume_writing()
-    one = site.connect()
-    one.transport.unread = MAX_UNREAD * 2
-    one.pause_writing()
-    # A single answer may be larger.
-    assert [it.transport.closed for it in (*reads_slowly, one)] == [True, False, True, True, False]
+# --- above `MAX_UNREAD` bytes in total, the clients that stopped reading first are dropped --------
+
+
+def stop_reading(connection, unread_bytes):
+    connection.transport.unread = unread_bytes
+    connection.pause_writing()
+
+
+def four_slow_clients(site):
+    """Return connections by name, each of which leaves a third of the limit unread."""
+    clients = {name: site.connect() for name in ("first", "second", "third", "fourth")}
+    for connection in clients.values():
+        stop_reading(connection, MAX_UNREAD // 3)
+    return clients
+
+
+def dropped(clients):
+    return [name for name, connection in clients.items() if connection.transport.closed]
+
+
+async def test_too_much_unread_data_drops_the_client_that_stopped_reading_first(site):
+    clients = four_slow_clients(site)
+
+    assert dropped(clients) == ["first"]
+
+
+async def test_one_response_above_the_limit_drops_only_the_other_slow_clients(site):
+    clients = four_slow_clients(site)
+    clients["second"].resume_writing()  # this client has read its response
+    large = site.connect()
+
+    stop_reading(large, MAX_UNREAD * 2)
+
+    assert dropped(clients) == ["first", "third", "fourth"]
+    assert not large.transport.closed
 
 
 async def test_clients_that_do_not_read_make_room_for_others():
-    site = Site(most=3)
-    try:
-        others = [site.connect() for _ in range(2)]
-        for one in site.opened:
-            one.data_received(b"GET / HTTP/1.1\r\nhost: h\r\n\r\n")
+    with closing(Site(max_connections=3)) as site:
+        second = site.connect()
+        site.connect()
+        for connection in site.connections:
+            connection.data_received(WHOLE_REQUEST)
+
+        # All three connections wait for responses, so a fourth is refused.
         refused = site.connect()
         assert refused.transport.written.startswith(b"HTTP/1.1 503 ")
         refused.connection_lost(None)
-        site.opened.remove(refused)
-        others[0].pause_writing()
+        site.connections.remove(refused)
+
+        # Once a client stops reading, a new connection replaces it.
+        second.pause_writing()
         served = site.connect()
-        assert others[0].transport.closed
+        assert second.transport.closed
         assert not served.transport.closed
-    finally:
-        site.close()

@@ -1,4 +1,9 @@
-"""Planning a hold in the dashboard and the API, and the warnings of holds and releases."""
+"""Planning a hold in the dashboard and the API, and the warnings of holds and releases.
+
+A hold stops new runs; a planned hold starts later. `from` counts from now (02:40 UTC), and `until`
+from the hold's start. `then` says which missed runs start at the end: by default none, with `once`
+the latest. Warnings name only rare jobs: those that run at most once a day. Job ids count from 1.
+"""
 
 import pytest
 
@@ -7,57 +12,72 @@ from everbell.usecases import holds
 PLAN = {"from": "3h", "until": "2h", "then": "once", "reason": "new disk"}
 
 
-async def plans(world):
+async def planned_holds(world):
     return (await world.local.get("/holds?planned=true")).data
 
 
-@pytest.mark.parametrize("selected", ["1", "1,2"])
-async def test_the_form_plans_a_hold_of_each_job(world, admin, selected):
+@pytest.mark.parametrize(("selected", "job_ids"), [("1", [1]), ("1,2", [1, 2])])
+async def test_the_form_plans_a_hold_of_each_job(world, admin, selected, job_ids):
     await world.job(name="a")
     await world.job(name="b")
     await admin.open(f"holds/new?job={selected}")
+
     await admin.press("Hold", **PLAN)
-    assert ",".join(str(plan["target_id"]) for plan in await plans(world)) == selected
-    assert (await world.local.get("/holds")).data == []
-    for path in ("", "jobs/1"):
-        assert "Hold planned" in (await admin.open(path)).text
+
+    target_ids = [hold["target_id"] for hold in await planned_holds(world)]
+    assert target_ids == job_ids
+    active_holds = (await world.local.get("/holds")).data
+    assert active_holds == []
+    assert "Hold planned" in (await admin.open()).text
+    assert "Hold planned" in (await admin.open("jobs/1")).text
 
 
 async def test_a_plan_needs_an_end(world, admin):
     await admin.open("holds/new")
-    assert (await admin.press("Hold", **{"from": "3h"})).invalid == ["until"]
-    assert (await world.local.post("/holds", {"scope": "all", "from": "3h"})).status == 422
+
+    form = await admin.press("Hold", **{"from": "3h"})
+    response = await world.local.post("/holds", {"scope": "all", "from": "3h"})
+
+    assert form.invalid == ["until"]
+    assert response.status == 422
     assert await world.store.list_holds() == []
 
 
 async def test_a_plan_is_cancelled_and_audited(world, admin):
     await world.local.post("/holds", {"scope": "all", **PLAN})
-    assert (await world.local.get("/holds/1")).data["hold"]["starts_at"]
+    planned = (await world.local.get("/holds/1")).data["hold"]
+    assert planned["starts_at"]
+
     await admin.open("holds/1/cancel")
     await admin.press("Cancel the hold")
-    assert await plans(world) == []
-    page = await admin.open("audit")
-    assert "planned a hold of everything" in page.text
-    assert "cancelled the planned hold of everything" in page.text
 
-
-@pytest.fixture
-async def warning(world, monkeypatch):
-    """Hold a job whose release gives this warning."""
-
-    async def warnings(*_):
-        return ["the job misses a run"]
-
-    monkeypatch.setattr(holds, "release_warnings", warnings)
-    await world.job()
-    await world.local.post("/jobs/1/hold")
-    return "the job misses a run"
+    assert await planned_holds(world) == []
+    audit = await admin.open("audit")
+    assert "planned a hold of everything" in audit.text
+    assert "cancelled the planned hold of everything" in audit.text
 
 
 @pytest.mark.parametrize("path", ["holds/1/release", "selected/release?job=1"])
-async def test_the_dashboard_shows_the_warnings_of_a_release(admin, warning, path):
+async def test_the_dashboard_shows_the_warnings_of_a_release(world, admin, monkeypatch, path):
+    async def always_warn(*_):
+        return ["the job misses a run"]
+
+    monkeypatch.setattr(holds, "release_warnings", always_warn)
+    await world.job()
+    await world.local.post("/jobs/1/hold")
     await admin.open(path)
-    assert warning in (await admin.post(missed="skip")).text
+
+    page = await admin.post(missed="skip")
+
+    assert "the job misses a run" in page.text
+
+
+@pytest.fixture
+async def three_jobs(world):
+    """`bill` runs daily, `often` twice a day, and `watched` expects a daily ping from outside."""
+    await world.job(name="bill", schedule="7 3 * * *")
+    await world.job(name="often", schedule="7 3,15 * * *")
+    await world.job(name="watched", schedule="7 3 * * *", action={"kind": "external"})
 
 
 @pytest.mark.parametrize(
@@ -65,30 +85,37 @@ async def test_the_dashboard_shows_the_warnings_of_a_release(admin, warning, pat
     [
         ("/holds", {"scope": "all"}),
         ("/holds", {"scope": "project", "target": "default", "from": "1h"}),
-        ("/jobs/1/hold", {}),
         ("/batch/changes", {"action": "hold", "jobs": [1, 2, 3]}),
     ],
+    ids=["global", "planned for the project", "a batch of jobs"],
 )
-async def test_a_hold_with_an_end_names_only_the_rare_runs_that_it_stops(world, path, body):
-    await world.job(name="bill", schedule="7 3 * * *")
-    await world.job(name="often", schedule="7 3,15 * * *")
-    await world.job(name="watched", schedule="7 3 * * *", action={"kind": "external"})
+async def test_a_hold_of_two_days_warns_only_about_rare_jobs(world, three_jobs, path, body):
+    response = await world.local.post(path, {**body, "until": "48h"})
 
-    text = (await world.local.post(path, {**body, "until": "48h"})).text
-
-    assert "`bill` (2 runs from" in text
-    assert "--then each" in text
-    assert "`often`" not in text
-    assert ("grace ends during the hold: `watched` (" in text) == (path != "/jobs/1/hold")
+    assert "`bill` (2 runs from" in response.text
+    assert "--then each" in response.text
+    assert "`often`" not in response.text
+    assert "grace ends during the hold: `watched` (" in response.text
 
 
-@pytest.mark.parametrize("selected", ["1", "1,2"])
-@pytest.mark.parametrize("start", ["", "1h"])
+async def test_a_hold_of_one_job_warns_only_about_that_job(world, three_jobs):
+    response = await world.local.post("/jobs/1/hold", {"until": "48h"})
+
+    assert "`bill` (2 runs from" in response.text
+    assert "--then each" in response.text
+    assert "`often`" not in response.text
+    assert "grace ends during the hold: `watched` (" not in response.text
+
+
+@pytest.mark.parametrize("selected", ["1", "1,2"], ids=["one job", "two jobs"])
+@pytest.mark.parametrize("start", ["", "1h"], ids=["now", "planned"])
 async def test_the_form_names_the_runs_that_it_skips(world, admin, selected, start):
     await world.job(name="bill", schedule="7 3 * * *")
     await world.job(name="often")
     await admin.open(f"holds/new?job={selected}")
+    three_days = {"from": start, "ends": "until", "until": "72h"}
 
-    page = await admin.press("Hold", **PLAN | {"from": start, "ends": "until", "until": "72h"})
+    page = await admin.press("Hold", **three_days, then="once", reason="new disk")
 
+    # The hold covers three daily runs. `once` runs the latest of them, so two are skipped.
     assert "bill (2 runs from" in page.text

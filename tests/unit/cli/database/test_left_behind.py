@@ -1,32 +1,42 @@
-"""Everbell never uses another database without naming the one that it leaves behind."""
+"""Everbell never uses another database without naming the one that it leaves behind.
+
+The default file ``everbell.db`` has the job ``invoice``. A node that starts on another database
+notes that in ``RECORD``. A command that names no database is then refused, because it would work on
+the default file, which the node doesn't use.
+"""
 
 import asyncio
 import os
 import re
 import shlex
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from everbell.bootstrap.storage import open_connections
+from everbell.cli.messages import EXIT_FAILED
 from everbell.config.loader import load_settings
 from everbell.config.secrets import require_secrets
 from everbell.stores.sqlite.presence import Presence
 
-VARIABLE = "EVERBELL_DATABASE_URL"
+URL_VARIABLE = "EVERBELL_DATABASE_URL"
 OTHER = "sqlite:///other.db"
+RECORD = Path(".everbell-database")
 
 
 @pytest.fixture
-def used(cli):
+def cli(cli):
+    """The command line, with the job ``invoice`` in the default file."""
     assert cli("job", "create", "invoice", "--every", "1h", "--", "true") == 0
     return cli
 
 
-def start_node(url=None, **overrides):
-    """Open the database as every kind of node does."""
-    env = {**os.environ, VARIABLE: url} if url else os.environ
+def start_node(url=None, *, url_in_code=None):
+    """Open and close the database as a node does. Only this node gets ``url`` as its variable."""
+    env = {**os.environ, URL_VARIABLE: url} if url else os.environ
+    overrides = {"database.url": url_in_code} if url_in_code else {}
     loaded = load_settings(None, env, overrides)
 
     async def start():
@@ -36,69 +46,94 @@ def start_node(url=None, **overrides):
     asyncio.run(start())
 
 
-def test_the_hint_after_a_changed_setting_moves_the_jobs(used, monkeypatch, caplog):
-    monkeypatch.setenv(VARIABLE, OTHER)
-    assert used("doctor") == 1
-    assert "migrate" in used.out
-    assert used("job", "list") != 0
+def test_the_hint_after_a_changed_setting_moves_the_jobs(cli, monkeypatch, caplog):
+    monkeypatch.setenv(URL_VARIABLE, OTHER)
 
-    assert used(*shlex.split(re.search("`everbell (.*?)`", used.err)[1])) == 0
+    # `doctor` advises a move, and another command fails with a hint.
+    assert cli("doctor") == EXIT_FAILED
+    assert "migrate" in cli.out
+    assert cli("job", "list") != 0
+    hinted_command = re.search("`everbell (.*?)`", cli.err)[1]
 
+    # After the hinted command, the new database has the job, and a node doesn't warn.
+    assert cli(*shlex.split(hinted_command)) == 0
     start_node()
-    assert used("job", "get", "invoice") == 0
+    assert cli("job", "get", "invoice") == 0
     assert "weren't moved" not in caplog.text
 
 
-def test_a_node_warns_once_and_doctor_advises_no_move_into_its_data(used, monkeypatch, caplog):
-    monkeypatch.setenv(VARIABLE, OTHER)
-    start_node()
-    start_node()
+def test_a_node_warns_once_and_doctor_advises_no_move_into_its_data(cli, monkeypatch, caplog):
+    monkeypatch.setenv(URL_VARIABLE, OTHER)
 
+    start_node()
+    start_node()
     assert caplog.text.count("everbell.db weren't moved") == 1
-    used("doctor")
-    assert "everbell.db weren't moved" in used.out
-    assert "migrate" not in used.out
+
+    cli("doctor")
+    assert "everbell.db weren't moved" in cli.out
+    assert "migrate" not in cli.out
 
 
 @pytest.mark.parametrize(
     "line",
     ["job disable invoice", "job list", "backup copy", "compact", "migrate --to sqlite:///x"],
 )
-def test_a_command_without_the_nodes_variable_is_refused(used, line):
+def test_a_command_without_the_nodes_variable_is_refused(cli, line):
     start_node(OTHER)
 
-    assert used(*line.split()) != 0
-    assert f"last used {OTHER}" in used.err
+    assert cli(*line.split()) != 0
+    assert f"last used {OTHER}" in cli.err
 
 
-@pytest.mark.parametrize("reason", ["no record", "damaged record", "named", "open", "returned"])
-def test_a_command_is_not_refused(used, monkeypatch, reason):
+def test_a_command_works_if_the_record_is_missing(cli):
     start_node(OTHER)
-    presence = Presence("everbell.db")
-    {
-        "no record": Path(".everbell-database").unlink,
-        "damaged record": lambda: Path(".everbell-database").write_bytes(b"\xff{"),
-        "named": lambda: monkeypatch.setenv(VARIABLE, "sqlite:///everbell.db"),
-        "open": lambda: presence.hold("node"),
-        "returned": start_node,
-    }[reason]()
+    RECORD.unlink()
 
-    assert used("job", "disable", "invoice") == 0
-    presence.close()
+    assert cli("job", "disable", "invoice") == 0
+
+
+def test_a_command_works_if_the_record_is_damaged(cli):
+    start_node(OTHER)
+    RECORD.write_bytes(b"\xff{")
+
+    assert cli("job", "disable", "invoice") == 0
+
+
+def test_a_command_works_if_its_variable_names_the_default_file(cli, monkeypatch):
+    start_node(OTHER)
+    monkeypatch.setenv(URL_VARIABLE, "sqlite:///everbell.db")
+
+    assert cli("job", "disable", "invoice") == 0
+
+
+def test_a_command_works_while_a_node_is_running_on_the_default_file(cli):
+    start_node(OTHER)
+
+    with closing(Presence("everbell.db")) as presence:
+        presence.hold("node")  # the lock that a running node has
+        assert cli("job", "disable", "invoice") == 0
+
+
+def test_a_command_works_after_the_node_has_returned_to_the_default_file(cli):
+    start_node(OTHER)
+    start_node()
+
+    assert cli("job", "disable", "invoice") == 0
 
 
 @pytest.mark.parametrize("line", [f"migrate --from {OTHER}", "restore copy --yes"])
-def test_commands_work_after_the_data_has_returned_to_the_default_file(used, line):
-    assert used("backup", "copy") == 0
-    assert used("migrate", "--to", OTHER) == 0
+def test_commands_work_after_the_data_has_returned_to_the_default_file(cli, line):
+    assert cli("backup", "copy") == 0
+    assert cli("migrate", "--to", OTHER) == 0
     start_node(OTHER)
     Path("everbell.db").unlink()
 
-    assert used(*line.split()) == 0
-    assert used("job", "get", "invoice") == 0
+    assert cli(*line.split()) == 0
+
+    assert cli("job", "get", "invoice") == 0
 
 
-def test_the_same_data_at_another_address_leaves_nothing_behind(used, caplog):
+def test_the_same_data_at_another_address_leaves_nothing_behind(cli, caplog):
     shutil.copy("everbell.db", "other.db")
 
     start_node(OTHER)
@@ -108,56 +143,73 @@ def test_the_same_data_at_another_address_leaves_nothing_behind(used, caplog):
 
 def test_a_program_with_only_a_key_names_the_file_that_it_creates(bare_cli, monkeypatch, caplog):
     monkeypatch.setenv("EVERBELL_SECRET_KEY", "k" * 64)
+    created_file = str(Path("everbell.db").resolve())
 
     start_node()
     start_node()
 
-    assert caplog.text.count(str(Path("everbell.db").resolve())) == 1
-    assert not Path(".everbell-database").exists()
+    assert caplog.text.count(created_file) == 1
+    assert not RECORD.exists()
 
 
-def test_a_drill_of_a_restore_leaves_the_real_database_usable(used, monkeypatch):
-    assert used("backup", "copy") == 0
+def test_a_drill_of_a_restore_leaves_the_real_database_usable(cli, monkeypatch):
+    assert cli("backup", "copy") == 0
+
     with monkeypatch.context() as drill:
-        drill.setenv(VARIABLE, OTHER)
-        assert used("restore", "copy", "--yes") == 0
+        drill.setenv(URL_VARIABLE, OTHER)
+        assert cli("restore", "copy", "--yes") == 0
 
-    assert used("job", "get", "invoice") == 0
+    assert cli("job", "get", "invoice") == 0
 
 
 @pytest.mark.parametrize("line", ["job get invoice", "backup copy"])
-def test_a_program_with_its_own_file_leaves_the_default_file_usable(used, line):
+def test_a_program_with_its_own_file_leaves_the_default_file_usable(cli, line):
+    """The two files have different data, so they belong to two programs in one directory."""
     start_node()
-    start_node(**{"database.url": OTHER})
+    start_node(url_in_code=OTHER)
 
-    assert used(*line.split()) == 0
+    assert cli(*line.split()) == 0
 
 
-def test_a_copy_that_is_named_in_code_replaces_the_default_file(used):
+def test_a_program_that_names_a_copy_of_the_default_file_gets_commands_refused(cli):
+    """The two files have the same data, so one program has moved, and left the default file."""
     shutil.copy("everbell.db", "other.db")
-    start_node(**{"database.url": OTHER})
+    start_node(url_in_code=OTHER)
 
-    assert used("backup", "copy") != 0
-    assert f"last used {OTHER}" in used.err
+    assert cli("backup", "copy") != 0
+    assert f"last used {OTHER}" in cli.err
 
 
 @pytest.mark.parametrize("line", ["job disable invoice", "backup copy", "compact"])
-def test_the_record_of_a_deleted_file_only_warns(used, line):
+def test_the_record_of_a_deleted_file_only_warns(cli, line):
     start_node(OTHER)
     Path("other.db").unlink()
 
-    assert used(*line.split()) == 0
-    assert used.err.count(f"warning: the node here last used {OTHER}") == 1
+    assert cli(*line.split()) == 0
+    assert cli.err.count(f"warning: the node here last used {OTHER}") == 1
 
 
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_deleting_the_named_record_ends_the_refusal_or_warning(used, is_deleted):
+def delete_the_record_as_advised(cli):
+    """Run a command, and delete the file that its message names."""
+    cli("job", "list")
+    named_record = re.search(r"delete (\S*\.everbell-database)", cli.err)[1]
+    Path(named_record).unlink()
+
+
+def test_deleting_the_named_record_ends_the_refusal(cli):
     start_node(OTHER)
-    if is_deleted:
-        Path("other.db").unlink()
-    used("job", "list")
 
-    Path(re.search(r"delete (\S*\.everbell-database)", used.err)[1]).unlink()
+    delete_the_record_as_advised(cli)
 
-    assert used("job", "list") == 0
-    assert "last used" not in used.err
+    assert cli("job", "list") == 0
+    assert "last used" not in cli.err
+
+
+def test_deleting_the_named_record_ends_the_warning_about_a_deleted_file(cli):
+    start_node(OTHER)
+    Path("other.db").unlink()
+
+    delete_the_record_as_advised(cli)
+
+    assert cli("job", "list") == 0
+    assert "last used" not in cli.err

@@ -1,4 +1,9 @@
-"""Imported lines get what this machine's cron gave them, and can go back to it."""
+"""Imported lines get what this machine's cron gave them, and can go back to it.
+
+Cron gives each command the variables of the files that its PAM configuration loads with
+``pam_env``, by default /etc/environment. It then sets HOME, LOGNAME, USER and SHELL itself. It also
+sets PATH, unless it runs with ``-P``, as on Ubuntu. A *system* crontab has a column for the user.
+"""
 
 import json
 import os
@@ -8,13 +13,15 @@ from pathlib import Path
 
 import pytest
 
+from everbell.cli.messages import EXIT_USAGE
 from everbell.compat.crontab import Source, files, parse_crontab
 
 PAM = "session required pam_env.so\nsession required pam_env.so envfile=/etc/default/locale\n"
-WIDE = "/usr/local/bin:/usr/bin:/bin:/snap/bin"
+MACHINE_PATH = "/usr/local/bin:/usr/bin:/bin:/snap/bin"
+ENVIRONMENT = f'\ufeffPATH="{MACHINE_PATH}"\r\nexport https_proxy=http://p:3128 # all\nHOME=/x\n'
 DEBIAN = {
     "etc/pam.d/cron": f"# pam_env.so envfile=/none\n{PAM}",
-    "etc/environment": f'\ufeffPATH="{WIDE}"\r\nexport https_proxy=http://p:3128 # all\nHOME=/x\n',
+    "etc/environment": ENVIRONMENT,
     "etc/default/locale": "LANG=de_DE.UTF-8\n",
     "lib/systemd/system/cron.service": "[Service]\nExecStart=/usr/sbin/cron -f $EXTRA_OPTS\n",
 }
@@ -23,49 +30,60 @@ CRONIE = {
     "usr/sbin/crond": "RANDOM_DELAY",
     "etc/pam.d/crond": "auth include system-auth\n",
     "etc/pam.d/system-auth": "auth required pam_env.so\n",
-    "etc/environment": DEBIAN["etc/environment"],
+    "etc/environment": ENVIRONMENT,
 }
 ME = pwd.getpwuid(os.getuid())
+SET_BY_CRON = {"SHELL": "/bin/sh", "HOME": ME.pw_dir, "LOGNAME": ME.pw_name, "USER": ME.pw_name}
 
 
 @pytest.fixture
-def machine(cron_root):
-    def write(texts):
-        for name, text in texts.items():
+def install(cron_root):
+    """A function that writes files below the directory that imports take for the root."""
+
+    def write(machine_files):
+        for name, text in machine_files.items():
             (cron_root / name).parent.mkdir(parents=True, exist_ok=True)
             (cron_root / name).write_text(text)
 
     return write
 
 
-def imported(cli, text, *words):
-    """Import a crontab; return its jobs, and the messages."""
+def import_crontab(cli, text, *options):
+    """Import a crontab; return the actions of its jobs, and the import's messages."""
     Path("mine").write_text(text)
-    assert cli("import", "crontab", "mine", *words) == 0, cli.err
-    said = cli.err
+    assert cli("import", "crontab", "mine", *options) == 0, cli.err
+    messages = cli.err
+    return stored_actions(cli), messages
+
+
+def stored_actions(cli):
     assert cli("job", "list", "--json") == 0
-    return json.loads(cli.out)["data"], said
+    return [job["action"] for job in json.loads(cli.out)["data"]]
 
 
 @pytest.mark.parametrize(
-    ("texts", "expected"),
+    ("machine_files", "path_and_locale"),
     [
-        (DEBIAN, {"PATH": "/usr/bin:/bin", "LANG": "de_DE.UTF-8"}),
-        (UBUNTU, {"PATH": WIDE, "LANG": "de_DE.UTF-8"}),
-        (CRONIE, {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin"}),
+        pytest.param(DEBIAN, {"PATH": "/usr/bin:/bin", "LANG": "de_DE.UTF-8"}, id="Debian"),
+        pytest.param(UBUNTU, {"PATH": MACHINE_PATH, "LANG": "de_DE.UTF-8"}, id="Ubuntu"),
+        pytest.param(CRONIE, {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin"}, id="cronie"),
     ],
 )
-def test_a_job_gets_the_variables_of_this_machines_cron(cli, machine, texts, expected):
-    machine(texts)
-    (first, second), said = imported(cli, "@daily env\nhttps_proxy=own\n@daily true\n")
-    env = {"SHELL": "/bin/sh", "HOME": ME.pw_dir, "LOGNAME": ME.pw_name, "USER": ME.pw_name}
-    assert first["action"]["env"] == env | expected | {"https_proxy": "http://p:3128"}
-    assert second["action"]["env"]["https_proxy"] == "own"
-    assert "the variables of /etc/environment" in said
+def test_a_job_gets_the_variables_of_this_machines_cron(
+    cli, install, machine_files, path_and_locale
+):
+    install(machine_files)
+    crontab = "@daily env\nhttps_proxy=own\n@daily true\n"
+
+    (first, second), messages = import_crontab(cli, crontab)
+
+    assert first["env"] == {**SET_BY_CRON, **path_and_locale, "https_proxy": "http://p:3128"}
+    assert second["env"]["https_proxy"] == "own", "the crontab overrides /etc/environment"
+    assert "the variables of /etc/environment" in messages
 
 
 @pytest.mark.parametrize(
-    ("line", "words", "warning"),
+    ("line", "options", "warning"),
     [
         ("@daily no-such-tool -v", (), "won't find `no-such-tool` on its PATH"),
         ("@daily /no/such/tool", (), "will fail: there is no /no/such/tool"),
@@ -75,9 +93,12 @@ def test_a_job_gets_the_variables_of_this_machines_cron(cli, machine, texts, exp
         ("MAILFROM=a@example.com\n@daily true", (), "MAILFROM is ignored"),
     ],
 )
-def test_what_a_job_will_lack_is_a_warning(cli, machine, line, words, warning):
-    machine(DEBIAN | {"etc/security/pam_env.conf": "# a comment\nPAGER DEFAULT=less\n"})
-    assert warning in imported(cli, f"{line}\n", *words)[1]
+def test_what_a_job_will_lack_is_a_warning(cli, install, line, options, warning):
+    install(DEBIAN | {"etc/security/pam_env.conf": "# a comment\nPAGER DEFAULT=less\n"})
+
+    _, messages = import_crontab(cli, f"{line}\n", *options)
+
+    assert warning in messages
 
 
 @pytest.mark.parametrize(
@@ -90,38 +111,48 @@ def test_what_a_job_will_lack_is_a_warning(cli, machine, line, words, warning):
             "# (Cron version -- $Id: crontab.c,v 2.13 1994/01/17 03:20:37 vixie Exp $)\n"
         ),
     ],
+    ids=["about a disabled line", "cron's own header"],
 )
 def test_a_comment_about_something_else_gives_no_name(comments):
     [entry] = parse_crontab(f"{comments}0 2 * * * backup\n", Source(name="c")).entries
+
     assert entry.name == "backup"
     assert entry.description == ""
 
 
 def test_a_line_with_a_stray_character_is_not_blamed_on_seconds():
+    """With the underscore, the line has six time fields, like a schedule with seconds."""
     [error] = parse_crontab("_ */3 * * * * poll\n", Source(name="c")).errors
+
     assert error.code == "bad_line"
 
 
 @pytest.mark.system  # it checks more as root
 def test_the_files_of_the_spool_are_the_crontabs_of_their_users(cli):
+    """The spool is cron's directory with one crontab for each user, named after that user."""
     spool = Path("spool/cron/crontabs")
     spool.mkdir(parents=True)
-    for user in ("daemon", "nobody", "tmp.Xy12"):
-        (spool / user).write_text(f"@daily echo {user}\n")
+    for name in ("daemon", "nobody", "tmp.Xy12"):  # the last is a temporary file, which is skipped
+        (spool / name).write_text(f"@daily echo {name}\n")
+    # The name counts only if root owns the file. Otherwise, the jobs run as the file's owner.
+    expected_users = ["daemon", "nobody"] if ME.pw_uid == 0 else [ME.pw_name, ME.pw_name]
+
     assert cli("import", "crontab", "spool/cron", "--run-on", "host=web1") == 0
-    assert cli("job", "list", "--json") == 0
-    users = [job["action"]["user"] for job in json.loads(cli.out)["data"]]
-    assert users == ([ME.pw_name] * 2 if os.getuid() else ["daemon", "nobody"])
+
+    users = [action["user"] for action in stored_actions(cli)]
+    assert users == expected_users
 
 
-def test_a_system_file_that_cron_refuses_is_not_imported(cli, monkeypatch):
+@pytest.mark.parametrize("path", ["cron.d", "cron.d/open"], ids=["directory", "file"])
+def test_a_system_file_that_cron_refuses_is_not_imported(cli, monkeypatch, path):
     monkeypatch.setattr(files, "ETC", Path.cwd())
     Path("cron.d").mkdir()
     Path("cron.d/open").write_text("@daily root true\n")
     Path("cron.d/open").chmod(0o666)
-    for name in ("cron.d", "cron.d/open"):
-        assert cli("import", "crontab", name) == 2
-        assert "a user other than root can write it" in cli.err
+
+    assert cli("import", "crontab", path) == EXIT_USAGE
+
+    assert "a user other than root can write it" in cli.err
 
 
 LINES = """\
@@ -136,27 +167,56 @@ GREETING=""
 """
 
 
-@pytest.mark.parametrize("texts", [DEBIAN, UBUNTU])
-@pytest.mark.parametrize("is_system", [False, True])
-def test_import_and_export_give_the_same_lines(cli, machine, texts, is_system):
-    machine(texts)
-    text = LINES.format(user=f"{ME.pw_name} " * is_system)
-    imported(cli, text, *["--system"] * is_system)
-    assert cli("export", "--crontab", *(["--system"] if is_system else ["--user", ME.pw_name])) == 0
-    assert [it for it in cli.out.splitlines()[2:] if it] == text.splitlines()
+@pytest.mark.parametrize("machine_files", [DEBIAN, UBUNTU], ids=["Debian", "Ubuntu"])
+@pytest.mark.parametrize(
+    ("user_column", "import_options", "export_options"),
+    [
+        pytest.param("", [], ["--user", ME.pw_name], id="user's crontab"),
+        pytest.param(f"{ME.pw_name} ", ["--system"], ["--system"], id="system crontab"),
+    ],
+)
+def test_import_and_export_give_the_same_lines(
+    cli, install, machine_files, user_column, import_options, export_options
+):
+    install(machine_files)
+    crontab = LINES.format(user=user_column)
+    import_crontab(cli, crontab, *import_options)
+
+    assert cli("export", "--crontab", *export_options) == 0
+
+    after_header = cli.out.splitlines()[2:]
+    exported_lines = [line for line in after_header if line]
+    assert exported_lines == crontab.splitlines()
 
 
-def test_an_export_keeps_users_and_variables_apart(cli):
+@pytest.fixture
+def jobs_of_two_users(cli):
+    """The user `daemon` runs `first` with TOKEN and PATH. The test's user runs the job `other`."""
     here = ("--run-on", f"host={socket.gethostname()}")
-    imported(cli, "TOKEN=a\nPATH=/opt\n@daily daemon first\n", "--system", *here)
-    assert (
-        cli("job", "create", "other", "--cron", "@daily", "--env", "LOGNAME=root", "--", "ls") == 0
-    )
+    import_crontab(cli, "TOKEN=a\nPATH=/opt\n@daily daemon first\n", "--system", *here)
+    options = ("--cron", "@daily", "--env", "LOGNAME=root")
+    assert cli("job", "create", "other", *options, "--", "ls") == 0
+
+
+def test_a_system_export_keeps_the_variables_of_one_job_from_the_next(cli, jobs_of_two_users):
+    """A variable in a crontab applies to all later lines, and no line can remove it."""
     assert cli("export", "--crontab", "--system") == 0
+
     assert cli.out.endswith(
-        f"PATH=/usr/bin:/bin\n# other\n@daily {ME.pw_name} unset TOKEN; LOGNAME=root ls\n"
+        "PATH=/usr/bin:/bin\n"  # PATH gets cron's default again
+        "# other\n"
+        f"@daily {ME.pw_name} unset TOKEN; LOGNAME=root ls\n"  # TOKEN has no default
     )
+
+
+def test_an_export_for_a_user_ends_with_that_users_line_and_variables(cli, jobs_of_two_users):
     assert cli("export", "--crontab", "--user", "daemon") == 0
+
     assert cli.out.endswith("\nPATH=/opt\nTOKEN=a\n@daily first\n")
-    assert cli("export", "--crontab", "--user", "nobody") == 2
+
+
+def test_an_export_for_a_user_without_jobs_is_refused(cli, jobs_of_two_users):
+    assert cli("export", "--crontab", "--user", "nobody") == EXIT_USAGE
+
+    assert "no job that cron can run belongs to 'nobody'" in cli.err
     assert cli.out == ""

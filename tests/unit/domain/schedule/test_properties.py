@@ -1,4 +1,9 @@
-"""Properties that hold for every text, zone and instant."""
+"""Properties that hold for every text, zone and instant.
+
+A slot is a time at which a schedule is due. Times are microseconds since 1970, so `slot - 1` is the
+last instant before a slot. `slots_us(at, 8)` returns up to eight slots after `at`. In a schedule,
+`H` is a value that is chosen by a hash of `hash_key`, to spread jobs.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +22,9 @@ from support.schedules.schedule_texts import ADDED
 pytestmark = pytest.mark.slow
 
 US = 1_000_000
-LOW = -2 * 10**9 * US // 2
-HIGH = 7 * 10**9 * US
+LOW = -(10**9) * US  # in 1938
+HIGH = 7 * 10**9 * US  # in 2191
+NEW_YEAR_2026 = datetime(2026, 1, 1, tzinfo=UTC)
 
 number = st.integers(0, 59).map(str)
 item = st.one_of(
@@ -53,13 +59,40 @@ zones = st.sampled_from(
 instants = st.integers(LOW, HIGH)
 
 
-def read(text, tz, **options):
-    if "days at" in text:
+def parse_or_discard(text, tz, **options):
+    """Parse a generated text. If it is invalid, Hypothesis draws another example."""
+    if "days at" in text:  # "every 4 days at 02:30" needs a day to count from
         options |= {"start_us": LOW, "first_day": 0}
     try:
         return parse_schedule(text, tz, **options)
     except ScheduleError:
         assume(False)
+
+
+def assert_slots_rise_strictly_after(at, slots):
+    assert slots == sorted(set(slots))
+    for slot in slots:
+        assert slot > at
+
+
+def assert_next_and_previous_find_the_same_slots(schedule, slots):
+    for slot in slots:
+        assert schedule.next_us(slot - 1) == slot
+    for earlier, later in pairwise(slots):
+        assert schedule.previous_us(later) == earlier
+        assert schedule.previous_us(earlier + 1) == earlier
+
+
+def assert_no_slot_lies_between(schedule, at, first_slot):
+    predecessor = schedule.previous_us(first_slot)
+    assert predecessor is None or predecessor <= at
+
+
+def assert_is_the_last_slot_before(schedule, at, slot):
+    assert slot < at
+    assert schedule.next_us(slot - 1) == slot
+    successor = schedule.next_us(slot)
+    assert successor is None or successor >= at
 
 
 @settings(max_examples=150 * EFFORT, deadline=None)
@@ -71,47 +104,48 @@ def read(text, tz, **options):
     overlap=st.sampled_from(["first", "second", "both"]),
     jitter=st.sampled_from([0.0, 0.0, 90.0]),
 )
-def test_strictly_after_rising_and_inverse(text, tz, at, gap, overlap, jitter):
-    schedule = read(
+def test_searching_forward_and_backward_finds_the_same_slots(text, tz, at, gap, overlap, jitter):
+    schedule = parse_or_discard(
         text, tz, dst_gap=gap, dst_overlap=overlap, jitter_s=jitter, hash_key="j", anchor_us=LOW
     )
-    found = schedule.slots_us(at, 8)
-    assert found == sorted(set(found))
-    assert all(one > at for one in found)
-    for one, following in pairwise(found):
-        assert schedule.previous_us(following) == one
-        assert schedule.next_us(following - 1) == following
-        assert schedule.previous_us(one + 1) == one
-    if found:
-        before = schedule.previous_us(found[0])
-        assert before is None or before <= at
-        assert schedule.next_us(found[0] - 1) == found[0]
-    before = schedule.previous_us(at)
-    if before is not None:
-        assert before < at
-        assert schedule.next_us(before - 1) == before
-        following = schedule.next_us(before)
-        assert following is None or following >= at
+
+    # Search forward. The list is empty if the schedule has ended.
+    slots = schedule.slots_us(at, 8)
+    assert_slots_rise_strictly_after(at, slots)
+    assert_next_and_previous_find_the_same_slots(schedule, slots)
+    if slots:
+        assert_no_slot_lies_between(schedule, at, slots[0])
+
+    # Search backward. There is no slot if the schedule hasn't begun.
+    previous_slot = schedule.previous_us(at)
+    if previous_slot is not None:
+        assert_is_the_last_slot_before(schedule, at, previous_slot)
 
 
 @settings(max_examples=50 * EFFORT, deadline=None)
 @given(text=st.one_of(cron, other, added), tz=zones, at=instants, width=st.integers(0, 10**14))
-def test_bounds_are_inclusive_and_cut_nothing_else(text, tz, at, width):
-    plain = read(text, tz)
-    inside = plain.slots_us(at - 1, 6)
-    assume(inside)
-    bounded = parse_schedule(text, tz, start_us=inside[0], end_us=inside[-1], first_day=0)
-    assert bounded.slots_us(LOW, 100)[: len(inside)] == inside
-    assert bounded.next_us(inside[-1]) is None
-    assert bounded.previous_us(inside[0]) is None
-    assert bounded.previous_us(HIGH * 2) == inside[-1]
+def test_start_and_end_are_inclusive_and_cut_nothing_between_them(text, tz, at, width):
+    unbounded = parse_or_discard(text, tz)
+    slots = unbounded.slots_us(at - 1, 6)
+    assume(slots)
+    first, last = slots[0], slots[-1]
+    far_future = 2 * HIGH
+
+    # `first_day=0` keeps "every 4 days" counting from the same day as in `unbounded`.
+    bounded = parse_schedule(text, tz, start_us=first, end_us=last, first_day=0)
+
+    all_bounded_slots = bounded.slots_us(LOW, 100)
+    assert all_bounded_slots[: len(slots)] == slots
+    assert bounded.next_us(last) is None
+    assert bounded.previous_us(first) is None
+    assert bounded.previous_us(far_future) == last
 
 
 @settings(max_examples=100 * EFFORT, deadline=None)
 @given(text=st.text(max_size=40), tz=st.one_of(zones, st.text(max_size=10)))
 def test_any_text_is_read_or_refused_with_a_position(text, tz):
     try:
-        parse_schedule(text, tz).slots(datetime(2026, 1, 1, tzinfo=UTC), 2)
+        parse_schedule(text, tz).slots(NEW_YEAR_2026, 2)
     except ScheduleError as error:
         assert error.hint
         assert 0 <= error.position <= len(error.text) + 1
@@ -139,12 +173,16 @@ def test_texts_made_of_the_dialects_own_pieces_never_crash(text):
 
 
 def test_every_counts_from_its_anchor_without_drift():
-    anchor = 1_767_225_600_123_456
+    anchor = 1_767_225_600_123_456  # not a whole second
+    step = 1_500_000
+    long_before = anchor - 10**12
+    billionth_slot = anchor + 10**9 * step
+
     schedule = parse_schedule("@every 1.5s", anchor_us=anchor)
-    assert schedule.slots_us(anchor - 10**12, 2) == [anchor + 1_500_000, anchor + 3_000_000]
-    assert schedule.next_us(anchor + 10**9 * 1_500_000) == anchor + (10**9 + 1) * 1_500_000
-    assert schedule.previous_us(anchor + 1_500_000) is None
-    assert parse_schedule("@every 9600h").slots_us(0, 1) == [400 * 86_400 * US]
+
+    assert schedule.slots_us(long_before, 2) == [anchor + step, anchor + 2 * step]
+    assert schedule.next_us(billionth_slot) == billionth_slot + step
+    assert schedule.previous_us(anchor + step) is None, "the anchor itself is not a slot"
 
 
 @pytest.mark.parametrize(
@@ -153,70 +191,100 @@ def test_every_counts_from_its_anchor_without_drift():
         ("1h", 3600 * US), ("1h30m", 5400 * US), ("1m1m", 120 * US), ("1.5h", 5400 * US),
         (".5h", 1800 * US), ("1.h", 3600 * US), ("+90s", 90 * US), ("1500ms", 1_500_000),
         ("1s500us", 1_000_500), ("1s500µs", 1_000_500), ("1s500μs", 1_000_500),
-        ("2000000000ns", 2 * US), ("1h0m0s", 3600 * US),
+        ("2000000000ns", 2 * US), ("1h0m0s", 3600 * US), ("9600h", 400 * 86_400 * US),
     ],
 )  # fmt: skip
-def test_go_durations(text, us):
+def test_every_accepts_durations_as_go_writes_them(text, us):
     assert parse_schedule(f"@every {text}").slots_us(0, 1) == [us]
 
 
-def test_sub_second_is_an_option():
+def test_the_option_sub_second_allows_milliseconds_but_not_a_nanosecond():
     assert parse_schedule("@every 250ms", sub_second=True).slots_us(0, 2) == [250_000, 500_000]
     with pytest.raises(ScheduleError, match="not positive"):
         parse_schedule("@every 1ns", sub_second=True)
 
 
+def first_hashed_slot(hash_key):
+    schedule = parse_schedule("H(10-19) H * * *", hash_key=hash_key)
+    return schedule.slots(NEW_YEAR_2026, 1)[0]
+
+
 def test_hash_is_stable_spread_and_in_range():
-    values = set()
-    for index in range(200):
-        schedule = parse_schedule("H(10-19) H * * *", hash_key=f"job-{index}")
-        at = schedule.slots(datetime(2026, 1, 1, tzinfo=UTC), 1)[0]
-        assert 10 <= at.minute <= 19
-        values.add((at.hour, at.minute))
-    assert len(values) > 100
-    again = parse_schedule("H(10-19) H * * *", hash_key="job-199")
-    assert again.slots(datetime(2026, 1, 1, tzinfo=UTC), 1)[0] == at
+    slots = [first_hashed_slot(f"job-{index}") for index in range(200)]
+
+    for slot in slots:
+        assert 10 <= slot.minute <= 19
+    times_of_day = {(slot.hour, slot.minute) for slot in slots}
+    assert len(times_of_day) > 100  # of 240: ten minutes in each of 24 hours
+    assert first_hashed_slot("job-199") == slots[199]
 
 
 def test_hash_with_step_keeps_the_rhythm():
     schedule = parse_schedule("H(0-29)/10 * * * *", hash_key="x")
-    found = [one.minute for one in schedule.slots(datetime(2025, 12, 31, 23, 59, tzinfo=UTC), 3)]
-    assert found[0] < 10
-    assert found == [found[0], found[0] + 10, found[0] + 20]
+
+    first, second, third = schedule.slots(NEW_YEAR_2026 - timedelta(minutes=1), 3)
+
+    assert first.minute < 10
+    assert second.minute == first.minute + 10
+    assert third.minute == first.minute + 20
 
 
 def test_hashed_days_exist_in_every_month():
     for index in range(100):
         schedule = parse_schedule("0 0 H * *", hash_key=f"job-{index}")
-        found = schedule.slots(datetime(2026, 1, 1, tzinfo=UTC), 12)
-        assert found[-1] - found[0] < timedelta(days=340)
+
+        slots = schedule.slots(NEW_YEAR_2026, 12)
+
+        # Twelve monthly slots span eleven months, at most 337 days. A skipped month makes it 365.
+        assert slots[-1] - slots[0] < timedelta(days=340)
 
 
-def test_jitter_is_stable_below_its_width_and_keeps_order():
-    plain = parse_schedule("* * * * *").slots_us(0, 50)
+def test_jitter_delays_all_slots_of_a_job_equally_and_by_less_than_its_width():
+    plain_slots = parse_schedule("* * * * *").slots_us(0, 50)
     for index in range(20):
-        moved = parse_schedule("* * * * *", jitter_s=30, hash_key=f"j{index}").slots_us(30 * US, 50)
-        shift = moved[0] - plain[0]
-        assert 0 <= shift < 30 * US
-        assert [one - shift for one in moved] == plain
+        schedule = parse_schedule("* * * * *", jitter_s=30, hash_key=f"j{index}")
+
+        # Start at 30 s, after the delayed slot of minute 0, which `plain_slots` doesn't have.
+        delayed_slots = schedule.slots_us(30 * US, 50)
+
+        delay = delayed_slots[0] - plain_slots[0]
+        assert 0 <= delay < 30 * US
+        without_delay = [slot - delay for slot in delayed_slots]
+        assert without_delay == plain_slots
 
 
 def test_equal_arguments_give_equal_cached_schedules():
     first = parse_schedule("0 9 * * 1-5", "Europe/Stockholm")
-    assert parse_schedule("0 9 * * 1-5", "Europe/Stockholm") is first
-    assert parse_schedule("0 9 * * 1-5", "Europe/Stockholm", hash_key="other") is first
-    assert parse_schedule("0 9 * * 1-5") != first
-    assert len({first, parse_schedule("0 9 * * 1-5", "Europe/Stockholm")}) == 1
+
+    again = parse_schedule("0 9 * * 1-5", "Europe/Stockholm")
+    with_unused_hash_key = parse_schedule("0 9 * * 1-5", "Europe/Stockholm", hash_key="other")
+    in_another_zone = parse_schedule("0 9 * * 1-5")
+
+    assert again is first
+    assert with_unused_hash_key is first
+    assert in_another_zone != first
+    assert len({first, again}) == 1
+
+
+def test_a_schedule_is_immutable():
+    schedule = parse_schedule("0 9 * * 1-5", "Europe/Stockholm")
+
     with pytest.raises(AttributeError):
-        first.text = "other"
-    assert first.text == "0 9 * * 1-5"
-    assert first.tz == "Europe/Stockholm"
+        schedule.text = "other"
+
+    assert schedule.text == "0 9 * * 1-5"
+    assert schedule.tz == "Europe/Stockholm"
 
 
 def test_the_zone_prefix_wins():
     schedule = parse_schedule("CRON_TZ=Asia/Tokyo 0 9 * * *", "Europe/Stockholm")
+
+    [slot] = schedule.slots(NEW_YEAR_2026, 1)
+
     assert schedule.tz == "Asia/Tokyo"
-    found = schedule.slots(datetime(2026, 1, 1, tzinfo=UTC), 1)
-    assert found[0].isoformat() == "2026-01-02T09:00:00+09:00"
+    assert slot.isoformat() == "2026-01-02T09:00:00+09:00"
+
+
+def test_intervals_and_phrases_take_a_zone_prefix_too():
     assert parse_schedule("TZ=Asia/Tokyo @every 1h").tz == "Asia/Tokyo"
     assert parse_schedule("TZ=UTC monday at 10:00").tz == "UTC"

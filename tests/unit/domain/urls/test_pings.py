@@ -1,4 +1,9 @@
-"""Which run a ping belongs to."""
+"""Which run a ping belongs to.
+
+`match(ping, runs, upcoming)` gets a job's latest runs, newest first, and its next planned run. It
+returns the key of the ping's run, or None if the ping gets a new run. A ping can be up to a minute
+early. A `rid` is the sender's id for a run. Times are in microseconds, and `US` is one second.
+"""
 
 import pytest
 
@@ -9,6 +14,7 @@ from everbell.domain.urls.pings import Match, Ping, ReportedRun, match
 MINUTE = 60 * US
 DAY = 1440 * MINUTE
 NOW = 1000 * DAY
+NEW_RUN = Match(key=None)
 
 
 def ping(at_us, kind="success", **more):
@@ -16,6 +22,7 @@ def ping(at_us, kind="success", **more):
 
 
 def planned(slot_us, *pings, is_open=True):
+    """Return a scheduled run with the pings that it has received. An open run hasn't ended."""
     return ReportedRun(RunKey(slot_us, 1), "schedule", is_open, pings)
 
 
@@ -78,47 +85,99 @@ BEGUN = planned(NOW, ping(NOW, "start", rid="a"))
     ],
 )
 def test_a_ping_belongs_to_a_run(given, runs, upcoming, expected):
-    assert match(given, runs, upcoming) == Match(expected and expected.key)
+    expected_key = expected.key if expected else None
+
+    assert match(given, runs, upcoming) == Match(expected_key)
+
+
+# --- repeated requests ----------------------------------------------------------------------------
 
 
 def test_a_request_with_a_rid_can_be_repeated_at_any_time():
-    runs = [planned(NOW + MINUTE), planned(NOW, ping(NOW, rid="a"), is_open=False)]
-    assert match(ping(NOW + 2 * MINUTE, rid="a"), runs, None) == Match(runs[1].key, is_repeat=True)
-    assert match(ping(NOW + 2 * MINUTE, rid="b"), runs, None) == Match(runs[0].key)
+    waiting = planned(NOW + MINUTE)
+    ended = planned(NOW, ping(NOW, rid="a"), is_open=False)
+    same_rid = ping(NOW + 2 * MINUTE, rid="a")
+    other_rid = ping(NOW + 2 * MINUTE, rid="b")
+
+    assert match(same_rid, [waiting, ended], upcoming=None) == Match(ended.key, is_repeat=True)
+    assert match(other_rid, [waiting, ended], upcoming=None) == Match(waiting.key)
+
+
+# Each of these runs has received a success at NOW.
+SCHEDULED = planned(NOW, ping(NOW), is_open=False)
+MANUAL = manual(NOW, ping(NOW))
+REPORTED_EARLY = planned(NOW + 5 * US, ping(NOW))
 
 
 @pytest.mark.parametrize(
-    ("runs", "upcoming"),
+    ("runs", "upcoming", "reported_run"),
     [
-        ([planned(NOW, ping(NOW), is_open=False)], TOMORROW),
-        ([planned(NOW, ping(NOW), is_open=False)], planned(NOW + MINUTE)),
-        ([manual(NOW, ping(NOW))], None),
-        ([], planned(NOW + 5 * US, ping(NOW))),
+        pytest.param([SCHEDULED], TOMORROW, SCHEDULED, id="the next run is tomorrow"),
+        pytest.param([SCHEDULED], planned(NOW + MINUTE), SCHEDULED, id="the next run is near"),
+        pytest.param([MANUAL], None, MANUAL, id="no schedule"),
+        pytest.param([], REPORTED_EARLY, REPORTED_EARLY, id="the first ping was early"),
     ],
 )
-def test_a_repeated_request_changes_nothing(runs, upcoming):
-    first = runs[0] if runs else upcoming
-    assert match(ping(NOW + 11 * US), runs, upcoming) == Match(first.key, is_repeat=True)
-    assert not match(ping(NOW + 11 * US, "fail"), runs, upcoming).is_repeat
+def test_only_the_same_ping_within_30_seconds_is_a_repeat(runs, upcoming, reported_run):
+    soon_after_us = NOW + 11 * US
+
+    same_success = match(ping(soon_after_us), runs, upcoming)
+    failure = match(ping(soon_after_us, "fail"), runs, upcoming)
+
+    assert same_success == Match(reported_run.key, is_repeat=True)
+    assert not failure.is_repeat
+
+
+# --- an end whose start was lost, or whose run has timed out --------------------------------------
+
+END_OF_B = ping(NOW + MINUTE + 5, rid="b")  # BEGUN has started with another rid, "a"
+
+
+def test_an_end_whose_start_was_lost_belongs_to_a_waiting_run():
+    waiting = planned(NOW + MINUTE)
+
+    assert match(END_OF_B, [waiting, BEGUN], upcoming=None) == Match(waiting.key)
 
 
 def test_an_end_whose_start_was_lost_does_not_end_the_run_of_another_rid():
-    waiting = planned(NOW + MINUTE)
-    end = ping(NOW + MINUTE + 5, rid="b")
-    assert match(end, [waiting, BEGUN], None) == Match(waiting.key)
-    assert match(end, [BEGUN], None) == Match(None)
-    unnamed = planned(NOW, ping(NOW, "start"))
-    assert match(end, [unnamed], None) == Match(unnamed.key)
+    assert match(END_OF_B, [BEGUN], upcoming=None) == NEW_RUN
 
 
-@pytest.mark.parametrize("pings", [(), (ping(NOW + DAY, "start", rid="b"),)])
-def test_the_end_of_a_run_that_timed_out_does_not_count_for_the_next(pings):
-    timed_out = planned(NOW, *BEGUN.pings, ping(NOW + MINUTE, "none"), is_open=False)
-    runs = [planned(NOW + DAY, *pings), timed_out]
-    assert match(ping(NOW + DAY + 5, rid="a"), runs, None) == Match(None)
+def test_an_end_with_a_rid_belongs_to_a_run_that_started_without_one():
+    without_rid = planned(NOW, ping(NOW, "start"))
+
+    assert match(END_OF_B, [without_rid], upcoming=None) == Match(without_rid.key)
 
 
-def test_a_slot_that_is_skipped_in_advance_changes_nothing_for_earlier_ones():
-    skipped = planned(NOW + 7 * DAY, is_open=False)
-    assert match(ping(NOW - US), [skipped], TONIGHT) == Match(TONIGHT.key)
-    assert match(ping(NOW + MINUTE + US), [skipped, DONE], TOMORROW).is_repeat
+@pytest.mark.parametrize(
+    "next_run",
+    [
+        pytest.param(TOMORROW, id="the next run waits"),
+        pytest.param(planned(NOW + DAY, ping(NOW + DAY, "start", rid="b")), id="it has started"),
+    ],
+)
+def test_the_end_of_a_run_that_timed_out_gets_a_new_run_instead_of_the_next(next_run):
+    start = ping(NOW, "start", rid="a")
+    timeout = ping(NOW + MINUTE, "none")  # stored in place of the missing end
+    timed_out = planned(NOW, start, timeout, is_open=False)
+    late_end = ping(NOW + DAY + 5, rid="a")
+
+    assert match(late_end, [next_run, timed_out], upcoming=None) == NEW_RUN
+
+
+# --- a slot that is skipped in advance: its run is stored, so it is the newest --------------------
+
+SKIPPED_NEXT_WEEK = planned(NOW + 7 * DAY, is_open=False)
+
+
+def test_an_early_ping_finds_its_run_although_a_later_slot_is_skipped():
+    a_second_early = ping(NOW - US)
+
+    assert match(a_second_early, [SKIPPED_NEXT_WEEK], upcoming=TONIGHT) == Match(TONIGHT.key)
+
+
+def test_a_repeat_is_recognized_although_a_later_slot_is_skipped():
+    [success] = DONE.pings
+    a_second_later = ping(success.at_us + US)
+
+    assert match(a_second_later, [SKIPPED_NEXT_WEEK, DONE], upcoming=TOMORROW).is_repeat

@@ -1,4 +1,9 @@
-"""An address that can't be used fails alone: all others get each message once."""
+"""An address that can't be used fails alone: all others get each message once.
+
+`Receivers` fakes the addresses of the alert `ops` on a node in virtual time, and `titles(address)`
+lists the messages that arrived there. `A` and `B` are URLs, and `MAIL` is a mail address at
+example.com. The address `SECRET` is whatever the secret HOOK contains.
+"""
 
 from __future__ import annotations
 
@@ -37,67 +42,110 @@ def _plain_node(monkeypatch):
     monkeypatch.setattr(asyncio, "to_thread", in_place)
     monkeypatch.setattr(mail, "has_sendmail", lambda: False)
     monkeypatch.setattr(chat, "is_installed", lambda: False)
-    monkeypatch.setattr(undelivered, "HOUR_US", 1)
+    monkeypatch.setattr(undelivered, "HOUR_US", 1)  # a repeat is due at once
 
 
-async def repeat_lasting_problems(small):
-    await undelivered.report_again(small.services)
-    await passes(5)
+async def fail_job(receivers, wait_s=5):
+    """Let a new job `a` fail, so that the alert sends the message "a failed"."""
+    await receivers.run(await receivers.small.job("a"), FAILED, wait_s)
 
 
-async def break_address(small, receivers, fault):
-    if fault == "not a recipient":
-        receivers.connect(small.cluster.lives[0], recipients=("*@example.com",))
-    elif fault == "forbidden":
-        receivers.forbidden.add(B)
-    elif fault == "forbidden by name":
-        receivers.forbidden_by_name.add(B)
-    elif fault == "secret is gone":
-        await secrets.delete(small.services, LOCAL, "HOOK", force=True)
-    elif fault == "secret is limited":
-        await secrets.put(small.services, LOCAL, "HOOK", f"{B}/{TOKEN}", ["b.example"])
-    elif fault == "secret is no URL":
-        await secrets.put(small.services, LOCAL, "HOOK", f"https://b.example:{TOKEN}/")
-    elif fault == "secret is not a recipient":
-        await secrets.put(small.services, LOCAL, "HOOK", f"{TOKEN}@other.example")
-        receivers.connect(small.cluster.lives[0], recipients=("*@example.com",))
+async def repeat_undelivered(small, times=1):
+    """Do what a node does each hour: report lasting problems whose message has failed again."""
+    for _ in range(times):
+        await undelivered.report_again(small.services)
+        await passes(5)
+
+
+async def set_secret(small, value):
+    await secrets.put(small.services, LOCAL, "HOOK", value)
+
+
+# --- ways to break an address after the alert was stored ------------------------------------------
+
+
+async def already_unusable(small, receivers):
+    """Change nothing: this address has never worked."""
+
+
+async def allow_only_example_com(small, receivers):
+    receivers.connect(small.cluster.lives[0], recipients=("*@example.com",))
+
+
+async def let_mail_server_refuse_other_mail(small, receivers):
+    receivers.refusing.add(OTHER_MAIL)
+
+
+async def forbid_b(small, receivers):
+    receivers.forbidden.add(B)
+
+
+async def forbid_b_once_resolved(small, receivers):
+    receivers.forbidden_by_name.add(B)
+
+
+async def delete_secret(small, receivers):
+    await secrets.delete(small.services, LOCAL, "HOOK", force=True)
+
+
+async def limit_secret_to_a_host(small, receivers):
+    await secrets.put(small.services, LOCAL, "HOOK", f"{B}/{TOKEN}", ["b.example"])
+
+
+async def set_secret_to_invalid_url(small, receivers):
+    await set_secret(small, f"https://b.example:{TOKEN}/")
+
+
+async def set_secret_to_forbidden_mail(small, receivers):
+    await set_secret(small, f"{TOKEN}@other.example")
+    await allow_only_example_com(small, receivers)
+
+
+# --- the addresses of a stored alert --------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("address", "fault", "error"),
+    ("address", "break_address", "error"),
     [
-        (OTHER_MAIL, "not a recipient", "notifications.recipients"),
-        ("ann@example.com.", "stored by 1.4", "not a valid mail address"),
-        ("slack://a/b/c", "no chat extra", "'apprise"),
-        (B, "forbidden", "are refused"),
-        (B, "forbidden by name", "are refused"),
-        (SECRET, "secret is gone", "there is no secret 'HOOK'"),
-        (SECRET, "secret is limited", "is limited to b.example"),
-        (SECRET, "secret is no URL", "not a valid URL"),
-        (SECRET, "secret is not a recipient", "notifications.recipients"),
+        (OTHER_MAIL, allow_only_example_com, "notifications.recipients"),
+        pytest.param(
+            "ann@example.com.", already_unusable, "not a valid mail address", id="stored by 1.4"
+        ),
+        pytest.param("slack://a/b/c", already_unusable, "'apprise", id="no chat library"),
+        (B, forbid_b, "are refused"),
+        (B, forbid_b_once_resolved, "are refused"),
+        (SECRET, delete_secret, "there is no secret 'HOOK'"),
+        (SECRET, limit_secret_to_a_host, "is limited to b.example"),
+        (SECRET, set_secret_to_invalid_url, "not a valid URL"),
+        (SECRET, set_secret_to_forbidden_mail, "notifications.recipients"),
     ],
 )
 @on_small_cluster()
-async def test_an_unusable_address_fails_alone(small, address, fault, error):
+async def test_an_unusable_address_fails_alone(small, address, break_address, error):
     receivers = Receivers(small)
-    await secrets.put(small.services, LOCAL, "HOOK", f"{B}/{TOKEN}")
+    await set_secret(small, f"{B}/{TOKEN}")
     alert = await receivers.alert(address, A, MAIL)
-    await break_address(small, receivers, fault)
-    await receivers.run(await small.job("a"), FAILED, 5)
-    for _ in range(2):
-        await repeat_lasting_problems(small)
-    test = await small.start(alert)
+    await break_address(small, receivers)
+
+    # The alert reports a failure, repeats it twice, and sends a test message.
+    await fail_job(receivers)
+    await repeat_undelivered(small, times=2)
+    test_message = await small.start(alert)
     await passes(5)
 
+    # The two usable addresses get each message once, and no other address gets any.
     assert receivers.titles(A) == ["a failed", "test message of ops"]
-    assert receivers.titles(MAIL) == receivers.titles(A)
+    assert receivers.titles(MAIL) == ["a failed", "test message of ops"]
     assert len(receivers.received) == 4
-    failed = [run for run in await small.rows(alert) if run.state == "failed"]
-    assert test.id in [run.id for run in failed]
-    for run in failed:
+
+    # The alert's failed runs name the cause, but never the value of the secret.
+    failed_runs = {run.id: run for run in await small.rows(alert) if run.state == "failed"}
+    assert test_message.id in failed_runs
+    for run in failed_runs.values():
         assert run.error.startswith("address 1 of the alert can't be used: ")
         assert error in run.error
-        assert TOKEN not in run.error + await small.output(run)
+        assert TOKEN not in run.error
+        assert TOKEN not in await small.output(run)
 
 
 @on_small_cluster()
@@ -107,39 +155,65 @@ async def test_without_a_mail_server_a_url_gets_the_message_and_the_error_names_
     receivers = Receivers(small)
     alert = await receivers.alert(MAIL, OTHER_MAIL, A)
     receivers.connect(small.cluster.lives[0], can_mail=False)
-    await receivers.run(await small.job("a"), FAILED, 5)
+
+    await fail_job(receivers)
+
+    message, *_ = await small.rows(alert)
     assert receivers.titles(A) == ["a failed"]
-    first = (await small.rows(alert))[0]
-    assert f"{MAIL}: no mail server" in first.error
-    assert f"{OTHER_MAIL}: no mail server" in first.error
+    assert f"{MAIL}: no mail server" in message.error
+    assert f"{OTHER_MAIL}: no mail server" in message.error
 
 
-@pytest.mark.parametrize("way", ["repeat", "retry by hand"])
-@pytest.mark.parametrize("fault", ["not a recipient", "secret is gone", "unknown user"])
-@on_small_cluster()
-async def test_a_recipient_that_works_again_gets_what_it_has_missed_and_no_other_does(
-    small, fault, way
-):
+WAYS_TO_BREAK_OTHER_MAIL = [
+    allow_only_example_com,
+    delete_secret,
+    let_mail_server_refuse_other_mail,
+]
+
+
+async def miss_a_message_and_work_again(small, break_address):
+    """Let OTHER_MAIL miss the message "a failed", which MAIL and A get. Then undo any fault."""
     receivers = Receivers(small)
-    await secrets.put(small.services, LOCAL, "HOOK", OTHER_MAIL)
+    await set_secret(small, OTHER_MAIL)
     alert = await receivers.alert(MAIL, SECRET, A)
-    await break_address(small, receivers, fault)
-    if fault == "unknown user":
-        receivers.refusing.add(OTHER_MAIL)
-    await receivers.run(await small.job("a"), FAILED, 5)
+    await break_address(small, receivers)
+    await fail_job(receivers)
     assert receivers.titles(OTHER_MAIL) == []
 
     receivers.refusing.clear()
     receivers.connect(small.cluster.lives[0])
-    await secrets.put(small.services, LOCAL, "HOOK", OTHER_MAIL)
-    if way == "retry by hand":
-        await runs.retry(small.services, LOCAL, (await small.rows(alert))[0].id)
-        await passes(5)
-        assert receivers.titles(OTHER_MAIL) == ["a failed"]
-    for _ in range(2):
-        await repeat_lasting_problems(small)
-    for address in (MAIL, OTHER_MAIL, A):
-        assert receivers.titles(address) == ["a failed"]
+    await set_secret(small, OTHER_MAIL)
+    return receivers, alert
+
+
+@pytest.mark.parametrize("break_address", WAYS_TO_BREAK_OTHER_MAIL)
+@on_small_cluster()
+async def test_a_repeat_goes_only_to_the_recipient_that_missed_the_message(small, break_address):
+    receivers, _ = await miss_a_message_and_work_again(small, break_address)
+
+    await repeat_undelivered(small, times=2)
+
+    assert receivers.titles(OTHER_MAIL) == ["a failed"]
+    assert receivers.titles(MAIL) == ["a failed"]
+    assert receivers.titles(A) == ["a failed"]
+
+
+@pytest.mark.parametrize("break_address", WAYS_TO_BREAK_OTHER_MAIL)
+@on_small_cluster()
+async def test_a_manual_retry_goes_only_to_the_recipient_that_missed_it(small, break_address):
+    receivers, alert = await miss_a_message_and_work_again(small, break_address)
+    message, *_ = await small.rows(alert)
+
+    await runs.retry(small.services, LOCAL, message.id)
+    await passes(5)
+
+    assert receivers.titles(OTHER_MAIL) == ["a failed"]
+
+    # Even after the hourly repeats, no address has the message twice.
+    await repeat_undelivered(small, times=2)
+    assert receivers.titles(OTHER_MAIL) == ["a failed"]
+    assert receivers.titles(MAIL) == ["a failed"]
+    assert receivers.titles(A) == ["a failed"]
 
 
 @on_small_cluster()
@@ -147,9 +221,11 @@ async def test_a_mail_address_that_replaces_a_broken_url_gets_the_lasting_proble
     receivers = Receivers(small)
     await receivers.alert(MAIL, A)
     receivers.refusing.add(A)
-    await receivers.run(await small.job("a"), FAILED, 15)
+    await fail_job(receivers, wait_s=15)
+
     await edit_alert(small, to=(MAIL, OTHER_MAIL))
-    await repeat_lasting_problems(small)
+    await repeat_undelivered(small)
+
     assert receivers.titles(MAIL) == ["a failed"]
     assert receivers.titles(OTHER_MAIL) == ["a failed"]
 
@@ -157,20 +233,24 @@ async def test_a_mail_address_that_replaces_a_broken_url_gets_the_lasting_proble
 @on_small_cluster()
 async def test_an_address_that_is_given_twice_gets_one_message(small):
     receivers = Receivers(small)
-    await secrets.put(small.services, LOCAL, "HOOK", A)
+    await set_secret(small, A)
     await receivers.alert(A, SECRET)
-    await receivers.run(await small.job("a"), FAILED, 5)
+
+    await fail_job(receivers)
+
     assert receivers.titles(A) == ["a failed"]
 
 
 @on_small_cluster()
 async def test_a_missing_secret_in_the_text_of_an_alert_stops_no_report(small):
     receivers = Receivers(small)
-    await secrets.put(small.services, LOCAL, "HOOK", TOKEN)
+    await set_secret(small, TOKEN)
     definition = Definition(name="ops", action=NotifyAction(to=(A,)), data=SECRET)
     await jobs.create(small.services, LOCAL, [Draft(definition=definition)])
-    await break_address(small, receivers, "secret is gone")
-    await receivers.run(await small.job("a"), FAILED, 5)
+    await delete_secret(small, receivers)
+
+    await fail_job(receivers)
+
     assert receivers.titles(A) == ["a failed"]
 
 
@@ -179,8 +259,13 @@ async def test_addresses_that_use_up_the_time_of_each_attempt_silence_no_other(s
     receivers = Receivers(small)
     receivers.hanging = {B, f"{B}/2"}
     await receivers.alert(B, f"{B}/2", A)
-    await receivers.run(await small.job("a"), FAILED, 700)
+
+    await fail_job(receivers, wait_s=700)
+
     assert receivers.titles(A) == ["a failed"]
+
+
+# --- the alert that a node creates from the setting notifications.to ------------------------------
 
 
 def with_configured_addresses(small, *to):
@@ -192,15 +277,17 @@ def with_configured_addresses(small, *to):
 
 
 @pytest.mark.parametrize("unusable", ["b@example.com.", "nobody"])
-@pytest.mark.parametrize("before", [(), (OTHER_MAIL,)])
+@pytest.mark.parametrize("before", [(), (OTHER_MAIL,)], ids=["new setting", "changed setting"])
 @on_small_cluster()
 async def test_an_unusable_address_in_the_settings_is_logged_and_silences_no_other(
     small, unusable, before, caplog
 ):
     receivers = Receivers(small)
-    for to in (before, (unusable, MAIL)):
-        await alerts.sync_configured_alert(with_configured_addresses(small, *to))
-    await receivers.run(await small.job("a"), FAILED, 5)
+    await alerts.sync_configured_alert(with_configured_addresses(small, *before))
+    await alerts.sync_configured_alert(with_configured_addresses(small, unusable, MAIL))
+
+    await fail_job(receivers)
+
     assert receivers.titles(MAIL) == ["a failed"]
     assert len(receivers.received) == 1
     assert unusable in caplog.text
@@ -243,11 +330,14 @@ async def test_the_alert_of_the_settings_is_created_when_the_database_is_back(sm
 
     receivers = Receivers(small)
     services = with_configured_addresses(small, MAIL)
+
+    # The loop that creates the alert starts during an outage, and tries again a period later.
     with monkeypatch.context() as outage:
         outage.setattr(small.store, "get_project", unavailable)
         checks = asyncio.create_task(alerts.watch(services, lambda: True, None))
         await passes(1)
     await passes(alerts.PERIOD_S)
-    await receivers.run(await small.job("a"), FAILED, 5)
+    await fail_job(receivers)
     checks.cancel()
+
     assert receivers.titles(MAIL) == ["a failed"]

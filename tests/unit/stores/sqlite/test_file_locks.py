@@ -1,4 +1,8 @@
-"""The locks that repeat SQLite's own block no writer needlessly, and leave nothing behind."""
+"""The locks that repeat SQLite's own block no writer needlessly, and leave nothing behind.
+
+The *log* is SQLite's write-ahead log, the file `-wal`. The *write lock* is Everbell's own lock on
+the log, which a writer takes in addition to SQLite's. A *note* is a row that a test writes.
+"""
 
 import asyncio
 import errno
@@ -7,7 +11,7 @@ import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -25,6 +29,8 @@ from support.contracts.making import project
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux gets additional locks")
 
+# A program that forks "before" or "during" a write transaction, and then stays in that transaction.
+# Both processes print "ready". The child then waits for input, and echoes it to show that it lives.
 FORKING_WRITER = """
 import os, sys
 from everbell.stores.sqlite.connection import open_writer
@@ -53,6 +59,7 @@ writer.run(write)
 
 
 def writing(path):
+    """Open a writer for a `with` block. It waits only 20 ms for a lock."""
     db = open_writer(str(path), synchronous="off", busy_timeout_s=0.02)
     return closing(Transaction(db, str(path), write=True))
 
@@ -74,6 +81,35 @@ def is_write_locked(path):
     return False
 
 
+def can_pause_for_a_fork(writer):
+    """Return whether another thread gets the mutex that a fork takes to pause this connection."""
+
+    def try_mutex():
+        is_acquired = writer.db.in_use.acquire(blocking=False)
+        if is_acquired:
+            writer.db.in_use.release()
+        return is_acquired
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(try_mutex).result()
+
+
+@contextmanager
+def blocked_once(writer, observe):
+    """Hold SQLite's lock until the writer waits for it. Yield a list of what `observe` saw then."""
+    observations = []
+    with closing(apsw.Connection(writer.path)) as blocker:
+        blocker.execute("BEGIN IMMEDIATE")
+
+        def on_wait(_tries):
+            observations.append(observe())
+            blocker.execute("ROLLBACK")
+            return True  # the writer tries again
+
+        writer.waiting = Mock(side_effect=on_wait)
+        yield observations
+
+
 def database_files(path):
     return list(path.parent.glob(f"{path.name}*"))
 
@@ -86,6 +122,7 @@ def check_two_writers(path):
             first.run(lambda _: add_note(second, "overlapping"))
         add_note(second, "second")
         assert first.empty_log()
+
     assert database_files(path) == [path]
     with closing(apsw.Connection(str(path))) as db:
         assert notes(db) == {"first", "second"}
@@ -102,6 +139,7 @@ def mounts(tmp_path, monkeypatch):
 
 @pytest.fixture
 def reader(sqlite_file):
+    """A reader of a database that has the note "stored"."""
     with writing(sqlite_file) as writer:
         add_note(writer, "stored")
     with closing(open_reader(str(sqlite_file), busy_timeout_s=0.02)) as db:
@@ -120,8 +158,14 @@ def test_writing_works_where_a_lock_is_unsupported(sqlite_file, monkeypatch, cal
     assert unsupported.called
 
 
-@pytest.mark.parametrize("kind", ["ext4", *sorted(file_systems.NETWORK_FILE_SYSTEMS)])
-def test_only_a_local_file_gets_additional_locks(sqlite_file, mounts, monkeypatch, kind):
+@pytest.mark.parametrize(
+    ("kind", "gets_locks"),
+    [("ext4", True), *((kind, False) for kind in sorted(file_systems.NETWORK_FILE_SYSTEMS))],
+)
+def test_only_a_local_file_gets_additional_locks(
+    sqlite_file, mounts, monkeypatch, kind, gets_locks
+):
+    # The database is on the second mount. The first is an unrelated network file system.
     device = sqlite_file.stat().st_dev
     number = f"{os.major(device)}:{os.minor(device)}"
     mounts.write_text(
@@ -133,55 +177,64 @@ def test_only_a_local_file_gets_additional_locks(sqlite_file, mounts, monkeypatc
 
     check_two_writers(sqlite_file)
 
-    assert fcntl.flock.called == (kind == "ext4")
-    assert fcntl.fcntl.called == (kind == "ext4")
+    assert fcntl.flock.called == gets_locks
+    assert fcntl.fcntl.called == gets_locks
 
 
-@pytest.mark.parametrize("moment", ["before", "during"])
+@pytest.mark.parametrize("moment", ["before", "during"], ids=["fork, then write", "fork in write"])
 def test_the_child_of_a_killed_writer_blocks_no_writer(sqlite_file, moment):
     words = [sys.executable, "-c", FORKING_WRITER, sqlite_file, moment]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
-        for _ in ("parent", "child"):
-            assert parent.stdout.readline() == b"ready\n"
+        # Wait until the child exists, and the parent is in its transaction.
+        assert parent.stdout.readline() == b"ready\n"
+        assert parent.stdout.readline() == b"ready\n"
         assert is_write_locked(sqlite_file)
 
+        # Once the parent is killed, other writers can use the database.
         parent.kill()
         parent.wait()
-
         check_two_writers(sqlite_file)
+
+        # The child was alive all that time: it still answers on the pipes that it has inherited.
         echo, _ = parent.communicate(b"the child is alive", timeout=30)
         assert echo == b"the child is alive"
 
 
 def test_a_writer_that_waits_for_sqlites_lock_does_not_hold_the_write_lock(sqlite_file):
-    with writing(sqlite_file) as writer, closing(apsw.Connection(str(sqlite_file))) as blocker:
-        blocker.execute("BEGIN IMMEDIATE")
-        was_locked = []
-
-        def wait(_tries):
-            was_locked.append(is_write_locked(sqlite_file))
-            blocker.execute("ROLLBACK")
-            return True
-
-        writer.waiting = Mock(side_effect=wait)
-
+    with (
+        writing(sqlite_file) as writer,
+        blocked_once(writer, lambda: is_write_locked(sqlite_file)) as was_locked_while_waiting,
+    ):
         is_locked_in_transaction = writer.run(lambda _: is_write_locked(sqlite_file))
 
-        assert was_locked == [False]
-        assert is_locked_in_transaction
+    assert was_locked_while_waiting == [False]
+    assert is_locked_in_transaction
+
+
+def test_a_waiting_writer_releases_the_mutex_that_a_fork_needs(sqlite_file):
+    with (
+        writing(sqlite_file) as writer,
+        blocked_once(writer, lambda: can_pause_for_a_fork(writer)) as could_fork_while_waiting,
+    ):
+        stored_notes = writer.run_unflushed(notes)
+
+    assert could_fork_while_waiting == [True]
+    assert stored_notes == set()
 
 
 @pytest.mark.parametrize("error", [apsw.CorruptError, apsw.IOError, apsw.NotADBError])
 def test_a_disturbed_read_is_repeated_under_the_write_lock(reader, error):
     was_locked = []
 
-    def read(sql):
+    def read_but_fail_at_first(sql):
         was_locked.append(is_write_locked(reader.path))
         if len(was_locked) == 1:
             raise error("disturbed")
         return notes(sql)
 
-    assert reader.run(read) == {"stored"}
+    stored_notes = reader.run(read_but_fail_at_first)
+
+    assert stored_notes == {"stored"}
     assert was_locked == [False, True]
     assert not is_write_locked(reader.path)
 
@@ -201,7 +254,7 @@ def test_a_clean_close_leaves_one_complete_file_and_no_descriptor(sqlite_file):
     process = psutil.Process()
     before = process.num_fds()
 
-    async def use():
+    async def write_with_two_stores_and_close():
         for name in ("first", "second"):
             store = await SqliteStore.open(sqlite_file)
             stores.append(store)
@@ -209,31 +262,12 @@ def test_a_clean_close_leaves_one_complete_file_and_no_descriptor(sqlite_file):
         for store in stores:
             await store.close()
 
-    asyncio.run(use())
+    asyncio.run(write_with_two_stores_and_close())
 
     assert process.num_fds() <= before  # those of earlier tests may have been collected
     assert database_files(sqlite_file) == [sqlite_file]
     with closing(apsw.Connection(str(sqlite_file))) as db:
         assert db.execute("SELECT count(*) FROM projects").get == 2
-
-
-def test_a_waiting_writer_does_not_keep_the_process_from_forking(sqlite_file):
-    with writing(sqlite_file) as writer, closing(apsw.Connection(str(sqlite_file))) as blocker:
-        blocker.execute("BEGIN IMMEDIATE")
-
-        def pause_as_for_a_fork():
-            assert writer.db.in_use.acquire(blocking=False)
-            writer.db.in_use.release()
-
-        def wait(_tries):
-            with ThreadPoolExecutor(1) as thread:
-                thread.submit(pause_as_for_a_fork).result()
-            blocker.execute("ROLLBACK")
-            return True
-
-        writer.waiting = Mock(side_effect=wait)
-
-        assert writer.run_unflushed(notes) == set()
 
 
 def test_no_backup_is_made_without_the_log_that_a_writer_uses(sqlite_file, tmp_path):

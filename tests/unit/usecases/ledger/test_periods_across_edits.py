@@ -3,6 +3,10 @@
 An `Export` is a job that is due every `step` seconds. Each run sends the *period* from the previous
 slot to its own, such as (60, 120). All times are seconds from the start. `take_periods` returns
 what was sent since its last call, and `pieces(60, 120, step=30)` is [(60, 90), (90, 120)].
+
+`respond` sets the outcome of all later runs. `backfill(first, last)` runs the slots in that range,
+both ends included. It returns its warnings, as `retry` does. `retry_failed` retries all failed
+work. `small.given.clear()` forgets what was sent so far.
 """
 
 import random
@@ -22,6 +26,9 @@ from support.virtual.period_export import STEPS, Export, pieces
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 FORMAT_OF_1_8 = 9
+
+
+# --- edits during a hold --------------------------------------------------------------------------
 
 
 async def edit_during_a_hold(small, chance, choice):
@@ -47,7 +54,8 @@ async def edit_during_a_hold(small, chance, choice):
 async def test_each_second_up_to_the_last_slot_that_stays_due_arrives_once(small, seed, choice):
     export, last_due = await edit_during_a_hold(small, random.Random(seed), choice)
 
-    seconds = [second for period in export.take_periods(last_due) for second in range(*period)]
+    periods = export.take_periods(until=last_due)
+    seconds = [second for start, end in periods for second in range(start, end)]
     assert seconds == list(range(last_due))
 
 
@@ -75,11 +83,16 @@ async def test_a_run_that_needs_a_skipped_slot_follows_the_slot_that_covers_it(s
     hold = await holds.add(small.services, LOCAL, "job", export.job.id)
     await export.wait_until(65)
 
+    # The report of second 25 needs an export that this edit skips. Slot 60 covers that time.
     await export.edit(step=60)
     await holds.release(small.services, LOCAL, hold.id, "each")
     await passes(40)
 
-    assert [name for name, _ in small.begun] == ["export", "report"]
+    started_jobs = [name for name, _ in small.begun]
+    assert started_jobs == ["export", "report"]
+
+
+# --- backfills and retries of a failed period, after an edit --------------------------------------
 
 
 async def with_failed_minute(small, step, new_step):
@@ -101,6 +114,7 @@ async def test_a_backfill_sends_a_failed_period_in_the_new_pieces(small, step, n
     export = await with_failed_minute(small, step, new_step)
     small.given.clear()
 
+    # A backfill starts at most `most` runs. Repeating it sends the rest, and nothing twice.
     for _ in range(3):
         assert "leaves out" not in await export.backfill(60, 120, most=most)
 
@@ -148,12 +162,19 @@ async def test_a_backfill_of_only_planned_slots_keeps_their_periods(small):
     export = await with_failed_minute(small, step=60, new_step=10)
     small.given.clear()
 
-    await export.backfill(120, 120)
+    await export.backfill(120, 120)  # the old schedule has planned this slot too
 
     assert export.take_periods(until=180) == [(60, 120)]
 
 
-@pytest.mark.parametrize(("first", "last"), [(50, 120), (60, 130), (60, 180)])
+@pytest.mark.parametrize(
+    ("first", "last"),
+    [
+        pytest.param(50, 120, id="a piece of the minute before"),
+        pytest.param(60, 130, id="a piece of the minute after"),
+        pytest.param(60, 180, id="the whole minute after"),
+    ],
+)
 @on_small_cluster()
 async def test_pieces_of_a_successful_period_are_refused(small, first, last):
     export = await with_failed_minute(small, step=60, new_step=10)
@@ -174,6 +195,7 @@ async def test_a_longer_period_is_refused_for_a_success_before_the_range(small):
     await export.wait_until(61)
     await export.edit(step=60)
 
+    # Slot 60 would send (0, 60), but the slots 10 and 20 have succeeded.
     with pytest.raises(ConflictError, match="which has succeeded"):
         await export.backfill(30, 60)
 
@@ -182,7 +204,9 @@ async def test_a_longer_period_is_refused_for_a_success_before_the_range(small):
 async def test_a_backfill_of_the_last_pieces_names_the_time_that_it_leaves_out(small):
     export = await with_failed_minute(small, step=60, new_step=10)
 
-    assert "leaves out" in await export.backfill(100, 120)
+    warnings = await export.backfill(100, 120)  # sends 90 to 120, but not 60 to 90
+
+    assert "leaves out" in warnings
 
 
 @on_small_cluster()
@@ -190,35 +214,49 @@ async def test_a_planned_period_that_repeats_earlier_pieces_is_named(small):
     export = await with_failed_minute(small, step=60, new_step=10)
     await export.backfill(60, 110)
 
-    assert "repeats what an earlier backfill has sent" in await export.backfill(60, 120)
+    warnings = await export.backfill(60, 120)  # only slot 120 is left, planned as (60, 120)
+
+    assert "repeats what an earlier backfill has sent" in warnings
 
 
-async def with_skipped_slots(small, new_step, edit_at):
-    """Return an export of every ten seconds that was held from its start, and then edited.
+# --- slots that an edit skipped -------------------------------------------------------------------
+#
+# An export of every ten seconds is held from its start, and then edited to once a minute. The edit
+# skips the overdue slots 10, 20 and so on. Slot 60 *covers* them: its period is (0, 60).
 
-    The edit skips the slots that the new schedule lacks. Its next slot *covers* their seconds.
-    """
+BEFORE_SLOT_60 = 45  # an edit at this time skips 10 to 40, and 60 is a slot of the new schedule
+AFTER_SLOT_60 = 65  # an edit at this time skips 10 to 50, and 60 stays due
+
+
+async def with_skipped_slots(small, edit_at):
+    """Return the edited export, which is still held."""
     export = await Export(small).create(step=10)
     await export.hold()
     await export.wait_until(edit_at)
-    await export.edit(new_step)
+    await export.edit(step=60)
     return export
+
+
+async def catch_up_slot_60(export, outcome):
+    """Release the hold, so that the overdue slot 60 runs. Later runs have this outcome too."""
+    export.respond(outcome)
+    await export.release("each")
 
 
 @on_small_cluster()
 async def test_a_skipped_slot_that_is_retried_keeps_its_own_period(small):
-    export = await with_skipped_slots(small, new_step=60, edit_at=45)
+    export = await with_skipped_slots(small, edit_at=BEFORE_SLOT_60)
     await export.release("each")
 
-    for row in await small.rows(export.job):
-        await export.retry(row)
+    for skipped in await small.rows(export.job):
+        await export.retry(skipped)
 
     assert export.take_periods(until=40) == [(0, 10), (10, 20), (20, 30), (30, 40)]
 
 
 @on_small_cluster()
 async def test_a_skipped_slot_that_is_backfilled_keeps_its_own_period(small):
-    export = await with_skipped_slots(small, new_step=60, edit_at=45)
+    export = await with_skipped_slots(small, edit_at=BEFORE_SLOT_60)
     await export.release("each")
 
     await export.edit(step=10)
@@ -227,79 +265,87 @@ async def test_a_skipped_slot_that_is_backfilled_keeps_its_own_period(small):
     assert export.take_periods(until=40) == [(0, 10), (10, 20), (20, 30), (30, 40)]
 
 
-@pytest.mark.parametrize("edit_at", [45, 65], ids=["by a new slot", "by a slot that stayed due"])
+@pytest.mark.parametrize(
+    "edit_at", [BEFORE_SLOT_60, AFTER_SLOT_60], ids=["by a new slot", "by a slot that stayed due"]
+)
 @on_small_cluster()
 async def test_a_slot_that_a_caught_up_run_has_covered_is_refused(small, edit_at):
-    export = await with_skipped_slots(small, new_step=60, edit_at=edit_at)
+    export = await with_skipped_slots(small, edit_at)
     await export.wait_until(70)
-    await export.release("each")
-    *skipped, covering = await small.rows(export.job)
+    await catch_up_slot_60(export, DONE)
+    *skipped_slots, slot_60 = await small.rows(export.job)
     await export.edit(step=10)
 
-    for row in skipped:
-        with pytest.raises(ConflictError, match=covering.id):
-            await export.retry(row)
-    with pytest.raises(ConflictError, match=covering.id):
+    for skipped in skipped_slots:
+        with pytest.raises(ConflictError, match=slot_60.id):
+            await export.retry(skipped)
+    with pytest.raises(ConflictError, match=slot_60.id):
         await export.backfill(10, 30)
 
     assert export.take_periods(until=60) == [(0, 60)]
 
 
 @on_small_cluster()
-async def test_a_gap_that_a_node_of_1_8_left_can_be_filled(small):
-    export = await with_skipped_slots(small, new_step=60, edit_at=65)
-    await export.release("each")
-    first, *_ = await small.rows(export.job)
+async def test_a_skipped_slot_can_be_retried_if_a_node_of_1_8_ran_the_covering_slot(small):
+    export = await with_skipped_slots(small, edit_at=AFTER_SLOT_60)
+    await catch_up_slot_60(export, DONE)
+    slot_10, *_ = await small.rows(export.job)
+
+    # Pretend that release 1.8 ran slot 60. It doesn't cover skipped slots, so (0, 10) is missing.
     [node] = await small.store.list_nodes()
     small.store.list_nodes = AsyncMock(return_value=[replace(node, format=FORMAT_OF_1_8)])
     small.given.clear()
 
-    await export.retry(first)
+    await export.retry(slot_10)
 
     assert export.take_periods(until=60) == [(0, 10)]
 
 
 @on_small_cluster()
 async def test_a_backfill_of_a_failed_run_leaves_out_the_slots_that_it_covers(small):
-    export = await with_skipped_slots(small, new_step=60, edit_at=65)
-    export.respond(FAILED)
-    await export.release("each")
+    export = await with_skipped_slots(small, edit_at=AFTER_SLOT_60)
+    await catch_up_slot_60(export, FAILED)
     export.respond(DONE)
     await export.edit(step=10)
     small.given.clear()
 
+    # The range has the skipped slots 10 to 50, and the failed slot 60 that covers them.
     await export.backfill(10, 60)
 
     assert export.take_periods(until=60) == [(0, 60)]
 
 
 @on_small_cluster()
-async def test_a_shorter_backfill_of_the_covering_slot_does_not_refuse_a_skipped_one(small):
-    export = await with_skipped_slots(small, new_step=60, edit_at=45)
+async def test_a_skipped_slot_can_be_retried_if_the_covering_slot_sent_only_a_later_piece(small):
+    export = await with_skipped_slots(small, edit_at=BEFORE_SLOT_60)
     await export.wait_until(70)
-    export.respond(FAILED)
-    await export.release("each")
-    first, *_ = await small.rows(export.job)
+    await catch_up_slot_60(export, FAILED)
+    slot_10, *_ = await small.rows(export.job)
+
+    # Slot 60 succeeds in a backfill, but only as the piece (50, 60). So (0, 10) is still missing.
     export.respond(DONE)
     await export.edit(step=10)
     await export.backfill(50, 60)
     small.given.clear()
 
-    await export.retry(first)
+    await export.retry(slot_10)
 
     assert export.take_periods(until=60) == [(0, 10)]
 
 
 @on_small_cluster()
-async def test_a_skipped_slot_is_not_owed_beside_the_run_that_covers_it(small):
-    export = await with_skipped_slots(small, new_step=60, edit_at=65)
-    export.respond(FAILED)
-    await export.release("each")
-    first, *_ = await small.rows(export.job)
-    assert "twice" in await export.retry(first)
+async def test_retrying_failed_work_leaves_out_a_failed_slot_that_another_covers(small):
+    export = await with_skipped_slots(small, edit_at=AFTER_SLOT_60)
+    await catch_up_slot_60(export, FAILED)
+    slot_10, *_ = await small.rows(export.job)
+
+    # A manual retry of slot 10 warns of the overlap with slot 60, and fails too.
+    warnings = await export.retry(slot_10)
+    assert "twice" in warnings
+
+    # Of the two failed runs, only (0, 60) is retried, even if the user asks a second time.
     export.respond(DONE)
     small.given.clear()
-
     await export.retry_failed()
     await export.retry_failed()
 
