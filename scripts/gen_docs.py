@@ -134,13 +134,13 @@ GUIDES = {
     "ping": "how-to/watch-other-jobs.md",
     "alert": "how-to/alerts.md",
     "import crontab": "how-to/from-crontab.md",
-    "import keiji": "how-to/from-another-scheduler.md#keiji",
+    "import keiji": "reference/other-schedulers.md#keiji",
     "apply": "how-to/apply-a-file.md",
     "verify": "how-to/ledger.md#did-everything-run",
     "limit set": "how-to/chain-jobs.md#limit-jobs-that-share-a-resource",
-    "secret rekey": "how-to/secrets.md#keep-the-key",
+    "secret rekey": "how-to/secrets.md#change-the-key",
     "secret rotate": "how-to/secrets.md",
-    "credential grant": "reference/servers.md#share-a-server",
+    "credential grant": "how-to/permissions.md#a-team-needs-to-run-commands-in-its-own-project",
     "job create": "tutorial/first-jobs.md#create-a-job",
     "backup": "how-to/back-up-and-restore.md",
     "restore": "how-to/back-up-and-restore.md#restore",
@@ -358,17 +358,17 @@ def http_api_page() -> str:
 CAUSES = re.compile(r"(<!-- causes -->\n).*?(<!-- end of causes -->)", re.DOTALL)
 
 
-def waiting_page() -> str:
-    """Return the page about waiting with a current table of causes."""
+def retries_page() -> str:
+    """Return the page about retries with a current table of the causes of waiting."""
     waits = import_module("everbell.domain.runs.waiting").Wait
     rows = [[f"`{wait.code}`", wait.text, wait.setting and f"`{wait.setting}`"] for wait in waits]
     causes = table(["code", "the run waits for", "setting"], rows)
-    page = (DOCS / "explanation" / "waiting.md").read_text()
+    page = (DOCS / "how-to" / "retries.md").read_text()
     return CAUSES.sub(lambda found: f"{found[1]}\n{causes}\n{found[2]}", page)
 
 
 PAGES = {
-    "explanation/waiting.md": waiting_page,
+    "how-to/retries.md": retries_page,
     "reference/config.md": config_page,
     "reference/cli.md": cli_page,
     "reference/http-api.md": http_api_page,

@@ -82,7 +82,9 @@ def test_every_route_is_in_the_docs() -> None:
 
 ALL_PAGES = [
     *sorted(DOCS.rglob("*.md")),
+    *sorted((ROOT / "maintainers").glob("*.md")),
     ROOT / "README.md",
+    ROOT / "CHANGELOG.md",
     ROOT / "CONTRIBUTING.md",
     ROOT / "SECURITY.md",
     ROOT / "tests" / "README.md",

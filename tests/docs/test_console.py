@@ -15,7 +15,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from support.manual.pages import HIDDEN, PAGES, ROOT, Shell, blocks, check, steps
+from support.manual.pages import (
+    HIDDEN,
+    PAGES,
+    ROOT,
+    Example,
+    Shell,
+    blocks,
+    check,
+    examples_of,
+    steps,
+)
 from support.manual.readme import README
 from support.processes.free_ports import free_port
 from support.requirements import require
@@ -29,8 +39,15 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 # `console root` and `console containers` change a system: tests check only what they name.
 # The README's examples run in a clone (test_readme.py and test_readme_on_a_server.py).
 
+EXAMPLES = [
+    example
+    for page in PAGES
+    if page != README
+    for example in examples_of(page)
+    if example.steps("")
+]
 REQUIREMENTS_OF_PAGES = {
-    "cluster-without-server.md": ["rqlite"],
+    "cluster.md": ["rqlite"],
     "control-bus.md": ["go"],
     "use-the-clients.md": ["node"],
 }
@@ -51,20 +68,21 @@ def shown(page: Path) -> str:
     return page.relative_to(ROOT).as_posix()
 
 
-@pytest.mark.parametrize("page", [page for page in pages_with("") if page != README], ids=shown)
+@pytest.mark.parametrize("example", EXAMPLES, ids=str)
 @pytest.mark.system
-def test_every_command_of_a_page_does_what_the_page_says(page: Path, tmp_path: Path) -> None:
-    require(*REQUIREMENTS_OF_PAGES.get(page.name, []))
+def test_every_command_of_a_page_does_what_the_page_says(example: Example, tmp_path: Path) -> None:
+    require(*REQUIREMENTS_OF_PAGES.get(example.page.name, []))
     home = tmp_path / "reader"
     home.mkdir()
     # The program that starts faster doesn't follow a page's PYTHONPATH.
-    shell = Shell(home, installed=page.name == "own-action.md")
-    for source in blocks(page, "python", "javascript", "go"):
+    sets_python_path = any("PYTHONPATH" in step.command for step in example.steps(""))
+    shell = Shell(home, installed=sets_python_path)
+    for source in example.blocks("python", "javascript", "go"):
         if file_name := source.info:
             (home / file_name).write_text(source.text)
 
     try:
-        check(shell, steps_of(page, info=""), shown(page))
+        check(shell, example.steps(""), shown(example.page))
     finally:
         shell.close()
 

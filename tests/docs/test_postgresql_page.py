@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from support.manual.pages import PAGES, ROOT, Shell, blocks, check, steps
+from support.manual.pages import PAGES, Example, Shell, check, examples_of
 from support.servers.postgres_server import PostgresServer
 from support.servers.redis_server import RedisServer
 
@@ -15,11 +15,11 @@ pytestmark = [
     pytest.mark.timeout(240),
     pytest.mark.requires("postgres", "redis-server"),
 ]
-FOUND = [p for p in PAGES if any(b.info == "postgres" for b in blocks(p, "console"))]
+EXAMPLES = [example for page in PAGES for example in examples_of(page) if example.steps("postgres")]
 
 
-@pytest.mark.parametrize("page", FOUND, ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_every_command_of_the_page_does_what_it_says(page: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("example", EXAMPLES, ids=str)
+def test_every_command_of_the_page_does_what_it_says(example: Example, tmp_path: Path) -> None:
     server = PostgresServer()
     redis = RedisServer()
     home = tmp_path / "reader"
@@ -27,8 +27,7 @@ def test_every_command_of_the_page_does_what_it_says(page: Path, tmp_path: Path)
     shell = Shell(home)
     shell.ports |= {"5432": str(server.port), "6379": str(redis.port)}
     try:
-        shown = (b for b in blocks(page, "console") if b.info in {"", "postgres"})
-        check(shell, (step for block in shown for step in steps(block)), page.name)
+        check(shell, example.steps("", "postgres"), example.page.name)
     finally:
         shell.close()
         redis.close()

@@ -27,7 +27,7 @@ def output_of(shell, command):
 
 
 def test_a_shell_loads_an_env_file(shell):
-    page = (ROOT / "docs" / "reference" / "commands.md").read_text()
+    page = (ROOT / "docs" / "reference" / "actions.md").read_text()
     advice = re.search(r"`(sh -c 'set -a.*?)`", page)[1].replace("/srv/shop", str(shell.directory))
     (shell.directory / ".env").write_text("# the shop\nGREETING='costs 5 $'\n")
     (shell.directory / "report").write_text("#!/bin/sh\nprintenv GREETING\n")
@@ -52,7 +52,7 @@ def test_an_edited_export_moves_a_job_to_another_project(shell):
 
 
 def test_errors_stay_between_the_lines_of_output_around_them(shell):
-    page = (ROOT / "docs" / "reference" / "commands.md").read_text()
+    page = (ROOT / "docs" / "reference" / "actions.md").read_text()
     advice = re.search(r"everbell job create .*exec 2>&1.*", page)[0]
     (shell.directory / "report.py").write_text(
         "import sys\n"
@@ -68,7 +68,7 @@ def test_errors_stay_between_the_lines_of_output_around_them(shell):
 
 
 def test_a_variable_gives_a_command_its_time_zone(shell):
-    page = (ROOT / "docs" / "reference" / "commands.md").read_text()
+    page = (ROOT / "docs" / "reference" / "actions.md").read_text()
     advice = re.search(r"`(--env TZ=.*?)`", page)[1]
     output_of(shell, f"everbell job create clock {advice} -- date +%z")
     output_of(shell, "everbell start 2> node.log &")

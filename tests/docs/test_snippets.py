@@ -95,7 +95,7 @@ def test_the_printed_secret_verifies_a_real_callback(tmp_path: Path) -> None:
 @pytest.mark.requires("node")
 def test_the_check_in_node() -> None:
     program = (
-        blocks(ROOT / "docs/reference/callbacks.md", "javascript")[0].text
+        blocks(CALLBACKS, "javascript")[0].text
         + """
 for (const [headers, body] of JSON.parse(process.argv[1])) {
   try { verify(Buffer.from(process.argv[2]), headers, Buffer.from(body)); console.log('') }

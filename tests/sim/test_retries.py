@@ -267,4 +267,4 @@ async def test_the_retries_of_the_guide_deliver_forty_reminders_at_two_each_seco
     await eventually(lambda: len(world.done["slow"]) == 40, within_s=120, poll_s=0.5)
 
     assert len(set(world.done["slow"])) == 40
-    assert len(world.arrived["slow"]) <= 90  # reference/callbacks.md names this number
+    assert len(world.arrived["slow"]) <= 90  # how-to/callbacks.md names this number

@@ -308,7 +308,7 @@ def test_separate_roles_do_what_equal_nodes_do(seed):
 
 DIFFERENCES = {
     # what happens | a one-time job | a run with `at`
-    "reference/runs.md": (
+    "how-to/failed-work.md": (
         # Twin.retry_skipped_and_missed retries such a job.
         (
             "A hold or an outage covers its time",
@@ -328,21 +328,21 @@ DIFFERENCES = {
         ("You choose another time", "The edit settles the failure.", "The failure stays listed."),
     ),
     # what happens | equal nodes | separate roles
-    "reference/servers.md": (
+    "how-to/cluster.md": (
         # No work is due within a lease after an outage has begun.
         (
             "The last worker node is killed",
             "Planning stops at once.",
-            "Slots are queued or skipped until that node's lease has ended.",
+            "Scheduled runs are queued or skipped until that node's lease has ended.",
         ),
         # Twin.on_timed_hold waits until the nodes trust their clock.
         (
             "All worker nodes were down",
             (
-                "A timed hold may end up to ten minutes late, while the nodes [confirm that their"
-                " clocks are correct](../explanation/delivery.md#wrong-clocks)."
+                "A timed pause may end up to ten minutes late, while the nodes [confirm that their"
+                " clocks are correct](#wrong-clocks)."
             ),
-            "A timed hold ends on time.",
+            "A timed pause ends on time.",
         ),
     ),
 }

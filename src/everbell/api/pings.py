@@ -1,7 +1,7 @@
 """The addresses that jobs on other machines report to. The token in them is the only credential.
 
-``docs/reference/actions.md`` describes them. They aren't part of the API's description, because
-they belong to single jobs and are called with curl.
+``docs/how-to/watch-other-jobs.md`` describes them. They aren't part of the API's description,
+because they belong to single jobs and are called with curl.
 """
 
 from __future__ import annotations

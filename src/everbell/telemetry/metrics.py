@@ -1,4 +1,4 @@
-"""The metrics of a node, for Prometheus. ``docs/reference/monitoring.md`` lists them.
+"""The metrics of a node, for Prometheus. ``docs/how-to/monitor.md`` lists them.
 
 Counting only adds to plain numbers. Names, help texts and sums are computed on request.
 """

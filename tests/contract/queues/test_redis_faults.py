@@ -399,7 +399,7 @@ async def test_a_database_that_does_not_exist_names_the_setting(redis):
 
 
 def documented_rights():
-    page = (Path(__file__).parents[3] / "docs/how-to/redis.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/how-to/cluster.md").read_text()
     return re.search(r"`(\+@stream [^`]*)`", page)[1].split()
 
 

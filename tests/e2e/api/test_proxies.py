@@ -1,4 +1,4 @@
-"""nginx and Caddy in front of a node, with the settings that docs/reference/servers.md shows.
+"""nginx and Caddy in front of a node, with the settings that docs/how-to/deploy.md shows.
 
 The node trusts the `X-Forwarded-For` header of its proxy. Each request of the test forges that
 header, so the proxy must replace it with the client's real address.
@@ -26,7 +26,7 @@ from support.requirements import require
 from support.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.timeout(240)
-PAGE = Path(__file__).resolve().parents[3] / "docs/reference/servers.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/how-to/deploy.md"
 REAL_ADDRESS = "127.0.0.1"
 FORGED_ADDRESS = "198.51.100.77"
 TRUSTING_NODE = STEADY_NODE.replace("[node]", 'trusted_proxies = ["127.0.0.1"]\n\n[node]')

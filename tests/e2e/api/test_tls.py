@@ -105,7 +105,7 @@ def test_a_renewed_certificate_needs_no_restart(node: TlsNode, tmp_path: Path) -
     renewed.mkdir()
     shutil.copy(node.directory / "node.pem", renewed / "fullchain.pem")
     shutil.copy(node.directory / "node.key", renewed / "privkey.pem")
-    page = (ROOT / "docs" / "reference" / "servers.md").read_text()
+    page = (ROOT / "docs" / "how-to" / "deploy.md").read_text()
     (hook,) = re.findall(r"```certbot\n(.*?)```", page, re.DOTALL)
     for there, here in (
         ("/etc/everbell/cert.pem", f"{node.directory}/server.pem"),

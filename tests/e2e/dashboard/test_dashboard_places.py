@@ -88,7 +88,7 @@ def sign_in_and_run_a_job(browser, node, url):
 
 def set_up_nginx(node, port, directory):
     """Write the documented settings for the prefix /cron/; return the command that starts nginx."""
-    examples = blocks(ROOT / "docs/reference/servers.md", "nginx")
+    examples = blocks(ROOT / "docs/how-to/deploy.md", "nginx")
     [location] = [block for block in examples if block.text.startswith("location")]
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = "".join(f"{name}_temp_path {directory}/{name};" for name in kinds)

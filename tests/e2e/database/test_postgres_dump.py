@@ -160,7 +160,7 @@ def test_a_node_waits_at_an_older_dump_until_the_steps_of_a_restore(site):
 
 def test_a_restore_that_cleans_works_after_the_step_in_djangos_reference(site):
     # The reference advises a statement to run first, and an option to add.
-    reference = (ROOT / "docs/reference/django.md").read_text()
+    reference = (ROOT / "docs/how-to/django.md").read_text()
     advice = re.search(r"`pg_restore --clean`.*? run `(.*?)`, and add `(.*?)`", reference)
     statement, option = advice.groups()
     assert statement == "DROP SCHEMA everbell CASCADE"

@@ -52,7 +52,7 @@ def receiver():
 
 def from_guide(start, **values):
     """Return the command of "Go back" that has this start, with values for its placeholders."""
-    pages = ("docs/how-to/upgrade.md", "docs/reference/upgrade-archive.md")
+    pages = ("docs/how-to/upgrade.md", "docs/how-to/upgrade-from-older.md")
     sections = [part for page in pages for part in (ROOT / page).read_text().split("\n## ")]
     section = "\n".join(part for part in sections if part.startswith("Go back"))
     [command] = set(re.findall(rf"`({re.escape(start)} [^`]+)`", section))

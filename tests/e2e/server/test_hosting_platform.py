@@ -14,7 +14,8 @@ from support.processes.nodes import NodeProcess, terminate_all, until
 
 pytestmark = pytest.mark.timeout(240)
 
-GUIDE = (Path(__file__).parents[3] / "docs/how-to/hosting-platform.md").read_text()
+PAGE = Path(__file__).parents[3] / "docs/how-to/containers.md"
+GUIDE = PAGE.read_text().partition("\n## Run on a hosting platform\n")[2].partition("\n## ")[0]
 OBEYS_FILE_MODES = ("setpriv", "--bounding-set=-dac_override") if os.geteuid() == 0 else ()
 """Otherwise root could write to a read-only directory."""
 

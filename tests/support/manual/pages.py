@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 
 from support.offline.loopback_only import python_path
@@ -21,10 +22,17 @@ from support.servers.rqlite_cluster import PROGRAM
 
 CLOCK = ("LD_PRELOAD", "CLOCK_SHIFT_S", "TZ")
 ROOT = Path(__file__).resolve().parents[3]
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PAGES = [
+    ROOT / "README.md",
+    ROOT / "CONTRIBUTING.md",
+    *sorted((ROOT / "maintainers").glob("*.md")),
+    *sorted((ROOT / "docs").rglob("*.md")),
+]
 FENCE = re.compile(r"^```(\w+)?[ \t]*([^\n]*)\n(.*?)^```[ \t]*$", re.MULTILINE | re.DOTALL)
 HIDDEN = re.compile(r"^<!-- (console)[ \t]*([^\n]*)\n(.*?)^-->$", re.MULTILINE | re.DOTALL)
 """A comment that is run like a `console` block: set-up and waiting, which readers don't see."""
+NEW_EXAMPLE = "<!-- new example -->"
+"""The blocks after this line run in a new shell, in an empty directory."""
 PORTS = ("9091", "9092", "8005", "7071", "7072", "7073")
 """The ports on pages: two APIs, the bus, and a cluster's nodes. Tests replace them by free ones."""
 
@@ -80,6 +88,34 @@ class Step:
     line: int
     shown: list[str] = field(default_factory=list)
     varies: bool = False
+
+
+@dataclass
+class Example:
+    """A part of a page whose blocks belong together. ``lines`` has the numbers of its lines."""
+
+    page: Path
+    lines: range
+
+    def __str__(self) -> str:
+        return f"{self.page.relative_to(ROOT)}:{self.lines.start}"
+
+    def blocks(self, *languages: str) -> list[Block]:
+        """Return its blocks in these languages, in order."""
+        return [block for block in blocks(self.page, *languages) if block.line in self.lines]
+
+    def steps(self, *infos: str) -> list[Step]:
+        """Return the steps of its `console` blocks with these infos; "" selects plain blocks."""
+        selected = [block for block in self.blocks("console") if block.info in infos]
+        return [step for block in selected for step in steps(block)]
+
+
+def examples_of(page: Path) -> list[Example]:
+    """Split a page at each line NEW_EXAMPLE."""
+    lines = page.read_text().splitlines()
+    starts = [number for number, line in enumerate(lines, 1) if line == NEW_EXAMPLE]
+    bounds = [1, *starts, len(lines) + 1]
+    return [Example(page, range(start, end)) for start, end in pairwise(bounds)]
 
 
 def blocks(page: Path, *languages: str) -> list[Block]:

@@ -329,7 +329,7 @@ def test_a_bucket_counts_all_values_up_to_and_including_its_bound():
 def test_the_reference_names_exactly_the_metrics_that_exist():
     metrics = Metrics(by_job=True)
     count_stored(metrics, result())
-    page = (Path(__file__).parents[3] / "docs" / "reference" / "monitoring.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "how-to" / "monitor.md").read_text()
 
     body, _ = expose(metrics)
     families = [family.name for family in text_string_to_metric_families(body)]

@@ -1,7 +1,7 @@
 r"""Reads the escapes in output: the ways in which other languages write a single character.
 
 JSON writes ``/`` as ``\/``, a URL as ``%2F``, and HTML as ``&#47;``. ``search`` accepts any of
-them for each character of a secret. docs/reference/secrets.md lists them for users.
+them for each character of a secret. docs/how-to/secrets.md lists them for users.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ iso = lru_cache(maxsize=256)(times.iso)
 
 
 def body_of(work: AttemptRequest) -> bytes:
-    """Return the JSON body, as documented in docs/reference/callbacks.md."""
+    """Return the JSON body, as documented in docs/how-to/callbacks.md."""
     run = work.run
     run_id = work.run.id
     if isinstance(work.action, HttpAction) and work.action.format == "scheduler0":

@@ -1,0 +1,77 @@
+"""The commands that open the page on failed runs start the runs that it promises.
+
+Whole nodes play an outage in virtual time. The page's nights are the minutes 0 to 6 here, and the
+outage covers the last three. Each command is read from the page.
+"""
+
+import asyncio
+
+import pytest
+
+from everbell.stores.sqlite import SqliteStore
+from support.manual.pages import ROOT, blocks
+from support.outages.installation import OutageInstallation
+from support.outages.story import Job, OutageStory
+
+PAGE = ROOT / "docs/how-to/failed-work.md"
+SERVICE_WAS_DOWN, OLDER_NIGHTS, EVERY_PERIOD = (
+    block.text.strip() for block in blocks(PAGE, "text")[:3]
+)
+MONDAY, TUESDAY, WEDNESDAY = 4, 5, 6
+OUTAGE = range(MONDAY, WEDNESDAY + 1)
+
+
+@pytest.fixture
+def store():
+    opened = SqliteStore.in_memory()
+    yield opened
+    asyncio.run(opened.close())
+
+
+def nights_that_ran(installation):
+    """Return the nights of the outage that the receiver has accepted since the last call."""
+    calls = installation.take_calls()
+    return [call.slot for call in calls if call.is_accepted and call.slot in OUTAGE]
+
+
+@pytest.mark.parametrize(
+    ("job", "retried"),
+    [
+        pytest.param(Job("backup"), [WEDNESDAY], id="default"),
+        pytest.param(Job("export", misfire="all"), [MONDAY, TUESDAY, WEDNESDAY], id="misfire all"),
+    ],
+)
+def test_after_a_service_was_down_the_command_retries_the_failed_runs(store, job, retried):
+    story = OutageStory([job], broken={job.name: set(OUTAGE)})
+    with OutageInstallation(store, story) as installation:
+        installation.play()
+        assert nights_that_ran(installation) == []
+
+        installation.type(SERVICE_WAS_DOWN)
+
+        assert nights_that_ran(installation) == retried
+
+
+@pytest.mark.parametrize(
+    ("job", "command"),
+    [
+        pytest.param(Job("backup"), OLDER_NIGHTS, id="default"),
+        pytest.param(Job("export", has_template=True), EVERY_PERIOD, id="time in the request"),
+    ],
+)
+def test_after_the_server_was_down_the_command_runs_the_older_nights(store, job, command):
+    with OutageInstallation(store, OutageStory([job], down=OUTAGE)) as installation:
+        installation.play()
+        assert nights_that_ran(installation) == [WEDNESDAY]
+
+        installation.type(command)
+
+        assert nights_that_ran(installation) == [MONDAY, TUESDAY]
+
+
+def test_with_misfire_all_every_night_starts_without_a_command(store):
+    story = OutageStory([Job("export", misfire="all")], down=OUTAGE)
+    with OutageInstallation(store, story) as installation:
+        installation.play()
+
+        assert nights_that_ran(installation) == [MONDAY, TUESDAY, WEDNESDAY]
