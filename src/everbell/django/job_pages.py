@@ -40,7 +40,7 @@ from everbell.django.client import (
     runners,
 )
 from everbell.django.failed_work import Retried, retry_jobs
-from everbell.django.job_facts import argument_problem, status_of, task_of
+from everbell.django.job_facts import argument_problem, is_stopped, task_of
 from everbell.django.job_list import NOT_SKIPPED, JobList, as_model
 from everbell.django.models import Job
 from everbell.domain import start_advice
@@ -121,10 +121,13 @@ def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = Non
 
 
 def _has_missed_runs(record: Record) -> bool:
-    """Return whether a hold has kept a job from a start whose time has passed."""
-    status = status_of(record)
-    is_due = status.next_at is not None and status.next_at < conf.local_now()
-    return is_due and status.obstacle == "held"
+    """Return whether a held job's schedule has a slot that has passed without a run.
+
+    The status can't tell, because its next start may be a retry, which continues during a hold.
+    """
+    if is_stopped(record) or record.next_run is None:
+        return False
+    return record.next_run < conf.local_now()
 
 
 class ShownRun(NamedTuple):

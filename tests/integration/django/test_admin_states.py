@@ -21,6 +21,9 @@ from django.core.management import CommandError, call_command
 from django.test import override_settings
 from msgspec.structs import replace
 
+from everbell.domain.job import US
+from everbell.domain.times import HOUR_US, MINUTE_US
+from support.contracts.making import claim, decision, end
 from support.databases.owing import OWES_EACH, record_slots
 from support.shop import shop_in
 
@@ -305,6 +308,37 @@ def test_a_release_without_a_hold_is_not_reported_as_released(client):
 
         assert "Released" not in said
         assert "Not released" in said
+
+
+def add_job_with_waiting_retry(client):
+    """Add a job whose attempt failed a minute ago. Its next slot, a second later, is overdue."""
+    from everbell.django.client import services
+
+    action = {"kind": "command", "argv": ["true"]}
+    job = client.jobs.create({"name": "retrying", "action": action, "schedule": "@every 1s"})
+
+    async def fail_an_attempt():
+        async with services() as opened:
+            now_us = opened.clock.now_us()
+            slot_us = now_us // US * US - MINUTE_US
+            stored = await opened.store.get_job(job.id)
+            claiming = decision(stored, claims=(claim(slot_us),), next_us=slot_us + US)
+            [decided] = await opened.store.decide("n1", [claiming], slot_us)
+            times = {"started_us": slot_us, "finished_us": slot_us, "next_due_us": now_us + HOUR_US}
+            await opened.store.finish([end(decided.runs[0], state="failed", **times)], slot_us)
+
+    asyncio.run(fail_an_attempt())
+    return job
+
+
+def test_the_release_form_counts_missed_runs_while_a_retry_waits(client):
+    job = add_job_with_waiting_retry(client)
+    client.jobs.hold(job)
+
+    said = text(visitor().get(f"{HOME}release/?job={job.id}"))
+    client.jobs.delete(job)
+
+    assert "1 job missed planned runs during the hold" in said
 
 
 @pytest.mark.parametrize("action", ["hold", "release"])
