@@ -5,7 +5,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from everbell.ports.store import NewJob
+from everbell.ports.store import NewJob, OutputChunk, RunFilter
 from support.contracts.making import decision, end, unclaimed
 
 MINUTE_US = 60_000_000
@@ -75,6 +75,21 @@ async def test_a_newer_skipped_run_is_only_a_note(world, admin, job):
     await admin.sign_in(world.services)  # the session has expired meanwhile
 
     assert re.fullmatch("Succeeded .* ago Newer run skipped: because", await last_cell(admin))
+
+
+async def test_a_run_that_was_cancelled_before_its_start_hides_no_output(world, admin, job):
+    await run_slot(world, job, state="failed", error="exit code 1")
+    [failed] = await world.store.list_runs(RunFilter(job_id=job.id), 1)
+    chunk = OutputChunk(failed.key, 1, 0, "out", world.clock.us, b"disk full\n")
+    await world.store.append_output([chunk])
+    world.clock.us += MINUTE_US
+    queued = (await world.local.post("/jobs/nightly/runs")).data
+    await world.local.post(f"/runs/{queued['id']}/cancel")
+
+    page = await admin.open("jobs/nightly")
+
+    section = words(page.html.partition('id="output-h">')[2].partition("</section>")[0])
+    assert section == "Last output Mon 2 Feb 03:00, failed disk full"
 
 
 async def test_the_list_shows_a_waiting_retry(world, admin, job):
@@ -149,6 +164,12 @@ async def test_the_page_shows_the_worst_copy_and_leads_to_the_machines(admin, fa
     assert "Failed: status 500" in text
     assert "nightly@web1" in text
     assert "Show its machines" in text
+
+
+async def test_a_space_follows_the_sentence_about_the_next_start(admin, failing_copy):
+    page = await admin.open("jobs/nightly@web1")
+
+    assert re.search(r"\.\s+This is the copy of", page.html)
 
 
 @pytest.mark.parametrize("tab", ["all", "failing"])
