@@ -125,7 +125,7 @@ def _has_missed_runs(record: Record) -> bool:
 
     The status can't tell, because its next start may be a retry, which continues during a hold.
     """
-    if is_stopped(record) or record.next_run is None:
+    if not record.held_by or is_stopped(record) or record.next_run is None:
         return False
     return record.next_run < conf.local_now()
 
@@ -203,7 +203,7 @@ class JobPages(admin.ModelAdmin):
     def get_object(self, request: HttpRequest, object_id: str, _: Any = None) -> Job | None:
         """Return a job of this project by its id."""
         try:
-            record = request.everbell.jobs.get(int(object_id), include=["status"])
+            record = request.everbell.jobs.get(int(object_id), include=["status", "held_by"])
         except (ValueError, NotFound):
             return None
         if record.project != conf.named().project or isinstance(record.action, NotifyAction):
@@ -407,7 +407,7 @@ class JobPages(admin.ModelAdmin):
         jobs = self._chosen(request)
         missed = request.POST.get("missed")
         if missed not in CHOICES:
-            records = [job.record for job in jobs] or list_jobs(client, ["status"])
+            records = [job.record for job in jobs] or list_jobs(client, ["status", "held_by"])
             context = {
                 "choices": CHOICES,
                 "late": sum(map(_has_missed_runs, records)),

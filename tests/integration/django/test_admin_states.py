@@ -341,6 +341,15 @@ def test_the_release_form_counts_missed_runs_while_a_retry_waits(client):
     assert "1 job missed planned runs during the hold" in said
 
 
+def test_the_release_form_does_not_count_an_overdue_job_without_a_hold(client):
+    job = add_job_with_waiting_retry(client)
+
+    said = text(visitor().get(f"{HOME}release/?job={job.id}"))
+    client.jobs.delete(job)
+
+    assert "no job has missed a planned run" in said
+
+
 @pytest.mark.parametrize("action", ["hold", "release"])
 def test_a_selection_of_deleted_jobs_does_not_mean_all_jobs(action):
     fields = {"action": action, "_selected_action": [99999], "index": 0}
