@@ -77,19 +77,37 @@ async def test_a_newer_skipped_run_is_only_a_note(world, admin, job):
     assert re.fullmatch("Succeeded .* ago Newer run skipped: because", await last_cell(admin))
 
 
+async def print_in_first_attempt(world, job, output):
+    """Store output for the job's only run, and return that run."""
+    [run] = await world.store.list_runs(RunFilter(job_id=job.id), 1)
+    await world.store.append_output([OutputChunk(run.key, 1, 0, "out", world.clock.us, output)])
+    return run
+
+
+async def output_section(admin):
+    page = await admin.open("jobs/nightly")
+    return words(page.html.partition('id="output-h">')[2].partition("</section>")[0])
+
+
 async def test_a_run_that_was_cancelled_before_its_start_hides_no_output(world, admin, job):
     await run_slot(world, job, state="failed", error="exit code 1")
-    [failed] = await world.store.list_runs(RunFilter(job_id=job.id), 1)
-    chunk = OutputChunk(failed.key, 1, 0, "out", world.clock.us, b"disk full\n")
-    await world.store.append_output([chunk])
+    await print_in_first_attempt(world, job, b"disk full\n")
     world.clock.us += MINUTE_US
+
     queued = (await world.local.post("/jobs/nightly/runs")).data
     await world.local.post(f"/runs/{queued['id']}/cancel")
 
-    page = await admin.open("jobs/nightly")
+    assert await output_section(admin) == "Last output Mon 2 Feb 03:00, failed disk full"
 
-    section = words(page.html.partition('id="output-h">')[2].partition("</section>")[0])
-    assert section == "Last output Mon 2 Feb 03:00, failed disk full"
+
+async def test_a_cancelled_retry_shows_the_output_of_the_failed_attempt(world, admin, job):
+    await fail_with_retry_at_four(world, job)
+    run = await print_in_first_attempt(world, job, b"disk full\n")
+    await world.store.hand_back([run], world.clock.us)  # the retry waits in the queue
+
+    await world.local.post(f"/runs/{run.id}/cancel")
+
+    assert "disk full" in await output_section(admin)
 
 
 async def test_the_list_shows_a_waiting_retry(world, admin, job):
