@@ -13,6 +13,7 @@ from hypothesis import HealthCheck, settings
 from everbell.config import service
 from everbell.stores.sqlite.connection import empty_database
 from everbell.telemetry.disk import RESERVE_NAME, Reserve
+from support import closing_tls
 from support.effort import EFFORT
 from support.offline import loopback_only
 from support.requirements import PROGRAM_PATH
@@ -25,6 +26,7 @@ pytest.register_assert_rewrite("support.contracts")
 pytest_plugins = ["support.suites"]
 
 gc.set_threshold(50_000)  # with the default, the collector takes a tenth of the time
+closing_tls.install()
 loopback_only.install()
 os.environ["PYTHONPATH"] = loopback_only.python_path(*filter(None, [os.environ.get("PYTHONPATH")]))
 
