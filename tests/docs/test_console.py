@@ -24,7 +24,6 @@ from support.manual.pages import (
     blocks,
     check,
     examples_of,
-    steps,
 )
 from support.manual.readme import README
 from support.processes.free_ports import free_port
@@ -46,22 +45,14 @@ EXAMPLES = [
     for example in examples_of(page)
     if example.steps("")
 ]
+CHECKOUT_EXAMPLES = [
+    example for page in PAGES for example in examples_of(page) if example.steps("checkout")
+]
 REQUIREMENTS_OF_PAGES = {
     "cluster.md": ["rqlite"],
     "control-bus.md": ["go"],
     "use-the-clients.md": ["node"],
 }
-
-
-def pages_with(info: str) -> list[Path]:
-    """Return the pages that have a `console` block with this info."""
-    return [p for p in PAGES if any(b.info == info for b in blocks(p, "console"))]
-
-
-def steps_of(page: Path, info: str) -> list:
-    """Return the steps of the page's `console` blocks with this info."""
-    selected = [block for block in blocks(page, "console") if block.info == info]
-    return [step for block in selected for step in steps(block)]
 
 
 def shown(page: Path) -> str:
@@ -87,9 +78,9 @@ def test_every_command_of_a_page_does_what_the_page_says(example: Example, tmp_p
         shell.close()
 
 
-@pytest.mark.parametrize("page", pages_with("checkout"), ids=shown)
-def test_documented_checkout_commands_exist(page: Path) -> None:
-    for step in steps_of(page, info="checkout"):
+@pytest.mark.parametrize("example", CHECKOUT_EXAMPLES, ids=str)
+def test_documented_checkout_commands_exist(example: Example) -> None:
+    for step in example.steps("checkout"):
         program, *words = step.command.partition("#")[0].split()
         if program in {"export", "cd"}:
             continue
