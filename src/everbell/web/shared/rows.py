@@ -75,6 +75,16 @@ def took_s(run: Run) -> float | None:
     return max(0, run.finished_us - run.started_us) / US
 
 
+def outcome_words(run: Run, mark: Mark, job: Job | None) -> str:
+    """Name a run's outcome. A state such as "timed out" is more exact than its mark."""
+    if job is not None and awaits_ping(run, job.definition):
+        return AWAITING_PING
+    # A claimed run can have the mark "running" although no start is recorded yet.
+    if run.state == "claimed" and run.started_us is None and mark == "running":
+        return "about to start"
+    return _STATES.get(run.state, WORDS[mark])
+
+
 def run_row(
     run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH, cause: str = ""
 ) -> RunRow:
@@ -86,13 +96,7 @@ def run_row(
     mark = "waiting" if cause else mark_of(run)
     why = cause or reason_text(run)
 
-    # Name the outcome. A state can be more exact than its mark: "timed out" instead of "failed".
-    words = [_STATES.get(run.state, WORDS[mark])]
-    if job is not None and awaits_ping(run, job.definition):
-        words = [AWAITING_PING]
-    elif run.state == "claimed" and run.started_us is None:
-        # A claimed run can have the mark "running" although no start is recorded yet.
-        words = ["waiting" if mark == "waiting" else "about to start"]
+    words = [outcome_words(run, mark, job)]
     # Avoid "Waiting: waiting for the jobs that it needs".
     if why.startswith(words[0]):
         words = [why[:length]]

@@ -107,7 +107,7 @@ async def test_a_cancelled_retry_shows_the_output_of_the_failed_attempt(world, a
 
     await world.local.post(f"/runs/{run.id}/cancel")
 
-    assert "disk full" in await output_section(admin)
+    assert await output_section(admin) == "Last output Mon 2 Feb 03:00, cancelled disk full"
 
 
 async def test_the_list_shows_a_waiting_retry(world, admin, job):
