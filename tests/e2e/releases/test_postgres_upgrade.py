@@ -22,6 +22,8 @@ from support.versions.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
 pytestmark = [pytest.mark.timeout(300)]
 RELEASE_1_2, RELEASE_1_4, RELEASE_1_8 = RELEASES[4], RELEASES[6], RELEASES[10]
+GO_BACK = ("how-to/upgrade-from-older.md", "Go back with a backup")
+RESTORE = ("how-to/back-up-and-restore.md", "Restore PostgreSQL")
 
 
 class Call(NamedTuple):
@@ -50,11 +52,11 @@ def receiver():
         server.shutdown()
 
 
-def from_guide(start, **values):
-    """Return the command of "Go back" that has this start, with values for its placeholders."""
-    pages = ("docs/how-to/upgrade.md", "docs/how-to/upgrade-from-older.md")
-    sections = [part for page in pages for part in (ROOT / page).read_text().split("\n## ")]
-    section = "\n".join(part for part in sections if part.startswith("Go back"))
+def from_guide(guide, start, **values):
+    """Return a guide's command that has this start, with values for its placeholders."""
+    page, heading = guide
+    text = (ROOT / "docs" / page).read_text()
+    section = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     [command] = set(re.findall(rf"`({re.escape(start)} [^`]+)`", section))
     return [values.get(word, word) for word in shlex.split(command)]
 
@@ -104,13 +106,13 @@ def replace_the_node(old, new, admin_url):
 
 def prepare_by_restore(old, url):
     """Raise the token and hold all jobs with one command."""
-    run_in_release(old, [*from_guide("everbell restore --after-pg-restore"), "--yes"])
+    run_in_release(old, [*from_guide(RESTORE, "everbell restore --after-pg-restore"), "--yes"])
 
 
 def prepare_by_psql(old, url):
     """Raise the token with SQL, and hold all jobs. Version 1.2 has no `--after-pg-restore`."""
-    run_postgres_tool(from_guide("psql", URL=url))
-    run_in_release(old, from_guide("everbell hold all"))
+    run_postgres_tool(from_guide(RESTORE, "psql", URL=url))
+    run_in_release(old, from_guide(GO_BACK, "everbell hold all"))
 
 
 @pytest.mark.parametrize(
@@ -164,13 +166,13 @@ def test_going_back_to_a_dump_repeats_only_the_waiting_run_that_is_not_cancelled
 
         # The old release starts on the dump, which is loaded into the spare database.
         monkeypatch.setenv("EVERBELL_DATABASE_URL", spare_url)
-        run_postgres_tool(from_guide("pg_restore", URL=spare_url, FILE=dump))
+        run_postgres_tool(from_guide(RESTORE, "pg_restore", URL=spare_url, FILE=dump))
         raise_token_and_hold(old, spare_url)
         old.start()
 
         # Both payments wait again, and nothing is sent. The administrator cancels only the first.
-        list_waiting = [*from_guide("everbell run list"), "--json"]
-        cancel_first = from_guide("everbell run cancel", ID=first_payment)
+        list_waiting = [*from_guide(GO_BACK, "everbell run list"), "--json"]
+        cancel_first = from_guide(GO_BACK, "everbell run cancel", ID=first_payment)
         listed, _ = run_in_release(old, list_waiting, cancel_first)
         waiting = {run["id"] for run in json.loads(listed)["data"]}
         assert payments <= waiting
@@ -178,8 +180,8 @@ def test_going_back_to_a_dump_repeats_only_the_waiting_run_that_is_not_cancelled
 
         # Once all holds are released, the jobs continue.
         holds = old.call("GET", "/holds")[1]["data"]
-        commands = [from_guide("everbell hold release", ID=str(hold["id"])) for hold in holds]
-        run_in_release(old, *commands)
+        for hold in holds:
+            run_in_release(old, from_guide(GO_BACK, "everbell hold release", ID=str(hold["id"])))
         until(lambda: second_payment in run_ids(calls), 20, "the second payment is sent again")
         wait_for_two_ticks(calls)
 
