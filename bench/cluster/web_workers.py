@@ -84,13 +84,13 @@ def connections(home: Path, postgres: PostgresServer, seconds: int) -> dict[str,
 def run(seconds: int) -> dict[str, int]:
     postgres = PostgresServer()
     try:
-        with tempfile.TemporaryDirectory() as place:
-            home = Path(place)
+        # A directory remembers its database, and nodes warn if they are given another one there.
+        with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second:
             url = postgres.url(postgres.migrated_database())
             return {
-                "flask_alone_mb": memory_mb(home, FLASK, url, 3),
-                "with_nodes_mb": memory_mb(home, FLASK + JOBS, url, seconds // 2),
-                **connections(home, postgres, seconds),
+                "flask_alone_mb": memory_mb(Path(first), FLASK, url, 3),
+                "with_nodes_mb": memory_mb(Path(first), FLASK + JOBS, url, seconds // 2),
+                **connections(Path(second), postgres, seconds),
             }
     finally:
         postgres.close()
