@@ -47,7 +47,7 @@ ADDRESSES = {
     "telegram": "tgram://123456789:abcdefg_hijklmnop/12315544",
     "discord": "discord://1/token",
     "pushover": "pover://uabcdefghijklmnopqrstuvwxyz1234@tabcdefghijklmnopqrstuvwxyz123",
-    "ntfy.sh": "ntfy://my-topic",
+    "ntfy.sh": f"ntfy://{'t' * 64}",  # the longest topic
     "workflows": "workflows://prod-1.westus.logic.azure.com:443/abc123/def456",
     "teams": "https://a.environment.api.powerplatform.com/powerautomate/automations/1",
     "ntfy": stored_address("ntfys://push.example/jobs"),
@@ -251,6 +251,12 @@ async def test_a_command_that_does_not_fit_is_left_out_and_not_cut(deliver):
 
     assert "failed retry" not in seen.text
     assert "everbell why a" in seen.text
+
+
+async def test_ntfy_sh_gets_long_cyrillic_output_as_text_and_not_as_a_file(deliver):
+    seen = await deliver("ntfy.sh", Message("a failed", output="ж" * 3000))
+
+    assert "ж" * 1000 in seen.text
 
 
 async def test_a_title_that_is_too_long_for_telegram_is_cut(deliver):
