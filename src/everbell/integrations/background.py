@@ -221,6 +221,10 @@ class Background:
         if self._stop_requested.wait(self._delay_s):
             return
         self._on_delay_passed()
+        # The node joins the cluster during its start. If the program ended without waiting for it
+        # then, other nodes would find it dead.
+        with contextlib.suppress(RuntimeError):  # the program is ending already
+            self._register_exit_hook()
         while not self._should_end():
             try:
                 run_in_new_loop(self._run())
@@ -279,7 +283,8 @@ class Background:
         """Arrange that running jobs can finish when the program ends.
 
         At its exit, Python first calls the hooks of ``threading``, the last registered one first.
-        Then it waits for the threads that aren't daemons. The node uses both steps.
+        Then it waits for the threads that aren't daemons. The node uses both steps. It registers
+        its hook again here, to come before those that were registered during its start.
         """
         self._node_ended = threading.Event()  # the event of an earlier node is already set
         with contextlib.suppress(RuntimeError):  # the program is ending already
@@ -302,7 +307,9 @@ class Background:
     def _on_exit(self) -> None:
         self._is_exiting = True
         self._wake()
-        self._wait(lambda: self.state != "running", STOP_S)
+        # A node that is still connecting has nothing to finish, and its database may be down.
+        if self._app.link.node is not None:
+            self._wait(lambda: self.state != "running", STOP_S)
 
     def _should_end(self) -> bool:
         # `atexit` functions run too late: before them, Python waits for the node's threads.

@@ -1,13 +1,14 @@
 """Whole programs: how a node ends with its host, and what the host still hears and prints."""
 
 import signal
+import socket
 import subprocess
 import sys
 
 import pytest
 
 from support.processes.nodes import until
-from support.processes.web_servers import rows
+from support.processes.web_servers import SECRET_KEY, rows
 
 pytestmark = pytest.mark.slow
 
@@ -71,6 +72,26 @@ app.start_background(delay_s={delay_s})
 if not {delay_s}:
     app.wait_background(60)
 threading.Thread(target=time.sleep, args=[600]).start()
+"""
+EXIT_DURING_START = """
+from everbell.engine.node import NodeEngine
+
+has_joined = threading.Event()
+start = NodeEngine.start
+
+async def slow_start(engine):
+    await start(engine)
+    has_joined.set()
+    await asyncio.sleep(0.5)
+
+NodeEngine.start = slow_start
+app.start_background(delay_s=0)
+has_joined.wait(60)
+"""
+EXIT_WHEN_TOLD = """
+app.start_background(delay_s=0)
+while not Path("may-end").exists():
+    time.sleep(0.02)
 """
 FREEZEGUN = """
 from freezegun import freeze_time
@@ -205,6 +226,35 @@ def test_the_end_of_a_node_is_reported_without_a_logger(program, code, message):
     program.start(NO_LOGGERS + code)
 
     assert until(lambda: message in program.output, 60, "the message")
+
+
+def test_a_node_leaves_the_cluster_if_its_program_exits_during_its_start(
+    program, postgres_server, monkeypatch
+):
+    # With SQLite, the store's own threads would make Python wait.
+    url = postgres_server.url(postgres_server.migrated_database())
+    monkeypatch.setenv("EVERBELL_DATABASE_URL", url)
+    monkeypatch.setenv("EVERBELL_SECRET_KEY", SECRET_KEY)
+    program.start(EXIT_DURING_START)
+
+    program.process.wait(60)
+
+    assert rows(url, "SELECT state FROM nodes") == [("left",)]
+
+
+def test_an_exit_does_not_wait_for_a_database_that_is_silent(program, monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"postgresql://shop@127.0.0.1:{silent.getsockname()[1]}/shop?connect_timeout=60"
+        monkeypatch.setenv("EVERBELL_DATABASE_URL", url)
+        monkeypatch.setenv("EVERBELL_SECRET_KEY", SECRET_KEY)
+        program.start(EXIT_WHEN_TOLD)
+        silent.settimeout(60)
+        connection, _ = silent.accept()
+
+        with connection:
+            (program.home / "may-end").touch()
+
+            assert program.process.wait(30) == 0
 
 
 def test_a_program_exits_after_a_frozen_time(program):
