@@ -178,7 +178,7 @@ async def test_a_bad_parameter_is_refused(world, target):
         (b"\xff\xfe", "JSON"),
         (b'{"name": "\xff"}', "not UTF-8"),
         (b'{"name": "\\ud800"}', "not JSON"),
-        (b"[" * 100_000, "nested too deeply"),
+        pytest.param(b"[" * 100_000 + b"]" * 100_000, "nested too deeply", id="deep"),
         (b'{"timeout": NaN}', "not JSON"),
     ],
 )
