@@ -88,7 +88,11 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
 
         # The program's code may block the loop, so a thread keeps the lease. The watches are the
         # background tasks besides running jobs, such as alerts about overdue work.
-        until_stopped.enter_context(lease_kept(engine, loaded))
+        try:
+            until_stopped.enter_context(lease_kept(engine, loaded))
+        except RuntimeError:  # Python 3.12.0 to 3.12.2 start no thread once the program exits
+            await engine.stop()
+            raise
         watches = start_watches(engine, services, node.side_tasks, program)
         running = Embedded(node)
         try:

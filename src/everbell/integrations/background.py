@@ -51,6 +51,8 @@ START_S = 30.0
 """How long a call waits for a node that is starting."""
 STOP_S = 600.0
 """How long an exit or a fork waits for the node to shut down."""
+JOIN_S = 5.0
+"""How long an exit waits for a node that is joining the cluster, so that it can leave again."""
 POLL_S = 0.2
 """Time between checks whether the node should end."""
 EXIT_S = 3.0
@@ -221,10 +223,8 @@ class Background:
         if self._stop_requested.wait(self._delay_s):
             return
         self._on_delay_passed()
-        # The node joins the cluster during its start. If the program ended without waiting for it
-        # then, other nodes would find it dead.
         with contextlib.suppress(RuntimeError):  # the program is ending already
-            self._register_exit_hook()
+            _register_exit_hook(self._on_exit_during_start)
         while not self._should_end():
             try:
                 run_in_new_loop(self._run())
@@ -265,7 +265,8 @@ class Background:
 
     def _on_start_failure(self, error: Exception) -> None:
         """Log the error, and let waiting calls fail with it. The thread will try again."""
-        if not isinstance(error, EverbellError):  # `running` has reported those
+        is_reported = isinstance(error, EverbellError)  # by `running`
+        if not is_reported and not self._is_exiting:
             report_start_failure(log, self._app.name, error)
         self._set_state("running", problem=problem_text(error))
 
@@ -283,33 +284,29 @@ class Background:
         """Arrange that running jobs can finish when the program ends.
 
         At its exit, Python first calls the hooks of ``threading``, the last registered one first.
-        Then it waits for the threads that aren't daemons. The node uses both steps. It registers
-        its hook again here, to come before those that were registered during its start.
+        Then it waits for the threads that aren't daemons. The node uses both steps.
         """
         self._node_ended = threading.Event()  # the event of an earlier node is already set
         with contextlib.suppress(RuntimeError):  # the program is ending already
             self._start_exit_thread()
-            self._register_exit_hook()
+            _register_exit_hook(self._on_exit)
 
     def _start_exit_thread(self) -> None:
         """Make Python wait for the end of the node, whose own thread is a daemon."""
         thread = threading.Thread(target=self._node_ended.wait, name="everbell-exit", daemon=False)
         thread.start()
 
-    def _register_exit_hook(self) -> None:
-        """Make Python stop the node before it closes thread pools, which jobs may need."""
-        # This import registers the hook that closes the pools, so the hook below runs before it.
-        importlib.import_module("concurrent.futures.thread")
-        register = getattr(threading, "_register_atexit", None)
-        if register is not None:
-            register(self._on_exit)
-
     def _on_exit(self) -> None:
         self._is_exiting = True
         self._wake()
-        # A node that is still connecting has nothing to finish, and its database may be down.
+        self._wait(lambda: self.state != "running", STOP_S)
+
+    def _on_exit_during_start(self) -> None:
+        """Let a node that may have joined the cluster leave it, or others would find it dead."""
+        self._is_exiting = True
+        # A node that is still connecting hasn't joined, and its database may be down.
         if self._app.link.node is not None:
-            self._wait(lambda: self.state != "running", STOP_S)
+            self._wait(lambda: self.state != "running", JOIN_S)
 
     def _should_end(self) -> bool:
         # `atexit` functions run too late: before them, Python waits for the node's threads.
@@ -356,6 +353,15 @@ def not_running(name: str) -> ConflictError:
         f"{name} is not running in this process",
         hint="use `async with app.running():` or app.start_background()",
     )
+
+
+def _register_exit_hook(hook: Callable[[], None]) -> None:
+    """Make Python call a hook before it closes thread pools, which jobs may need."""
+    # This import registers the hook that closes the pools, so ours runs before it.
+    importlib.import_module("concurrent.futures.thread")
+    register = getattr(threading, "_register_atexit", None)
+    if register is not None:
+        register(hook)
 
 
 def _for_all(method: Callable[[Background], None]) -> None:

@@ -82,11 +82,19 @@ start = NodeEngine.start
 async def slow_start(engine):
     await start(engine)
     has_joined.set()
-    await asyncio.sleep(0.5)
+    await asyncio.sleep({pause_s})
 
 NodeEngine.start = slow_start
 app.start_background(delay_s=0)
 has_joined.wait(60)
+"""
+NO_THREADS_AT_EXIT = """
+import _thread
+
+def refuse(*_):
+    raise RuntimeError("can't create new thread at interpreter shutdown")
+
+_thread.start_new_thread = refuse  # as Python 3.12.0 to 3.12.2 do
 """
 EXIT_WHEN_TOLD = """
 app.start_background(delay_s=0)
@@ -228,18 +236,30 @@ def test_the_end_of_a_node_is_reported_without_a_logger(program, code, message):
     assert until(lambda: message in program.output, 60, "the message")
 
 
-def test_a_node_leaves_the_cluster_if_its_program_exits_during_its_start(
-    program, postgres_server, monkeypatch
-):
-    # With SQLite, the store's own threads would make Python wait.
+@pytest.fixture
+def postgres_url(postgres_server, monkeypatch):
+    """Give the program PostgreSQL. With SQLite, the store's own threads would delay its exit."""
     url = postgres_server.url(postgres_server.migrated_database())
     monkeypatch.setenv("EVERBELL_DATABASE_URL", url)
     monkeypatch.setenv("EVERBELL_SECRET_KEY", SECRET_KEY)
-    program.start(EXIT_DURING_START)
+    return url
+
+
+@pytest.mark.parametrize("python", ["", NO_THREADS_AT_EXIT], ids=["threads", "no threads"])
+def test_a_node_leaves_quietly_if_its_program_exits_during_its_start(program, postgres_url, python):
+    program.start(EXIT_DURING_START.format(pause_s=0.5) + python)
 
     program.process.wait(60)
 
-    assert rows(url, "SELECT state FROM nodes") == [("left",)]
+    assert rows(postgres_url, "SELECT state FROM nodes") == [("left",)]
+    assert "Traceback" not in program.output
+
+
+@pytest.mark.usefixtures("postgres_url")
+def test_an_exit_does_not_wait_for_a_start_that_hangs(program):
+    program.start(EXIT_DURING_START.format(pause_s=600))
+
+    assert program.process.wait(60) == 0
 
 
 def test_an_exit_does_not_wait_for_a_database_that_is_silent(program, monkeypatch):
