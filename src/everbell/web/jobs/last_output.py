@@ -13,7 +13,7 @@ from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import is_between_attempts
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.runs import output_lines
-from everbell.web.shared.rows import outcome_words
+from everbell.web.shared.rows import is_cancelled_before_start, outcome_words
 from everbell.web.shared.status_words import last_words
 from everbell.web.shared.visit import Visit
 
@@ -43,15 +43,10 @@ async def read(
     return LastOutput(run, last.at_us, outcome, await _end_of_output(visit, run))
 
 
-def _is_cancelled_while_waiting(run: Run) -> bool:
-    """Return whether a run was cancelled before its current attempt had started."""
-    return run.state == "cancelled" and not run.started_us
-
-
 def _with_run_that_started(status: JobStatus, past: Sequence[Stretch]) -> JobStatus:
     """Replace a last run that was cancelled before its start, because it can't have any output."""
     last = status.last
-    if last is None or last.attempt > 1 or not _is_cancelled_while_waiting(last):
+    if last is None or last.attempt > 1 or not is_cancelled_before_start(last):
         return status
     started = [slot.run for slot in past if slot.run and slot.run.started_us]
     run = max(started, key=start_us, default=last)
@@ -62,6 +57,6 @@ async def _end_of_output(visit: Visit, run: Run) -> str:
     """Return the end of the output of a run's latest attempt that has started."""
     if run.has_expired:
         return ""
-    if is_between_attempts(run) or (run.attempt > 1 and _is_cancelled_while_waiting(run)):
+    if is_between_attempts(run) or (run.attempt > 1 and is_cancelled_before_start(run)):
         run = replace(run, attempt=run.attempt - 1)
     return await output_lines.end_of_output(visit.services, visit.actor, run, OUTPUT_LINES)

@@ -75,6 +75,11 @@ def took_s(run: Run) -> float | None:
     return max(0, run.finished_us - run.started_us) / US
 
 
+def is_cancelled_before_start(run: Run) -> bool:
+    """Return whether a run was cancelled before its current attempt had started."""
+    return run.state == "cancelled" and run.started_us is None
+
+
 def outcome_words(run: Run, mark: Mark, job: Job | None) -> str:
     """Name a run's outcome. A state such as "timed out" is more exact than its mark."""
     if job is not None and awaits_ping(run, job.definition):
@@ -110,8 +115,7 @@ def run_row(
     elif run.trigger in _TRIGGERS and mark == "ran":
         words.append(_TRIGGERS[run.trigger])
     # If the last attempt was cancelled before it started, the count would be one too high.
-    is_cancelled_before_start = run.state == "cancelled" and run.started_us is None
-    if run.attempt > 1 and run.finished_us is not None and not is_cancelled_before_start:
+    if run.attempt > 1 and run.finished_us is not None and not is_cancelled_before_start(run):
         words.append(f"after {run.attempt} attempts")
 
     # A run that succeeded or is running needs no reason, except for what made it start late. One
