@@ -18,7 +18,9 @@ END
 export CONTAINERS_CONF="$work/containers.conf"
 base=${BASE:-localhost/python:debian}
 if [ "$base" = localhost/python:debian ] && ! podman image exists "$base"; then
-    mmdebstrap --quiet --variant=minbase --include=ca-certificates,python3-venv trixie - | podman import -q - "$base" >/dev/null
+    # Not a pipe: after a failure, podman would keep an empty image, and each later run would use it.
+    mmdebstrap --quiet --variant=minbase --include=ca-certificates,python3-venv trixie "$work/base.tar"
+    podman import -q "$work/base.tar" "$base" >/dev/null
 fi
 podman build -q --format docker --network host --build-arg PYTHON="$base" -t everbell \
     -v /etc/ssl/certs:/etc/ssl/certs:ro $([ -e /etc/pip.conf ] && echo -v /etc/pip.conf:/etc/pip.conf:ro) . >/dev/null
