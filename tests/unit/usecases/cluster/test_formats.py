@@ -47,8 +47,8 @@ def new_parts(monkeypatch):
     fields[Then] = fields[Then].replace(" delay_s", "")
     del fields[QueueAction]
     values[Definition, "overlap"] = "skip queue allow"
-    monkeypatch.setattr(formats, "_FIELDS", (fields, *formats._FIELDS[1:]))
-    monkeypatch.setattr(formats, "_VALUES", (values, *formats._VALUES[1:]))
+    monkeypatch.setitem(formats._FIELDS, 0, fields)
+    monkeypatch.setitem(formats._VALUES, 0, values)
     formats.fields_of.cache_clear()
     yield
     formats.fields_of.cache_clear()
