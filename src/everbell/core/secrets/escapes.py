@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 GROWTH_MAX = 18
 """No escape has more bytes than this for each byte that it stands for: ``&DiacriticalGrave;``."""
+FIRST_BYTES = b"\\%&+'"
+"""Each escape begins with one of these."""
 
 # Escapes can overlap, as in `\\n`, so each pattern consumes only the first byte.
 _AFTER_BACKSLASH = re.compile(
@@ -44,7 +46,7 @@ _FIXED = (
 
 def may_have_escapes(output: bytes) -> bool:
     """Return whether the output has a byte with which an escape can begin."""
-    return any(byte in output for byte in b"\\%&+'")
+    return any(byte in output for byte in FIRST_BYTES)
 
 
 def escapes_in(output: bytes) -> Iterator[Escape]:
