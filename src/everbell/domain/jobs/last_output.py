@@ -40,7 +40,7 @@ def last_output(last: Run | None, earlier: Iterable[Run], idle: Iterable[Run]) -
         started = (other for other in earlier if other.started_us is not None)
         run = max(started, key=lambda other: other.started_us or 0, default=last)
 
-    # While a run is active, it is no news that others are skipped or wait behind it.
+    # While a run is active, it is expected that others are skipped or wait behind it.
     has_idle_successor = run.state in FINAL and any(other.key > run.key for other in idle)
     attempt = attempt_to_show(run.attempt, has_start=run.started_us is not None)
     return LastOutput(run, attempt, is_older=run is not last or has_idle_successor)
