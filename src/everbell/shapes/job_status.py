@@ -7,10 +7,11 @@ class JobStatusOut(Out, frozen=True, kw_only=True):
     """Whether a job is OK, what happened last, and what starts next.
 
     ``state`` is the first that applies of ``quarantined``, ``parked``, ``disabled``, ``stalled``,
-    ``retrying``, ``awaiting_ping`` and ``waiting`` (a due run hasn't started), or else the state of
-    the last run; it is empty if no run is known. ``cause``: why the job is stalled, or why its last
-    run was lost or gave up. ``copy``: for a job that runs on each machine, the name of its worst
-    copy, which the fields up to ``last_at`` and those of the output then describe.
+    ``retrying``, ``awaiting_ping`` and ``waiting`` (a due run hasn't started, and the last one
+    didn't fail), or else the state of the last run; it is empty if no run is known. ``cause``: why
+    the job is stalled, or why its last run was lost or gave up. ``copy``: for a job that runs on
+    each machine, the name of its worst copy, which the fields up to ``last_at`` and those of the
+    output then describe.
 
     ``next_kind`` is ``slot``, ``requested``, ``moved``, ``retry`` or ``chained``. The job only
     starts at ``next_at`` if ``obstacle`` is empty; otherwise, that is ``quarantined``, ``parked``,

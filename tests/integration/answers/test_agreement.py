@@ -75,6 +75,14 @@ def test_the_tabs_count_the_same_whichever_is_open(installation):
     assert beside_failing == beside_all
 
 
+def test_the_page_of_a_failed_job_also_names_its_waiting_run(installation):
+    job = installation.client.jobs.get("waits-after-failure")
+
+    page = installation.server.open(f"jobs/{job.id}")
+
+    assert "A newer run is waiting" in page.html
+
+
 def words_of(literal):
     """Return the values of a ``Literal``, or of a union of them."""
     if isinstance(literal, str):

@@ -30,12 +30,12 @@ PHRASES_OF_WHY = {
     "the job is stalled": "stalled",
     r"attempt \d+ starts|: retrying": "retrying",
     "waiting for a ping": "awaiting_ping",
-    "it waits for `": "waiting",
     "has been running": "running",
     "and timed out": "timed_out",
     "lost its run": "lost",
     "and succeeded": "succeeded",
     "and failed|its last run failed|` failed at|`: failed": "failed",
+    "it waits for `": "waiting",
 }
 """The state that each phrase means. The first that `why` prints counts."""
 

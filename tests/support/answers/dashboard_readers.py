@@ -12,12 +12,12 @@ PHRASES = {
     "[Ss]talled": "stalled",
     "retrying": "retrying",
     "Waiting for a ping": "awaiting_ping",
-    "[Nn]ewer run (is )?waiting": "waiting",
     "Running": "running",
     "Timed out": "timed_out",
     "Lost": "lost",
-    "Succeeded": "succeeded",
     "Failed": "failed",
+    "[Nn]ewer run (is )?waiting": "waiting",
+    "Succeeded": "succeeded",
 }
 """The state that each phrase means. The first that a page has counts."""
 

@@ -233,6 +233,25 @@ def needed_job_has_not_ended(job):
     job.waits_for_needs("Tue 11:00", until="Tue 17:00")
 
 
+@situation(
+    **FAILED,
+    last_start="Mon 11:00",
+    earlier_success=None,
+    next_at="Wed 11:00",
+    schedule="0 11 * * *",
+    is_output_older=True,
+)
+def waits_after_failure(job):
+    """The waiting run must not hide the failure from a script that looks at the state."""
+    needed = job.other("slow-extract")
+    needed.create(schedule="0 11 * * 2")
+    needed.start("Tue 11:00")
+    job.create(schedule="0 11 * * *")
+    job.runs("Mon 11:00", "failed")
+    job.person("Mon 12:00").change(job.name, {"needs": {"jobs": [needed.name]}})
+    job.waits_for_needs("Tue 11:00", until="Tue 17:00")
+
+
 @situation(state="", last_start=None, next_at="Tue 14:00", next_kind="chained", schedule=None)
 def follows_with_delay(job):
     job.create(schedule=None)
