@@ -401,3 +401,25 @@ async def test_slots_that_a_drain_has_cost_cause_no_message(site):
 
     assert "missed" in {run.state for run in await site.runs_of(job)}
     assert await site.messages() == []
+
+
+@with_agent
+async def test_a_slot_is_missed_if_its_agent_was_drained_just_after_a_power_cut(site):
+    site.duration_s = 0
+    job = await add_job(
+        site.store,
+        cursor=NOW + 20 * US,  # before the agent's lease expires
+        schedule="@every 1h",
+        run_on="host=a0",
+        misfire=Misfire(policy="skip"),
+    )
+    site.fleet.end_all()
+    await nodes.drain(site.services, LOCAL, "a0")
+    await asyncio.sleep(300)
+
+    site.start_agent()
+    await nodes.resume(site.services, LOCAL, "a0")
+    await asyncio.sleep(30)
+
+    assert site.starts == []
+    assert [run.state for run in await site.runs_of(job)] == ["missed"]

@@ -391,3 +391,22 @@ async def test_a_file_renames_a_follower_and_omits_its_predecessor(world, prune,
     await apply(world, linked("third", renamed_from="second"), owner="shop", prune=prune)
 
     assert set(await stored(world)) == names
+
+
+async def test_a_file_renames_followers_with_the_same_name_in_two_projects(world):
+    for project in ("one", "two"):
+        await world.local.post("/projects", {"name": project})
+        await apply(world, linked("first", "second"), linked("second"), project=project)
+
+    await apply(
+        world,
+        linked("mail", renamed_from="second", project="one"),
+        linked("upload", renamed_from="second", project="two"),
+        linked("first", "mail", description="new", project="one"),
+        linked("first", "upload", description="new", project="two"),
+    )
+
+    listed = (await world.local.get("/jobs")).data
+    changed = [job for job in listed if job["description"] == "new"]
+    followers = {job["project"]: job["then"][0]["job"] for job in changed}
+    assert followers == {"one": "mail", "two": "upload"}

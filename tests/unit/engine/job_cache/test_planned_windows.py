@@ -104,6 +104,23 @@ async def test_a_cancelled_plan_holds_nothing(small):
     assert len(small.given) == END_S
 
 
+@on_small_cluster()
+async def test_a_plan_for_one_job_does_not_delay_another_job(small):
+    held = await small.job("held")
+    # The job is held by hand too, so its plan doesn't become a hold and lasts the whole window.
+    await holds.add(small.services, LOCAL, "job", held.id)
+    await small.job("other", schedule=f"{START_S} * * * * *")
+    end = holds.End(BASE_US + END_S * US, "skip")
+    from_us = BASE_US + START_S * US
+    await planned_holds.add(small.services, LOCAL, "job", held.id, from_us=from_us, end=end)
+    small.cluster.shared.writes += 1  # the change counter of simulated nodes
+
+    await advance_to(LAST_S)
+
+    [(_, started_s)] = small.begun
+    assert started_s == pytest.approx(START_S, abs=0.001)
+
+
 @on_small_cluster(nodes=2)
 async def test_one_plan_follows_another_without_a_gap(small):
     await add_frequent_job(small)
