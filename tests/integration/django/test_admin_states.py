@@ -262,7 +262,9 @@ def test_the_summary_of_a_run_is_what_the_task_wrote(logger):
     assert shown.last_line == "sent 3 mails"
 
 
-def test_the_pages_work_in_another_admin_site(client):
+@pytest.fixture
+def own_site():
+    """Serve the pages only from an admin site of the project, at /own/."""
     from django.contrib.admin import AdminSite
     from django.urls import path
 
@@ -272,11 +274,24 @@ def test_the_pages_work_in_another_admin_site(client):
     site = AdminSite(name="own")
     site.register(Job, JobAdmin)
     urls = ModuleType("urls")
-    urls.urlpatterns = [path("own/", site.urls)]
+    urls.urlpatterns = [path("own/", site.urls), path("admin/", AdminSite().urls)]
 
     with override_settings(ROOT_URLCONF=urls):
-        for page in ("", f"{client.jobs.get(TASK).id}/change/", "runs/"):
-            assert visitor().get(f"/own/everbell/job/{page}").status_code == 200
+        yield
+
+
+def test_the_pages_work_in_another_admin_site(client, own_site):
+    for page in ("", f"{client.jobs.get(TASK).id}/change/", "runs/"):
+        assert visitor().get(f"/own/everbell/job/{page}").status_code == 200
+
+
+def test_the_link_to_the_last_output_stays_in_its_admin_site(client, own_site):
+    job = add_job_with_waiting_retry(client)
+
+    page = visitor().get(f"/own/everbell/job/{job.id}/change/").text
+    client.jobs.delete(job)
+
+    assert re.search(r'href="(.*?)">Show</a>', page)[1].startswith("/own/")
 
 
 def test_an_argument_of_a_manual_run_must_be_finite(capsys):
