@@ -308,6 +308,15 @@ def test_a_backfill_up_to_today_advises_now(cli):
     assert len(data(cli, *backfill, "--to", "now")["slots"]) == 1
 
 
+def test_a_backfill_explains_the_zone_only_of_times_that_were_typed(cli, past_day):
+    zone = "Pacific/Chatham"  # not that of this machine
+    assert cli("job", "create", "far", "--cron", "0 0 * * *", "--tz", zone, "--", "true") == 0
+
+    assert cli("backfill", "far", "--from", past_day, "--to", past_day, "--dry-run") == 0
+
+    assert "23:59:59" not in cli.err
+
+
 @pytest.mark.parametrize(("cron", "time"), [("0 0 * * *", ""), ("0 2 * * *", "T00:00")])
 def test_a_job_at_midnight_or_a_typed_time_gets_no_note(cli, past_day, cron, time):
     assert cli("job", "create", "daily", "--cron", cron, "--", "true") == 0
