@@ -34,17 +34,18 @@ def run(number, state="queued", due_s=0.0, **more):
 
 
 class FakeApi:
-    """Answers from a list of runs like the API of 1.12, whose status names no last output."""
+    """Answers from a list of runs like the API. By default, its status is that of 1.12."""
 
     def __init__(self, *runs, output=b"", events=()):
         self.runs, self.events, self._output = list(runs), events, output
         self.outputs = []
+        self.status = {}
 
     def call(self, operation, key=None, *, body=None, query=None):
         if operation == "jobs_list":
             return {"data": [{"id": 1, "name": "x"}]}
         if operation == "jobs_get":
-            return {"data": {"status": {}}}
+            return {"data": {"status": self.status}}
         if operation == "runs_list" and query.get("future"):
             return {"data": [], "page": {"total": 0}}
         if operation == "runs_list":
@@ -78,6 +79,16 @@ def test_logs_of_a_job_are_those_of_the_latest_run_that_has_started(with_api):
     cli = with_api(api)
     assert cli("run", "logs", "--job", "x") == 0
     assert cli.out == "hello\n"
+    assert api.outputs == ["1-2"]
+
+
+def test_logs_of_a_job_that_only_its_check_has_run_are_those_of_the_check(with_api):
+    checked = run(2, "skipped", -60, started_at=at(-60))
+    api = FakeApi(run(3, "claimed", 5), checked, output=b"nothing to do\n")
+    api.status = {"output_run": ""}
+
+    assert with_api(api)("logs", "x") == 0
+
     assert api.outputs == ["1-2"]
 
 
