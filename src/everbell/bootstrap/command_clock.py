@@ -3,13 +3,21 @@
 Suppose that a machine without NTP is a minute ahead of its PostgreSQL server. Its node then stores
 leases and runs jobs by the database's time. By the machine's clock, `everbell status` would call
 that node dead, and `everbell job run` would request a run that isn't due for a minute. So a command
-uses the earlier of the two times, like that node (``engine/base/node_clock.py``).
+uses the database's time too (see ``engine/base/node_clock.py``).
+
+Nodes don't always do that: NTP may confirm their clocks, or a tunnel may make the database seem
+local. By the database's time, a new job would then begin in their past, and run at once. So the
+nodes' heartbeats decide.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from everbell.config.schema import NodeSettings
+from everbell.domain.agents.agents import is_online
 from everbell.domain.job import US
+from everbell.domain.records import Node
 from everbell.ports.store import Store
 from everbell.ports.store_clock import HasClock
 from everbell.telemetry.clock import SystemClock
@@ -30,12 +38,22 @@ class _ShiftedClock(SystemClock):
         return super().now_us() + self._shift_us
 
 
-def clock_for_offset(offset_s: float, settings: NodeSettings) -> SystemClock:
+def clock_for_offset(offset_s: float, nodes: Iterable[Node], settings: NodeSettings) -> SystemClock:
     """Return the clock to use if the database's clock is ``offset_s`` ahead of the machine's."""
     machine = SystemClock()
-    if abs(offset_s) <= max(HARMLESS_S, settings.max_clock_offset) or machine.is_synchronized():
+    limit_s = _limit_s(settings)
+    if abs(offset_s) <= limit_s or machine.is_synchronized():
         return machine
-    return _ShiftedClock(offset_s)
+
+    database = _ShiftedClock(offset_s)
+    now_us = database.now_us()
+    live = [node for node in nodes if not node.is_agent and is_online(node, now_us)]
+    is_any_ahead = any(node.heartbeat_us > now_us + limit_s * US for node in live)
+    return database if live and not is_any_ahead else machine
+
+
+def _limit_s(settings: NodeSettings) -> float:
+    return max(HARMLESS_S, settings.max_clock_offset)
 
 
 async def read_clock(store: Store, settings: NodeSettings) -> SystemClock:
@@ -50,4 +68,6 @@ async def read_clock(store: Store, settings: NodeSettings) -> SystemClock:
     machine_us = machine.now_us()
     offset_s = (await store.read_clock_us() - machine_us) / US
     # A machine that is behind keeps its clock, or a typed `--until 1m` could be in the past.
-    return clock_for_offset(min(offset_s, 0.0), settings)
+    if offset_s >= -_limit_s(settings):
+        return machine
+    return clock_for_offset(offset_s, await store.current_nodes(), settings)

@@ -3,6 +3,7 @@
 The test and the database have the right time. `tests/sim/test_clock_differences.py` has the rule.
 """
 
+import json
 import os
 import subprocess
 import sys
@@ -83,6 +84,38 @@ def test_commands_on_a_machine_that_is_ahead_agree_with_its_node(new_node, url, 
     assert "the database server's clock differs by -3" in diagnosis
     _, readiness = node.call("GET", "/readyz")
     assert readiness["data"]["notes"][0].startswith("clock: off by +3")
+
+
+@pytest.fixture
+def tunnel_url(postgres_server):
+    """The server takes this client for a local one, so a node doesn't compare the clocks."""
+    return postgres_server.url(postgres_server.new_database())
+
+
+@pytest.mark.parametrize("is_node_up", [True, False], ids=["beside the node", "before its start"])
+def test_a_new_job_does_not_begin_in_the_past_of_its_node(
+    new_node, tunnel_url, tmp_path, is_node_up
+):
+    an_hour_ahead = shifted_variables(tmp_path, ahead_s=HOUR_S)
+    node = new_node(config=f'{STEADY_NODE}[database]\nurl = "{tunnel_url}"\n')
+    if is_node_up:
+        start_with(node, an_hour_ahead)
+    before_s = time.time() + HOUR_S
+
+    type_with(an_hour_ahead, node, "job", "create", "bill", "--every", "1m", "--", "true")
+
+    job = json.loads(node.cli("job", "get", "bill", "--json"))["data"]
+    assert datetime.fromisoformat(job["created_at"]).timestamp() >= int(before_s)
+
+
+def test_a_killed_node_that_kept_its_own_time_is_not_shown_as_up(new_node, tunnel_url, tmp_path):
+    an_hour_ahead = shifted_variables(tmp_path, ahead_s=HOUR_S)
+    node = new_node(config=f'{STEADY_NODE}[database]\nurl = "{tunnel_url}"\n')
+    start_with(node, an_hour_ahead)
+
+    node.kill()
+
+    until(lambda: "0 of 1 up" in type_with(an_hour_ahead, node, "status"), 60, "it is dead")
 
 
 def test_a_machine_that_is_behind_accepts_a_relative_time(new_node, url, tmp_path):
