@@ -7,7 +7,7 @@ uses the database's time too (see ``engine/base/node_clock.py``).
 
 Nodes don't always do that: NTP may confirm their clocks, or a tunnel may make the database seem
 local. By the database's time, a new job would then begin in their past, and run at once. So the
-nodes' heartbeats decide.
+heartbeats of live nodes decide. Without any, a command does what a node on its machine would do.
 """
 
 from __future__ import annotations
@@ -38,8 +38,14 @@ class _ShiftedClock(SystemClock):
         return super().now_us() + self._shift_us
 
 
-def clock_for_offset(offset_s: float, nodes: Iterable[Node], settings: NodeSettings) -> SystemClock:
-    """Return the clock to use if the database's clock is ``offset_s`` ahead of the machine's."""
+def clock_for_offset(
+    offset_s: float, nodes: Iterable[Node], settings: NodeSettings, *, is_elsewhere: bool = False
+) -> SystemClock:
+    """Return the clock to use if the database's clock is ``offset_s`` ahead of the machine's.
+
+    That is the database's if the live ``nodes`` use it. If there are none, it is the database's if
+    that is on another machine (``is_elsewhere``).
+    """
     machine = SystemClock()
     limit_s = _limit_s(settings)
     if abs(offset_s) <= limit_s or machine.is_synchronized():
@@ -48,8 +54,10 @@ def clock_for_offset(offset_s: float, nodes: Iterable[Node], settings: NodeSetti
     database = _ShiftedClock(offset_s)
     now_us = database.now_us()
     live = [node for node in nodes if not node.is_agent and is_online(node, now_us)]
+    if not live:
+        return database if is_elsewhere else machine
     is_any_ahead = any(node.heartbeat_us > now_us + limit_s * US for node in live)
-    return database if live and not is_any_ahead else machine
+    return machine if is_any_ahead else database
 
 
 def _limit_s(settings: NodeSettings) -> float:
@@ -66,8 +74,10 @@ async def read_clock(store: Store, settings: NodeSettings) -> SystemClock:
         return machine
     # Read before the request, so that a slow reply can't make the machine seem ahead.
     machine_us = machine.now_us()
-    offset_s = (await store.read_clock_us() - machine_us) / US
+    database = await store.read_clock()
+    offset_s = (database.now_us - machine_us) / US
     # A machine that is behind keeps its clock, or a typed `--until 1m` could be in the past.
     if offset_s >= -_limit_s(settings):
         return machine
-    return clock_for_offset(offset_s, await store.current_nodes(), settings)
+    nodes = await store.current_nodes()
+    return clock_for_offset(offset_s, nodes, settings, is_elsewhere=database.is_elsewhere)

@@ -86,6 +86,16 @@ def test_commands_on_a_machine_that_is_ahead_agree_with_its_node(new_node, url, 
     assert readiness["data"]["notes"][0].startswith("clock: off by +3")
 
 
+def test_a_job_from_before_the_start_of_a_node_that_is_ahead_runs(new_node, url, tmp_path):
+    an_hour_ahead = shifted_variables(tmp_path, ahead_s=HOUR_S)
+    node = new_node(config=f'{STEADY_NODE}[database]\nurl = "{url}"\n')
+    type_with(an_hour_ahead, node, "job", "create", "tick", "--every", "1s", "--", "true")
+
+    start_with(node, an_hour_ahead)
+
+    until(lambda: succeeded(node), 20, "the job has run")
+
+
 @pytest.fixture
 def tunnel_url(postgres_server):
     """The server takes this client for a local one, so a node doesn't compare the clocks."""

@@ -23,6 +23,7 @@ from everbell.domain.cluster.resources import NO_USES, Uses, load_rows
 from everbell.domain.job import US
 from everbell.domain.records import Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
+from everbell.ports.store_clock import StoreTime
 from everbell.stores import cluster, conditions, rows
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.postgres.queries import arrays
@@ -37,6 +38,8 @@ LEASE = POSTGRES.lease_until
 """The end of a node's lease, or of its spare lease if that is later."""
 
 _CLOCK_US = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
+# Connections through a socket file have no address.
+_IS_ELSEWHERE = "coalesce(inet_client_addr() <> inet_server_addr(), false)"
 _NODE_COLUMNS = rows.NODE.split(", ")
 _NODE_PARAMETERS = ", ".join(f":{column}" for column in _NODE_COLUMNS)
 _SET_NODE_COLUMNS = ", ".join(
@@ -75,8 +78,7 @@ _HEARTBEAT = f"""
         {_CLOCK_US} AS store_us,
         (SELECT max(number) FROM schema_version) AS schema,
         coalesce((SELECT epoch FROM assignment), 0) AS epoch,
-        -- Connections through a socket file have no address.
-        coalesce(inet_client_addr() <> inet_server_addr(), false) AS elsewhere
+        {_IS_ELSEWHERE} AS elsewhere
 """
 _ANY_EXPIRED = f"SELECT 1 FROM nodes WHERE {LEASE} < $1 AND {conditions.IS_LIVING} LIMIT 1"
 # `gone` locks the nodes that seem dead, and `ended` keeps those whose spare lease could be ended.
@@ -165,9 +167,9 @@ async def heartbeat(session: Session, node: Node, presence: int | None) -> Renew
     return Renewal(reply, row["has_renewed_row"])
 
 
-async def read_clock_us(sql: PostgresSql) -> int:
-    """Return the time (us) by the server's clock."""
-    return int(await sql.value(f"SELECT {_CLOCK_US}"))
+async def read_clock(sql: PostgresSql) -> StoreTime:
+    """Return the time by the server's clock."""
+    return StoreTime(*await sql.row(f"SELECT {_CLOCK_US}, {_IS_ELSEWHERE}"))
 
 
 async def leave(sql: PostgresSql, node_id: str, now_us: int) -> None:
