@@ -288,8 +288,10 @@ def test_the_pages_work_in_another_admin_site(client, own_site):
 def test_the_link_to_the_last_output_stays_in_its_admin_site(client, own_site):
     job = add_job_with_waiting_retry(client)
 
-    page = visitor().get(f"/own/everbell/job/{job.id}/change/").text
-    client.jobs.delete(job)
+    try:
+        page = visitor().get(f"/own/everbell/job/{job.id}/change/").text
+    finally:
+        client.jobs.delete(job)
 
     assert re.search(r'href="(.*?)">Show</a>', page)[1].startswith("/own/")
 
