@@ -19,6 +19,9 @@ MAX_EVENT_LOOP = 50
 HUGE = 1_000_000
 """A longer text may occupy the event loop twice as long. Scanning 8 MB for secrets takes 40 loops
 on an idle machine, which would leave no margin on a busy one."""
+NOTICEABLE_IF_HUGE_S = 0.2
+"""A huge text needs fresh memory from the kernel, and a tenth of it doesn't. On a busy machine,
+that alone takes 0.08 s. No request can be ten times longer still, so such growth is harmless."""
 MEASUREMENTS = 3
 """Only the cheapest of these counts, because a garbage collection can hit any request."""
 SMALLEST = 50
@@ -63,13 +66,14 @@ async def problem_of(site: Site, text: Input, filling: Filling, largest: int) ->
 
 async def _problem_at(site: Site, text: Input, filling: Filling, size: int) -> str:
     requests = _fitting(text, filling, size)
+    noticeable_s = NOTICEABLE_IF_HUGE_S if size > HUGE else NOTICEABLE_S
     problem = ""
     for _ in range(MEASUREMENTS):
         cost = await site.measure(requests)
         if cost.status == 500:
             return "status 500"
         problem = _blocking(cost, len(requests), size)
-        if not problem and cost.cpu_s > NOTICEABLE_S:
+        if not problem and cost.cpu_s > noticeable_s:
             tenth = await site.measure(_fitting(text, filling, size // 10))
             problem = _growth(cost, tenth)
         if not problem:
