@@ -11,7 +11,9 @@ from support.processes.nodes import NodeProcess, until
 pytestmark = [pytest.mark.timeout(600), pytest.mark.deep]  # it takes over two minutes
 CODE = {
     "compute": "while time.process_time() < .3: pass",
-    "large": "data = b'x' * (100 << 20)",
+    # The CPU time for fresh memory varies threefold. Nodes balance by earlier runs, and we judge
+    # later ones, so all runs of a job must cost the same.
+    "large": "data = b'x' * (50 << 20)\nwhile time.process_time() < .1: pass",
     "sleep": "pass",
 }
 KINDS = [*CODE] * 9 + ["sleep"] * 3
