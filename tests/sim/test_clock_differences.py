@@ -8,12 +8,14 @@ it is ahead. Nodes have no NTP unless a story says so.
 from __future__ import annotations
 
 import dataclasses
+import math
 from typing import NamedTuple
 
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.job import US, Retry
+from everbell.domain.run import Outcome
 from everbell.engine.base.node_clock import DatabaseClock
 from everbell.testing.virtual import SimClock
 from everbell.usecases import holds
@@ -318,6 +320,40 @@ async def test_an_agent_keeps_its_run_while_its_node_differs(site, database_off_
     assert site.node.engine.clock.problem
     assert run.state == "succeeded"
     assert site.starts == [1]
+
+
+async def seconds_until_retry(site, name="job"):
+    """Let a command of the agent fail, and return how long its retry of 120 s has waited."""
+    site.duration_s = 0
+    site.outcome = Outcome(state="failed", code=1)
+    site.starts.clear()
+    await site.run_once(retry=Retry(max=1, delay_s=120, jitter=0), name=name)
+    for waited_s in range(1000):
+        if site.starts == [1, 2]:
+            return waited_s
+        await passes(1)
+    return math.inf
+
+
+@with_agent
+async def test_a_node_that_is_behind_does_not_shorten_the_wait_for_an_agents_retry(site):
+    site.cluster.shared.clock_us = SimClock(site.cluster.base_us).now_us
+    site.cluster.skews[1] = -300 * US
+    site.cluster.boot(1).clock.is_synchronized = lambda: False
+    await passes(30)
+
+    # Each of the agent's requests reaches either node, so try several times.
+    waits_s = [await seconds_until_retry(site, f"job{number}") for number in range(8)]
+
+    assert min(waits_s) >= 118
+
+
+@with_agent
+async def test_a_database_that_is_ahead_of_all_nodes_does_not_delay_an_agents_retry(site):
+    site.cluster.shared.clock_us = SimClock(site.cluster.base_us, HOUR_S * US).now_us
+    await passes(700)  # the database's new time counts after ten minutes
+
+    assert await seconds_until_retry(site) <= 125
 
 
 async def facts_of_why(story, node, at_us=None):

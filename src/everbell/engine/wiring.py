@@ -194,6 +194,7 @@ class Wiring:
             clock,
             settings,
             dependencies,
+            sessions=self.agents,
             catalog=parts.catalog,
             needs=parts.needs,
             successors=parts.successors,
