@@ -156,7 +156,7 @@ async def test_the_other_fields_of_a_request_are_valid(site, place, valid):
 def use_cpu(seconds):
     end_s = time.thread_time() + seconds
     while time.thread_time() < end_s:
-        pass
+        sum(range(1000))  # reading this clock is the kernel's work, which doesn't count as growth
 
 
 async def test_a_quadratic_parser_is_found(site, monkeypatch):

@@ -19,9 +19,6 @@ MAX_EVENT_LOOP = 50
 HUGE = 1_000_000
 """A longer text may occupy the event loop twice as long. Scanning 8 MB for secrets takes 40 loops
 on an idle machine, which would leave no margin on a busy one."""
-NOTICEABLE_IF_HUGE_S = 0.2
-"""A huge text needs fresh memory from the kernel, and a tenth of it doesn't. On a busy machine,
-that alone takes 0.08 s. No request can be ten times longer still, so such growth is harmless."""
 MEASUREMENTS = 3
 """Only the cheapest of these counts, because a garbage collection can hit any request."""
 SMALLEST = 50
@@ -66,14 +63,13 @@ async def problem_of(site: Site, text: Input, filling: Filling, largest: int) ->
 
 async def _problem_at(site: Site, text: Input, filling: Filling, size: int) -> str:
     requests = _fitting(text, filling, size)
-    noticeable_s = NOTICEABLE_IF_HUGE_S if size > HUGE else NOTICEABLE_S
     problem = ""
     for _ in range(MEASUREMENTS):
         cost = await site.measure(requests)
         if cost.status == 500:
             return "status 500"
         problem = _blocking(cost, len(requests), size)
-        if not problem and cost.cpu_s > noticeable_s:
+        if not problem and cost.user_s > NOTICEABLE_S:
             tenth = await site.measure(_fitting(text, filling, size // 10))
             problem = _growth(cost, tenth)
         if not problem:
@@ -106,6 +102,9 @@ def _blocking(cost: Cost, request_count: int, size: int) -> str:
 
 
 def _growth(cost: Cost, tenth: Cost) -> str:
-    if cost.cpu_s <= MAX_GROWTH * tenth.cpu_s:
+    # A huge text needs fresh memory from the kernel, and a tenth of it doesn't. That can double
+    # the growth of linear work, so the kernel's time doesn't count. The tenth keeps its whole time,
+    # because the kernel only samples the shares, which is too coarse for a few milliseconds.
+    if cost.user_s <= MAX_GROWTH * tenth.cpu_s:
         return ""
-    return f"takes {cost.cpu_s:.2f} s, but a tenth of it only {tenth.cpu_s:.3f} s"
+    return f"takes {cost.user_s:.2f} s, but a tenth of it only {tenth.cpu_s:.3f} s"

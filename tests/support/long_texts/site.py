@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 import json
+import os
 import signal
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -48,10 +49,14 @@ class Request(NamedTuple):
 
 
 class Cost(NamedTuple):
-    """What some requests took, and their highest status."""
+    """What some requests took, and their highest status.
+
+    ``user_s`` is the part of ``cpu_s`` that was spent outside the kernel.
+    """
 
     status: int
     cpu_s: float
+    user_s: float
     event_loop_s: float
 
 
@@ -187,13 +192,18 @@ class Site:
         statuses = []
         self.offloaded_s = 0.0
         process_s, thread_s = time.process_time(), time.thread_time()
+        user_s = os.times().user
         with _interrupted_after(HANGS_AFTER_S):
             for request in requests:
                 statuses.append(await self._send(request))
                 if statuses[0] >= 400:
                     break
-        event_loop_s = time.thread_time() - thread_s - self.offloaded_s
-        cost = Cost(max(statuses), time.process_time() - process_s, event_loop_s)
+        cost = Cost(
+            status=max(statuses),
+            cpu_s=time.process_time() - process_s,
+            user_s=os.times().user - user_s,
+            event_loop_s=time.thread_time() - thread_s - self.offloaded_s,
+        )
         if statuses[0] < 400 and requests[0].method != "GET":
             await self.reset()
         return cost
