@@ -356,6 +356,18 @@ async def test_a_database_that_is_ahead_of_all_nodes_does_not_delay_an_agents_re
     assert await seconds_until_retry(site) <= 125
 
 
+@with_agent
+async def test_a_node_that_has_not_compared_its_clock_yet_does_not_delay_an_agents_retry(site):
+    site.cluster.shared.clock_us = SimClock(site.cluster.base_us, HOUR_S * US).now_us
+    await passes(700)  # the database's new time counts after ten minutes
+    running = site.node.engine.heartbeat.last_sent
+    starting = replace(running, id="new", name="new", clock_offset_s=None)
+    await site.store.heartbeat(starting)
+    await passes(5)
+
+    assert await seconds_until_retry(site) <= 125
+
+
 async def facts_of_why(story, node, at_us=None):
     """Return the facts that a node's API gives about `tick`."""
     services = dataclasses.replace(story.small.services, clock=DatabaseClock(node.engine.clock))

@@ -82,7 +82,7 @@ class AgentSessions:
         self._on_taking(taking)
 
         live = (node for node in nodes if not node.is_agent and node.state in LIVING)
-        offsets_s = (node.clock_offset_s or 0.0 for node in live)
+        offsets_s = (node.clock_offset_s for node in live if node.clock_offset_s is not None)
         self.has_punctual_node = any(offset_s <= self._max_offset_s for offset_s in offsets_s)
 
     def with_format(self, agent: Agent) -> Agent:
