@@ -22,27 +22,38 @@ HEAD = '''# Generated from docs/reference/openapi.json by scripts/gen_responses.
 
 This is only a stub, which costs a command nothing: import it under ``TYPE_CHECKING``.
 
-No field is required, because an older server may not send it. States and other words are plain
-strings, because a newer server may have more of them. The classes are closed, so that ``get``
-with an unknown field has the type None, and mypy reports the code that depends on it.
+A field is required if the API's description requires it. If such a field is new in this release, a
+server of the previous release doesn't send it yet, so read it with ``get``.
+
+States and other words are plain strings, because a newer server may have more of them. The classes
+are closed, so that ``get`` with an unknown field has the type None, and mypy reports the code that
+depends on it.
 """
 
 from collections.abc import Generator, Mapping
-from typing import Any, Generic, Literal, Protocol, TypeVar, overload
+from typing import Any, Generic, Literal, NotRequired, Protocol, TypeVar, overload
 
-from typing_extensions import TypedDict
+from typing_extensions import ReadOnly, TypedDict
 
 Data = TypeVar("Data")
 
 
-class Response(TypedDict, Generic[Data], total=False, closed=True):
+class Response(TypedDict, Generic[Data], closed=True):
     """The envelope of every response."""
 
     data: Data
     success: bool
-    notes: list[str]
-    note_codes: list[str | None]
-    page: PageJson
+    notes: NotRequired[list[str]]
+    note_codes: NotRequired[list[str | None]]
+    page: NotRequired[PageJson]
+
+
+class NamedJob(TypedDict):
+    """The fields that identify a job. It has no id if only an application's outbox knows it."""
+
+    name: ReadOnly[str]
+    project: ReadOnly[str | None]
+    id: ReadOnly[NotRequired[int]]
 '''
 ENVELOPE = {"data", "success", "notes", "note_codes", "page"}
 TYPES = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
@@ -106,16 +117,19 @@ class Classes:
         for schema in schemas:
             for field, shape in schema["properties"].items():
                 types_of_field[field].append(self.type_of(shape))
-        self._fields[name] = {field: union(types) for field, types in types_of_field.items()}
+        for field, types in types_of_field.items():
+            is_required = all(field in schema.get("required", ()) for schema in schemas)
+            kind = union(types)
+            self._fields[name][field] = kind if is_required else f"NotRequired[{kind}]"
         return name
 
 
 def class_source(name: str, fields: dict[str, str]) -> str:
     """Return a TypedDict. A field such as ``from`` requires the functional syntax."""
     if any(keyword.iskeyword(field) for field in fields):
-        return f'{name} = TypedDict("{name}", {fields!r}, total=False, closed=True)\n'
+        return f'{name} = TypedDict("{name}", {fields!r}, closed=True)\n'
     lines = [f"    {field}: {kind}\n" for field, kind in fields.items()]
-    return f"class {name}(TypedDict, total=False, closed=True):\n{''.join(lines)}"
+    return f"class {name}(TypedDict, closed=True):\n{''.join(lines)}"
 
 
 def data_schemas(description: Schema) -> dict[str, Schema | None]:

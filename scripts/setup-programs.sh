@@ -18,6 +18,7 @@ need pgbouncer pgbouncer
 need redis-server redis-server
 need openssl openssl
 need go golang-go
+need javac default-jdk-headless
 need cc "gcc libc6-dev"
 need systemd-analyze systemd
 need systemd-nspawn "systemd-container dbus"
@@ -30,6 +31,7 @@ need promtool prometheus
 need msmtp msmtp
 need rsync rsync
 need curl curl
+need wget wget
 need jq jq
 need ps procps
 need chromium-headless-shell chromium-headless-shell

@@ -75,6 +75,9 @@ export interface Projects {
   replace (project: ProjectRef, body: schemas.ProjectIn, options?: IfMatch): Promise<Project>
   change (project: ProjectRef, body: schemas.ProjectPatch, options?: IfMatch): Promise<Project>
   delete (project: ProjectRef, options?: IfMatch): Promise<void>
+  /** The private hosts that the project's own keys may call. */
+  hosts (project: ProjectRef): Promise<schemas.HostsOut>
+  changeHosts (project: ProjectRef, body: schemas.HostsIn): Promise<schemas.HostsOut>
   /** The secret that signs the project's callbacks. */
   secret (project: ProjectRef): Promise<schemas.SigningSecretOut>
   /** The old secret signs too, for `grace` seconds (default: a day). */
@@ -87,7 +90,7 @@ export interface Credentials {
   list (query?: Slice): Pages<schemas.CredentialOut>
   get (credential: Key): Promise<schemas.CredentialOut>
   change (credential: Key, body: schemas.CredentialPatch): Promise<schemas.CredentialOut>
-  revoke (credential: Key): Promise<void>
+  revoke (credential: Key, query?: { made_keys?: 'revoke' | 'keep' }): Promise<void>
   rotate (credential: Key, body?: schemas.RotateIn): Promise<schemas.CredentialOut>
 }
 
@@ -104,7 +107,7 @@ export interface People {
   list (query?: Slice): Pages<schemas.PersonOut>
   change (person: Key, change: schemas.PersonPatch): Promise<schemas.PersonOut>
   reset (person: Key): Promise<schemas.PersonOut>
-  remove (person: Key): Promise<void>
+  remove (person: Key, query?: { made_keys?: 'revoke' | 'keep' }): Promise<void>
 }
 
 export interface JobFilter extends InProject {

@@ -33,6 +33,8 @@ export const OPERATIONS = {
   projects_get: ['GET', '/projects/{id}', 'again'],
   projects_replace: ['PUT', '/projects/{id}', 'state'],
   projects_change: ['PATCH', '/projects/{id}', 'state'],
+  projects_hosts: ['GET', '/projects/{id}/hosts', 'again'],
+  projects_change_hosts: ['PATCH', '/projects/{id}/hosts', 'state'],
   projects_secret: ['GET', '/projects/{id}/signing-secret', 'again'],
   projects_rotate_secret: ['POST', '/projects/{id}/signing-secret/rotate', 'never'],
   projects_delete: ['DELETE', '/projects/{id}', 'state'],
@@ -561,6 +563,8 @@ class Projects extends Group {
   replace (id, body, { ifMatch } = {}) { return this._data('projects_replace', { id, body, ifMatch }) }
   change (id, body, { ifMatch } = {}) { return this._data('projects_change', { id, body, ifMatch }) }
   delete (id, { ifMatch } = {}) { return this._data('projects_delete', { id, ifMatch }) }
+  hosts (id) { return this._data('projects_hosts', { id }) }
+  changeHosts (id, body) { return this._data('projects_change_hosts', { id, body }) }
   secret (id) { return this._data('projects_secret', { id }) }
   rotateSecret (id, body = {}) { return this._data('projects_rotate_secret', { id, body }) }
 }
@@ -570,7 +574,7 @@ class Credentials extends Group {
   list (query) { return this._list('credentials_list', query) }
   get (id) { return this._data('credentials_get', { id }) }
   change (id, body) { return this._data('credentials_change', { id, body }) }
-  revoke (id) { return this._data('credentials_revoke', { id }) }
+  revoke (id, query) { return this._data('credentials_revoke', { id, query }) }
   rotate (id, body = {}) { return this._data('credentials_rotate', { id, body }) }
 }
 
@@ -585,7 +589,7 @@ class People extends Group {
   list (query) { return this._list('people_list', query) }
   change (id, body) { return this._data('people_change', { id, body }) }
   reset (id) { return this._data('people_reset', { id }) }
-  remove (id) { return this._data('people_remove', { id }) }
+  remove (id, query) { return this._data('people_remove', { id, query }) }
 }
 
 class Jobs extends Group {
@@ -690,7 +694,7 @@ function mergedSlots (groups) {
   return [...merged.values()]
 }
 
-/** Servers before 1.8 refuse even an empty `include`. */
+/** The server refuses an empty `include` in a query. */
 function withoutEmptyInclude ({ include, ...others } = {}) {
   return include?.length ? { ...others, include } : others
 }
@@ -699,7 +703,7 @@ class FailedWork extends Group {
   list (query) { return this._list('failed_list', withoutEmptyInclude(query)) }
   count (query) { return this._data('failed_count', { query }) }
   retry (body, options) { return this.#change('failed_retry', body, options) }
-  dismiss (body, options) { return this.#change('failed_dismiss', withoutEmptyInclude(body), options) }
+  dismiss (body, options) { return this.#change('failed_dismiss', body, options) }
   scan (body, options) { return this.#change('failed_scan', body, options) }
 
   /** Repeat a request until its last page, and return the sum of all pages. */

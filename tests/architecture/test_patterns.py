@@ -38,11 +38,10 @@ LIMITED = {
 # Patterns that are linear for a reason that the analysis doesn't see.
 _ONE_OPEN_QUOTE = "after a quote that isn't closed, all others are escaped, and so begin no attempt"
 LINEAR = {
-    "cli/files/job_file/lines.py _TOKEN": "it reads only valid files, in which quotes are closed",
     "compat/crontab/names.py _WRAPPER": "its repeat of options is possessive, and is entered once",
     "compat/systemd/syntax.py _PIECE": _ONE_OPEN_QUOTE,
     "compat/systemd/syntax.py _WORD": _ONE_OPEN_QUOTE,
-    "config/limited_files.py _TOML": "closing quotes are optional, so each attempt succeeds",
+    "config/key_lines.py _TOKEN": "it reads only valid files, in which quotes are closed",
 }
 
 _PIECES = ("_UNQUOTED", "_IN_", "_WITHOUT_SHELL")
@@ -79,7 +78,6 @@ PASSED_TO = {
     "compat/crontab/names.py _WRAPPER": "match",
     "compat/crontab/parse.py _FIELDS": "match",
     "compat/crontab/parse.py _LONG_FIELDS": "match",
-    "config/limited_files.py _TOML": "search",
     "domain/jobs/action_rules.py CHAT": "fullmatch",
     "domain/jobs/action_rules.py MAIL": "fullmatch",
     "domain/jobs/action_rules.py WEB": "fullmatch",

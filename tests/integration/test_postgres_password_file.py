@@ -212,7 +212,7 @@ def test_the_advice_for_a_file_that_its_group_can_read_works(server, passfile):
     [
         pytest.param(b"*:*:*:*:secret-word", "the password is from the file", id="wrong"),
         pytest.param(b"*:*:*:bob:secret-word", "no line for 127.0.0.1:{port}:shop:ann", id="none"),
-        pytest.param(ANY.encode("utf-16"), "isn't UTF-8", id="UTF-16"),
+        pytest.param(ANY.encode() + b"\0", "contains a NUL", id="NUL"),
         pytest.param(b"#" * (MAX_BYTES + 1), "is larger than", id="too large"),
     ],
 )

@@ -79,7 +79,7 @@ def test_tokens_that_nodes_use_during_a_restore_are_not_used_again(tmp_path, clu
     def use_tokens_during_prompt(*args, **options):
         cluster.execute(f"UPDATE fence SET token = {last_used_token}")
 
-    monkeypatch.setattr("everbell.cli.database.backup.confirm", use_tokens_during_prompt)
+    monkeypatch.setattr("everbell.cli.database.restore.confirm", use_tokens_during_prompt)
 
     run(tmp_path, on_cluster, "restore saved.db --yes")
 

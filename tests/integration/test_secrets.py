@@ -16,7 +16,14 @@ from aiohttp import web
 from everbell.config.schema import Callbacks, Execution, Log, Settings
 from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ConflictError, StoreUnavailable
-from everbell.domain.job import CommandAction, Definition, HttpAction, PythonAction, ScriptAction
+from everbell.domain.job import (
+    CommandAction,
+    Definition,
+    HttpAction,
+    PythonAction,
+    Retry,
+    ScriptAction,
+)
 from everbell.domain.run import FINAL, RunKey
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
@@ -24,7 +31,7 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.executors.registry import build_executors
 from everbell.ports.store import NewJob, NewRun
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
@@ -229,6 +236,29 @@ async def test_commands_and_scripts_get_them_as_arguments_environment_and_input(
         assert run.code == 3
         assert '*** *** "***" ' in output  # the input is JSON, so it has quotes
         assert "same\n" in output
+
+
+async def test_a_stored_command_does_not_start_if_its_shell_would_interpret_a_value(node, tmp_path):
+    await node.secret(value=f"marlin; touch {tmp_path}/executed")
+    action = CommandAction(argv=("sh", "-c", f"touch {tmp_path}/started; true ${{secret.A}}"))
+
+    run, _ = await node.run(action, retry=Retry(max=2))
+
+    assert not (tmp_path / "started").exists()
+    assert not (tmp_path / "executed").exists()
+    assert run.state == "failed"
+    assert run.attempt == 1
+    assert "`A=${secret.A}` (env)" in run.error
+    assert "marlin" not in run.error
+
+
+async def test_a_stored_command_runs_if_its_quotes_protect_the_value(node, tmp_path):
+    await node.secret(value="two words; $HOME")
+    action = CommandAction(argv=("sh", "-c", f"printf %s '${{secret.A}}' > {tmp_path}/got"))
+
+    await node.run(action)
+
+    assert (tmp_path / "got").read_text() == "two words; $HOME"
 
 
 @contextlib.contextmanager

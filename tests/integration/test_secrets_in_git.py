@@ -1,6 +1,7 @@
 """Everbell helps its users to keep their secrets out of Git."""
 
 import os
+import shutil
 import subprocess
 import sys
 
@@ -13,6 +14,7 @@ from support.processes import program
 pytestmark = pytest.mark.e2e
 
 ADVICE = "add the line `*.everbell*` to .gitignore"
+CREDENTIAL = AgentFile(url="http://127.0.0.1", key="key", secret="secret")
 PYTHON_PROGRAM = """
 import asyncio
 from everbell import Everbell
@@ -43,48 +45,81 @@ def report_of_doctor(directory):
     return program.run(["doctor"], directory, dict(os.environ)).stdout
 
 
+def staged_keys(directory):
+    """Run `git add -A`, and return the staged files that have a key."""
+    git(directory, "add", "-A")
+    words = ["git", "grep", "--cached", "-lE", '"(secret_key|secret)":']
+    return subprocess.run(words, cwd=directory, capture_output=True, check=False).stdout.split()
+
+
 @pytest.mark.parametrize("command", ["init", "init folder", "credential init --generate"])
-def test_a_command_that_creates_secrets_advises_once(work_tree, command):
-    assert messages_of(work_tree, command).count(ADVICE) == 1
+def test_git_ignores_new_secrets(work_tree, command):
+    assert ADVICE not in messages_of(work_tree, command)
+
+    assert staged_keys(work_tree) == []
+    assert not list(work_tree.rglob(".gitignore"))
 
 
 @pytest.mark.parametrize("command", ["backup a.db --with-secrets", "secret rekey --leaked --yes"])
-def test_a_command_that_copies_secrets_advises_once(work_tree, command):
+def test_git_ignores_a_copy_of_the_secrets(work_tree, command):
     messages_of(work_tree, "init")
 
-    assert messages_of(work_tree, command).count(ADVICE) == 1
+    messages_of(work_tree, command)
+
+    assert staged_keys(work_tree) == []
 
 
-def test_restoring_secrets_advises(work_tree):
+def test_git_ignores_restored_secrets(work_tree):
     messages_of(work_tree, "init")
     messages_of(work_tree, "backup a.db --with-secrets")
     (work_tree / ".everbell").unlink()
+    (work_tree / ".git/info/exclude").write_text("")
 
-    assert ADVICE in messages_of(work_tree, "restore a.db --with-secrets --yes")
+    messages_of(work_tree, "restore a.db --with-secrets --yes")
 
-
-def test_a_python_program_advises_once(work_tree):
-    words = [sys.executable, "-c", PYTHON_PROGRAM]
-
-    result = subprocess.run(words, cwd=work_tree, capture_output=True, text=True, check=True)
-
-    assert result.stderr.count(ADVICE) == 1
+    assert staged_keys(work_tree) == []
 
 
-def test_storing_an_agents_credential_advises(work_tree, caplog):
-    credential = AgentFile(url="http://127.0.0.1", key="key", secret="secret")
+def test_git_ignores_the_keys_of_a_python_program(work_tree):
+    subprocess.run([sys.executable, "-c", PYTHON_PROGRAM], cwd=work_tree, check=True)
 
-    write_agent_file(work_tree / FILE_NAME, credential)
-
-    assert ADVICE in caplog.text
+    assert staged_keys(work_tree) == []
 
 
-def test_the_advised_line_covers_the_secrets_and_their_copies(work_tree):
-    (work_tree / ".gitignore").write_text("*.everbell*\n")
+@pytest.mark.parametrize("name", [FILE_NAME, f"{FILE_NAME}.new"])  # a failed join leaves the second
+def test_git_ignores_an_agents_credential(work_tree, name):
+    write_agent_file(work_tree / name, CREDENTIAL)
 
-    assert ADVICE not in messages_of(work_tree, "init")
-    assert ADVICE not in messages_of(work_tree, "backup a.db --with-secrets")
-    assert ADVICE not in messages_of(work_tree, "secret rekey --leaked --yes")
+    assert staged_keys(work_tree) == []
+
+
+def test_git_ignores_a_key_in_a_linked_work_tree(work_tree):
+    author = ("-c", "user.name=a", "-c", "user.email=a@example.com")
+    git(work_tree, *author, "commit", "--allow-empty", "-m", "Start")
+    git(work_tree, "worktree", "add", "linked")
+
+    write_agent_file(work_tree / "linked" / FILE_NAME, CREDENTIAL)
+
+    assert staged_keys(work_tree / "linked") == []
+
+
+def test_the_users_own_rules_and_files_are_not_affected(work_tree):
+    (work_tree / ".git/info/exclude").write_text("private")  # without a line end
+    (work_tree / "private").write_text('"secret": 1')
+    (work_tree / "jobs.everbell.json").write_text('"secret": 2')
+
+    write_agent_file(work_tree / FILE_NAME, CREDENTIAL)
+
+    assert staged_keys(work_tree) == [b"jobs.everbell.json"]
+
+
+def test_there_is_advice_if_the_list_of_the_repository_cannot_be_written(work_tree, caplog):
+    shutil.rmtree(work_tree / ".git/info")
+    (work_tree / ".git/info").touch()
+
+    write_agent_file(work_tree / FILE_NAME, CREDENTIAL)
+
+    assert caplog.text.count(ADVICE) == 1
 
 
 def test_there_is_no_advice_outside_a_work_tree(tmp_path):
@@ -102,7 +137,7 @@ def test_doctor_reports_secrets_while_git_tracks_them(work_tree):
     node = work_tree / "node"
     messages_of(work_tree, "init node")
 
-    git(node, "add", ".everbell")
+    git(node, "add", "--force", ".everbell")
     assert f"Git tracks {node}/.everbell" in report_of_doctor(node)
 
     git(node, "rm", "--cached", ".everbell")

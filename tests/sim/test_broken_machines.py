@@ -21,7 +21,7 @@ import pytest
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import Definition, HttpAction, Retry
 from everbell.domain.run import Outcome
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.effort import EFFORT

@@ -11,7 +11,7 @@ import pytest
 
 from everbell.config.schema import Callbacks, Settings
 from everbell.domain.job import US, Definition, NotifyAction, Then
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.testing.virtual import VirtualLoop
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

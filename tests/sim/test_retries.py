@@ -14,7 +14,7 @@ from everbell.domain.job import Retry
 from everbell.domain.run import Outcome
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import RunFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status

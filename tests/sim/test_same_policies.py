@@ -13,7 +13,7 @@ from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.running import claims
 from everbell.ports.work import WorkFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

@@ -12,6 +12,7 @@ from everbell.bootstrap.node_start import start_watches
 from everbell.bootstrap.watches.side_tasks import SideTasks
 from everbell.config.schema import Containers, NodeSettings, Settings
 from everbell.config.secrets import Secrets
+from everbell.domain.cluster.formats import FORMAT
 from everbell.executors.registry import build_executors
 from everbell.ports.agents import Sync
 from everbell.telemetry.disk import Reserve
@@ -36,6 +37,7 @@ TASKS_OF_A_NODE = {
     "forgotten hold",
     "disk reserve",
     "container labels",
+    "hosts of earlier projects",
 }
 
 
@@ -204,7 +206,7 @@ def test_a_crash_in_a_task_group_is_not_taken_for_a_cancellation(run):
 @with_agent
 async def test_doctor_names_the_crashed_task_of_an_agent(site):
     session = {"protocol": 1, "instance": "0" * 8, "start": 1, "version": "1.12.0", "workers": 1}
-    message = Sync(**session, crashed_tasks=("container labels",))
+    message = Sync(**session, format=FORMAT, crashed_tasks=("container labels",))
     await site.node.engine.dispatcher.sync(site.fleet.agents[1], message, "10.0.0.1")
 
     findings = await doctor.examine(site.services, LOCAL)

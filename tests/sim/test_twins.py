@@ -21,7 +21,7 @@ from everbell.domain.run import FINAL
 from everbell.domain.times import time_text
 from everbell.ports.store import JobFilter, Page
 from everbell.ports.work import WorkFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

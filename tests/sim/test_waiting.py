@@ -13,7 +13,7 @@ from everbell.core.health.health import Examiner
 from everbell.domain.health.health import problems
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
 from everbell.engine.running import claims
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import Definition, HttpAction, Retry
 from everbell.domain.times import time_text
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why, why_run

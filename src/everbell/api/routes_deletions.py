@@ -9,7 +9,7 @@ from everbell.api.paging import PAGED, Paging
 from everbell.api.routes_jobs import job_answer
 from everbell.domain.errors import NotFoundError
 from everbell.domain.jobs.deleted import KEPT_DAYS, KEPT_US, KeptJob
-from everbell.shapes.job import JobOut
+from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import KeptJobOut
 from everbell.shapes.times import iso
 from everbell.usecases.jobs import jobs, undelete

@@ -7,11 +7,17 @@ from starlette.responses import Response
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
 from everbell.api.paging import PAGED, Paging
 from everbell.domain.records import Credential
+from everbell.domain.rights.creators import MADE_KEYS_CHOICES
 from everbell.shapes.sessions import PersonIn, PersonOut, PersonPatch, SignInLinkOut
 from everbell.shapes.times import iso
-from everbell.usecases.rights import people
+from everbell.usecases.rights import people, removal
 
 _KEY = Param("id", "Id or name of the person.")
+MADE_KEYS = Param(
+    "made_keys",
+    "Revoke the API keys that they created, or keep them and become their creator.",
+    {"type": "string", "enum": list(MADE_KEYS_CHOICES)},
+)
 
 
 def _shown(person: Credential, link: SignInLinkOut | None = None) -> PersonOut:
@@ -82,11 +88,16 @@ async def reset_person(call: Call) -> Response:
     return answer(_with_link(call, invitation), **call.notes)
 
 
-@Endpoint("DELETE /people/{id}", "people_remove", "admin", key=_KEY)
+@Endpoint(
+    "DELETE /people/{id}", "people_remove", "admin", key=_KEY, query=(MADE_KEYS,), errors=(409,)
+)
 async def remove_person(call: Call) -> Response:
     """Remove a person, which ends their sessions.
 
-    The header `x-everbell-note` names that person's API keys and invitations that still work.
+    If API keys from that person still work and `made_keys` is missing, the person is removed, and
+    the error `made_keys_remain` names the keys. Repeat the request with `made_keys`.
+    The header `x-everbell-note` names that person's invitations that still work.
     """
-    await people.remove(call.services, call.actor, call.key)
+    choice = call.word("made_keys", MADE_KEYS_CHOICES)
+    await removal.remove_person(call.services, call.actor, call.key, choice)
     return no_content(call.warnings)

@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.api.call import LIMIT, PROJECT, Call, Endpoint, Param, answer, if_match, no_content
 from everbell.api.routes_jobs import job_answer
 from everbell.shapes.changes import field_out
-from everbell.shapes.job import JobOut
+from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import RestoreIn, VersionOut
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import iso

@@ -14,6 +14,7 @@ from everbell.api import (
     routes_cluster,
     routes_deletions,
     routes_failed_work,
+    routes_hosts,
     routes_jobs,
     routes_ledger,
     routes_limits,
@@ -44,6 +45,7 @@ def _description() -> bytes:
 
 _MODULES = (
     routes_projects,
+    routes_hosts,
     routes_sessions,
     routes_people,
     routes_jobs,

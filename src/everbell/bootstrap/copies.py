@@ -24,6 +24,8 @@ class RestoreTarget:
 
     needs_start = True
     """Whether its nodes must be started afterwards."""
+    can_be_copy = True
+    """Whether the result may be a copy, on which no node starts."""
 
     def __init__(self, path: Path, name: str) -> None:
         self.path = path
@@ -54,6 +56,7 @@ class _Cluster(RestoreTarget):
     """A cluster, whose nodes continue with the restored database."""
 
     needs_start = False
+    can_be_copy = False  # its nodes keep running, and the mark would only stop a later restart
 
     def __init__(self, loaded: Loaded) -> None:
         # A cluster has no such file. The path only says where the files of the restore go.

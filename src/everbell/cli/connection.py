@@ -16,7 +16,7 @@ from everbell.domain.projects.hints import DEFAULT_PROJECT, hint_project, projec
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import CredentialJson, JobJson, ProjectJson
+    from everbell.cli.responses import CredentialJson, JobJson, NamedJob, ProjectJson
 
 
 def connect(
@@ -96,11 +96,11 @@ def get_job(api: Api, key: str, project: str | None) -> JobJson:
     raise NotFoundError(f"no job `{key}`{where}", hint=hint, suggestions=tuple(similar_names))
 
 
-def job_in_hint(api: Api, job: JobJson) -> str:
+def job_in_hint(api: Api, job: NamedJob) -> str:
     """Return the arguments that name a job or an alert in an advised command."""
     from everbell.client.errors import ClientError
 
-    project = job.get("project") or ""
+    project = job["project"] or ""
     # If the default project is the only one, the command needs no --project.
     if project == DEFAULT_PROJECT:
         with contextlib.suppress(ClientError):  # such as a key that can only write
@@ -119,11 +119,14 @@ def get_project(api: Api, key: str) -> ProjectJson:
     return api.call("projects_get", key)["data"]
 
 
-def get_credential(api: Api, key: str) -> CredentialJson:
+def get_credential(api: Api, key: str, *, or_revoked: bool = False) -> CredentialJson:
     """Return a credential, which can be given by its API key, too.
 
+    ``or_revoked``: if only revoked credentials have the name, return the newest of them.
     Raises NotFound, and UsageError if several that are not revoked have the name.
     """
+    from everbell.client.errors import NotFound
+
     credentials = api.pages("credentials_list", {})["data"]
     named = [
         credential
@@ -136,7 +139,13 @@ def get_credential(api: Api, key: str) -> CredentialJson:
         raise UsageError(message, hint=f"use the API key instead: {api_keys}")
     if named:
         return named[0]
-    return api.call("credentials_get", key)["data"]
+    try:
+        return api.call("credentials_get", key)["data"]
+    except NotFound:
+        revoked = [credential for credential in credentials if credential["name"] == key]
+        if or_revoked and revoked:
+            return revoked[-1]
+        raise
 
 
 def note_if_no_node(api: Api) -> None:

@@ -127,7 +127,7 @@ COMMANDS = {
         "Back up the database while nodes are running.",
     ),
     "compact": ("everbell.cli.database.compact:compact", "Make the database file smaller."),
-    "restore": ("everbell.cli.database.backup:restore", "Replace the database with a backup."),
+    "restore": ("everbell.cli.database.restore:restore", "Replace the database with a backup."),
     "migrate": ("everbell.cli.database.migrate:migrate", "Move everything to another database."),
     "completion": ("everbell.cli.main:completion", "Print a shell completion script."),
     "version": ("everbell.cli.main:version", "Print the version."),

@@ -12,8 +12,9 @@ from zoneinfo import ZoneInfo, available_timezones
 import click
 from msgspec import Struct
 
-from everbell.cli.input_files import PART_OF_JOB, read_text
+from everbell.cli.input_files import PART_OF_JOB, parsing, read_text
 from everbell.cli.messages import UsageError, note
+from everbell.config.key_lines import json_lines
 from everbell.config.limited_files import FileKind
 from everbell.core.importing import local_zone
 from everbell.domain.fields import Count
@@ -297,15 +298,13 @@ def read_json(raw: str, source: str, kind: FileKind = PART_OF_JOB) -> Any:
             raise UsageError(f"{source} contains {typed:.40}, which is not a finite number")
         return number
 
-    kind.check(raw, "json", source)
     try:
-        value = json.loads(raw, parse_float=finite, parse_constant=finite)
+        with parsing(source, kind):
+            value = json.loads(raw, parse_float=finite, parse_constant=finite)
+            json_lines(raw)  # refuses repeated keys
     except json.JSONDecodeError as error:
         message = f"{source} is not JSON: {error.msg} (line {error.lineno}, column {error.colno})"
         raise UsageError(message, hint='text needs double quotes: \'{"a": "b"}\'') from None
     except ValueError:
         raise UsageError(f"{source} has a number with too many digits") from None
-    from everbell.cli.files.job_file.lines import json_lines  # most commands read no JSON
-
-    json_lines(raw, source)  # refuses repeated keys
     return value

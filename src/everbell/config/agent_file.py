@@ -11,6 +11,7 @@ from everbell.config import service
 from everbell.config.secrets import write_private
 from everbell.domain.agents.agents import NAME
 from everbell.domain.errors import ConfigError
+from everbell.domain.file_text import file_text
 
 FILE_NAME = ".everbell-agent"
 NAME_FILE = "agent-name"
@@ -36,8 +37,7 @@ class AgentFile(msgspec.Struct, frozen=True, kw_only=True):
 def read_agent_file(path: Path) -> AgentFile | None:
     """Return the content of the file; None = there is none. Raises ConfigError, OSError."""
     try:
-        text = path.read_bytes().decode("utf-8-sig")
-        return msgspec.json.decode(text, type=AgentFile)
+        return msgspec.json.decode(file_text(path.read_bytes()), type=AgentFile)
     except FileNotFoundError:
         return None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -54,8 +54,8 @@ def local_agent(directory: Path) -> str:
     """Return the name of the agent in a directory, or of this machine's service; "" = none."""
     for home in (directory, service.AGENT_HOME):
         with contextlib.suppress(OSError, UnicodeDecodeError):
-            with (home / NAME_FILE).open(encoding="utf-8-sig") as file:
-                name = file.read(200).strip()
+            with (home / NAME_FILE).open("rb") as file:
+                name = file_text(file.read(1024)).strip()
             if NAME.match(name):
                 return name
     return ""

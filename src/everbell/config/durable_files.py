@@ -6,8 +6,12 @@ a power cut could leave the machine with neither that crontab nor the service th
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import IO
 
 
 def sync_directory(directory: Path) -> None:
@@ -28,19 +32,34 @@ def create_directory(directory: Path, mode: int = 0o777) -> None:
     sync_directory(directory.parent)
 
 
+@contextlib.contextmanager
+def writing(path: Path, data: bytes, *, replace: bool = True) -> Iterator[IO[bytes]]:
+    """Write a file atomically, with mode 0600.
+
+    The block gets the written file under a temporary name, and can change its owner or mode.
+    Raises FileExistsError if ``path`` exists and ``replace`` is not set.
+    """
+    # Cron and systemd ignore names that begin with a dot. A draft of `.everbell` begins with that
+    # name, so that the line which keeps secrets out of Git covers it too.
+    prefix = f".{path.name.lstrip('.')}."
+    with NamedTemporaryFile(dir=path.parent, prefix=prefix, suffix=".tmp", delete=False) as draft:
+        temporary = Path(draft.name)
+        try:
+            draft.write(data)
+            draft.flush()
+            yield draft
+            os.fsync(draft.fileno())
+            if replace:
+                temporary.replace(path)
+            else:
+                os.link(temporary, path)  # unlike rename, fails if the name is taken
+        finally:
+            temporary.unlink(missing_ok=True)
+    sync_directory(path.parent)
+
+
 def write_public(path: Path, text: str) -> None:
     """Atomically write a file that every user can read. A missing directory is created."""
     create_directory(path.parent)
-    temporary = path.with_name(f".{path.name}.tmp")  # systemd ignores such names
-    temporary.unlink(missing_ok=True)
-    try:
-        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(handle, "w") as file:
-            file.write(text)
-            file.flush()
-            os.fchmod(handle, 0o644)
-            os.fsync(handle)
-        temporary.replace(path)
-    finally:
-        temporary.unlink(missing_ok=True)
-    sync_directory(path.parent)
+    with writing(path, text.encode()) as draft:
+        os.fchmod(draft.fileno(), 0o644)

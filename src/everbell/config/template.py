@@ -4,8 +4,8 @@ The *short* file of ``everbell init`` has the settings that people often change.
 comments too, because TOML allows each heading only once, and guides tell people to append sections.
 The *complete* file of ``everbell config init`` has all settings, each under its heading.
 
-A new installation's file also gets one active line, which switches the daily reminders on. An
-upgrade must not send new messages, so the setting's default is off.
+A new installation's file also gets one active line, which switches the daily reminders on. The
+setting's default is off, so that an existing installation gets no messages that it didn't ask for.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import Literal
 from everbell.config import toml
 from everbell.config.fields import Field, all_fields, expectation, section_docs
 from everbell.config.files import find_file
+from everbell.config.limited_files import CONFIGURATION
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError
 
@@ -74,7 +75,7 @@ def config_text(form: Literal["toml", "yaml"] = "toml") -> str:
     """Return the complete file."""
     parts = [_HEAD]
     # This setting is written with its dotted name and without a heading. The heading would collide
-    # with the line that the guides put at the top, and release 1.11 would refuse it.
+    # with the line that the guides put at the top.
     reminders = all_fields()["alerts.remind_at"]
     parts.append("\n" + _entry(reminders, form, reminders.name))
     others = [field for field in all_fields().values() if field is not reminders]
@@ -142,7 +143,7 @@ def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
 
     Raises ConfigError if the file has another format or already has addresses, OSError.
     """
-    old_text = path.read_text(encoding="utf-8") if path.exists() else short_config_text()
+    old_text = _read(path) if path.exists() else short_config_text()
     section = f"[cluster]\nmembers = {toml.value(members)}\naddress = {toml.value(address)}"
     new_text, replacements = re.subn(r"(?m)^\[cluster\]", lambda _: section, old_text)
     if not replacements:
@@ -162,8 +163,8 @@ def write_database(path: Path, parts: Mapping[str, str]) -> bool:
     Return False if it is another file, or can't be written.
     """
     lines = "".join(f"{key} = {toml.value(value)}\n" for key, value in parts.items())
-    with contextlib.suppress(OSError, UnicodeDecodeError):
-        text = path.read_text(encoding="utf-8")
+    with contextlib.suppress(OSError, ConfigError):
+        text = _read(path)
         if _is_unedited(text):
             new_text = _DATABASE_HEADING.sub(lambda _: f"[database]\n{lines}", text, count=1)
             write_private(path, new_text.encode(), replace=True)
@@ -171,8 +172,13 @@ def write_database(path: Path, parts: Mapping[str, str]) -> bool:
     return False
 
 
+def _read(path: Path) -> str:
+    """Return settings with LF line ends, like the lines that we add. They are saved as UTF-8."""
+    return CONFIGURATION.read_text(path).replace("\r\n", "\n")
+
+
 def _is_unedited(text: str) -> bool:
-    """Return whether a TOML file is ours and sets nothing, whichever release has written it."""
+    """Return whether a TOML file is ours and sets nothing."""
     generated = text.removeprefix(_REMINDERS_TOML)
     if not generated.startswith((_HEAD, _SHORT_HEAD)) or not _DATABASE_HEADING.search(generated):
         return False

@@ -9,8 +9,6 @@ from collections.abc import AsyncIterator, Iterable
 
 from msgspec.structs import replace
 
-from everbell.domain import meta_keys
-from everbell.domain.cluster.formats import Since
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
@@ -70,25 +68,3 @@ async def node_names(store: Store, ids: Iterable[str]) -> dict[str, str]:
         for scope, name, _ in await store.recall(id_by_scope):
             names[id_by_scope[Topic(scope)]] = name
     return names
-
-
-async def nodes_without_history_until_us(store: Store, *, keep: bool = False) -> int:
-    """Return until when a node of 1.0 or earlier may have run; 0 = none is known.
-
-    Such a node replaced the action of a job without keeping the earlier one, so the history of jobs
-    may have gaps up to that time. The rows of those nodes show the time. Before the rows of nodes
-    are deleted, call this with ``keep``, which stores it.
-    """
-    key = meta_keys.NODES_WITHOUT_HISTORY_UNTIL
-    # On a cluster, `read_meta` may be outdated, and we could then overwrite a later time.
-    read = store.read_current_meta if keep else store.read_meta
-    stored_us = int(await read(key) or 0)
-    old_nodes = (
-        node
-        for node in await store.list_nodes()
-        if node.format < Since.EARLIER_ACTIONS and not node.is_agent
-    )
-    until_us = max([stored_us, *(node.lease_until_us for node in old_nodes)])
-    if keep and until_us > stored_us:
-        await store.overwrite_meta(key, str(until_us))
-    return until_us

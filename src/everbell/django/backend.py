@@ -64,7 +64,7 @@ except ImportError:  # Django 5.2
     from django_tasks.utils import normalize_json
 
 if TYPE_CHECKING:  # web processes import this module, but seldom need all of Everbell
-    from everbell.shapes.job import Draft
+    from everbell.shapes.job_draft import Draft
 
 log = logging.getLogger(__name__)
 

@@ -152,6 +152,12 @@ class NameTaken(ConflictError):
     """The project already has a job with this name."""
 
 
+class MadeKeysRemain(ConflictError):
+    """The person or key was removed, but API keys that they made still work and need a choice."""
+
+    code = "made_keys_remain"
+
+
 class AuthenticationError(UserError):
     """The credential is missing, wrong, revoked or expired."""
 

@@ -1,60 +1,29 @@
-"""Reads the fields of a form (``application/x-www-form-urlencoded``). Pure.
-
-The result is that of ``urllib.parse.parse_qsl``, which takes seconds and hundreds of megabytes for
-one long value. Here, a value is decoded in pieces.
-"""
+"""Reads the fields of a form (``application/x-www-form-urlencoded``). Pure."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
-from urllib.parse import unquote_to_bytes
+from urllib.parse import parse_qsl
 
-from everbell.domain.budget import check_budget
+from everbell.domain.errors import LimitError
 
-PIECE_BYTES = 16_384
-"""How much one step decodes: about a millisecond of work."""
-
-
-class FormField(NamedTuple):
-    """A field of a form. A name can appear several times."""
-
-    name: str
-    value: str
+MAX_FORM_BYTES = 2 * 1024 * 1024
+"""Room for the longest script, 1 MiB, with the usual share of escapes. The limit is lower than that
+of other bodies, because ``parse_qsl`` can't be interrupted, and takes seconds for 8 MiB."""
 
 
-class TooManyFields(ValueError):
-    """A form has more fields than its reader allows."""
+def form_fields(body: bytes, max_fields: int, *, is_strict: bool = False) -> list[tuple[str, str]]:
+    """Return the names and values of a form. ``is_strict``: each field must have its ``=``.
 
-
-def form_fields(body: bytes, max_fields: int, *, is_strict: bool = False) -> list[FormField]:
-    """Return the fields of a form. ``is_strict``: each field must have its ``=``.
-
-    Raises TooManyFields, UnicodeDecodeError, and otherwise ValueError if it isn't a form.
+    Raises LimitError if the form is too long, and UnicodeDecodeError if it isn't UTF-8. Raises
+    another ValueError for more than ``max_fields`` fields, or a missing ``=``.
     """
-    if body.count(b"&") >= max_fields:
-        raise TooManyFields
-    if not body:
-        return []
-    fields = []
-    for pair in body.split(b"&"):
-        name, equals_sign, value = pair.partition(b"=")
-        if is_strict and not equals_sign:
-            raise ValueError("a field has no value")
-        if pair:
-            fields.append(FormField(_decoded(name), _decoded(value)))
-    return fields
-
-
-def _decoded(encoded: bytes) -> str:
-    pieces = []
-    start = 0
-    while start < len(encoded):
-        check_budget()
-        end = start + PIECE_BYTES
-        # An escape has three bytes. One that the end would cut belongs to the next piece.
-        cut_escape = encoded.find(b"%", end - 2, end)
-        if cut_escape >= 0:
-            end = cut_escape
-        pieces.append(unquote_to_bytes(encoded[start:end].replace(b"+", b" ")))
-        start = end
-    return b"".join(pieces).decode()
+    if len(body) > MAX_FORM_BYTES:
+        hint = "send less, or use the command line or JSON"
+        raise LimitError(f"the form is longer than {MAX_FORM_BYTES} bytes", hint=hint)
+    return parse_qsl(
+        body.decode(),
+        keep_blank_values=True,
+        strict_parsing=is_strict,
+        errors="strict",
+        max_num_fields=max_fields,
+    )

@@ -1,4 +1,7 @@
-"""The program that sends one chat message. Its path must not change: running nodes start it."""
+"""The program that sends one chat message."""
+
+# After an install, a running node of the previous release starts this program from the new files.
+# So its path and its message, `ChatMessage`, must stay for one release.
 
 import sys
 

@@ -21,7 +21,7 @@ from everbell.integrations.host import Host
 from everbell.integrations.schedules import call_problem, following
 from everbell.integrations.sync import StoredJobs, action_of, differs
 
-log = logging.getLogger("everbell.integrations.deployment")  # one logger for a whole deployment
+log = logging.getLogger(__name__)
 
 
 class OutdatedSchedules:

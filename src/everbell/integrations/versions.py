@@ -18,7 +18,7 @@ import msgspec
 
 from everbell.domain.cluster.programs import program_prefix
 from everbell.domain.records import LIVING, Node
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 
 
 class Version(NamedTuple):

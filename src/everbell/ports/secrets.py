@@ -26,11 +26,14 @@ class SecretStore(Protocol):
       which version the actions are unknown.
     """
 
-    async def set_secret(self, secret: Secret, most: int) -> Secret:
+    async def set_secret(
+        self, secret: Secret, most: int, *, is_confined: bool | None = None
+    ) -> Secret:
         """Store or replace a secret, and return it without its ciphertext.
 
         A replaced secret keeps its ``created_us``. Raises NotFoundError (project), and LimitError
-        if the project would have more than ``most`` secrets.
+        if the project would have more than ``most`` secrets. ``is_confined``: a caller of one
+        project has chosen the value; None = as before, or False for a new secret.
         """
         ...
 

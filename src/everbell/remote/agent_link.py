@@ -12,7 +12,6 @@ import select
 import socket
 import ssl
 import threading
-from base64 import b64encode
 from concurrent.futures import Future
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
@@ -24,6 +23,7 @@ import msgspec
 
 from everbell.config.passwords import without_password
 from everbell.domain.agents.agents import PROTOCOL, is_loopback
+from everbell.domain.basic_login import basic_login
 from everbell.domain.certificates import strict_check_hint
 from everbell.domain.errors import AuthenticationError, ConfigError, ConflictError, StoreUnavailable
 from everbell.domain.machines.containers import ContainerList
@@ -159,10 +159,10 @@ class HttpLink:
         proxy = self._proxy
         if proxy is None:
             return HTTPSConnection(host, port, timeout=timeout, context=self._tls)
-        login = unquote(f"{proxy.username}:{proxy.password or ''}").encode()
         headers = {}
         if proxy.username:
-            headers["Proxy-Authorization"] = f"Basic {b64encode(login).decode()}"
+            login = basic_login(unquote(proxy.username), unquote(proxy.password or ""))
+            headers["Proxy-Authorization"] = login
         connection = HTTPSConnection(
             proxy.hostname or "", proxy.port or 80, timeout=timeout, context=self._tls
         )
@@ -234,7 +234,7 @@ class HttpLink:
                 return fatal_error(problem.detail, hint=problem.hint)
         hint = problem.hint
         if status == HTTPStatus.NOT_FOUND:
-            hint = "check the address; a node of a version without agents needs an upgrade"
+            hint = "check the address"
         # After `Refused`, the caller may send a smaller sync at once, instead of backing off.
         error_type = Refused if status in _REFUSALS else StoreUnavailable
         return error_type(f"{self._url} answered {status} {problem.detail}".strip(), hint=hint)

@@ -18,6 +18,7 @@ from joserfc.jws import JWSRegistry
 from everbell.config.schema import Oidc
 from everbell.config.sign_in import is_protected
 from everbell.core.libraries import untraced
+from everbell.domain.basic_login import basic_login
 from everbell.domain.errors import AuthenticationError
 from everbell.domain.job import US
 from everbell.domain.rights.claims import Identity, identity_of
@@ -147,8 +148,7 @@ class OidcProvider:
         methods = discovery.token_endpoint_auth_methods_supported
         tokens = None
         if secret and "client_secret_basic" in methods:
-            pair = f"{quote_plus(client)}:{quote_plus(secret)}"
-            headers = {"authorization": f"Basic {base64.b64encode(pair.encode()).decode()}"}
+            headers = {"authorization": basic_login(quote_plus(client), quote_plus(secret))}
             tokens = await self._request(discovery.token_endpoint, _Tokens, headers, form)
         # The provider's list doesn't say which of its methods this client is registered for.
         if tokens is None or (tokens.error in _WRONG_CLIENT and "client_secret_post" in methods):

@@ -1,7 +1,5 @@
-"""The use cases that programs may call, under the names that releases gave them.
+"""Manage jobs from a program, with the modules ``jobs``, ``runs``, ``holds`` and ``secrets``.
 
-These modules only re-export ``everbell.usecases``. A name that is listed here stays in every later
-release, and none is added. Everbell itself doesn't import them.
-
-A program usually needs only ``jobs``, ``runs``, ``holds``, ``secrets`` and ``context``.
+Their functions take ``app.services`` and an actor, such as ``context.LOCAL``. For anything else,
+use ``everbell.client``.
 """

@@ -1,25 +1,5 @@
-"""What every use case needs, and the actor that it works for."""
+"""The actor with which a program calls the functions of this package."""
 
-from everbell.usecases.context import (
-    LOCAL,
-    MACHINES,
-    Actor,
-    AgentDesk,
-    NoHints,
-    Services,
-    VersionMismatch,
-    as_key,
-    missing,
-)
+from everbell.usecases.context import LOCAL
 
-__all__ = [
-    "LOCAL",
-    "MACHINES",
-    "Actor",
-    "AgentDesk",
-    "NoHints",
-    "Services",
-    "VersionMismatch",
-    "as_key",
-    "missing",
-]
+__all__ = ["LOCAL"]

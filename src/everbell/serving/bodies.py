@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -15,8 +15,8 @@ from everbell.domain.digits import whole_number
 from everbell.domain.errors import LimitError, ValidationError
 from everbell.serving.json_text import decode_json
 from everbell.serving.limits import LARGE_BYTES
-from everbell.serving.problems import JsonError, MediaTypeError, SlowBody
-from everbell.shapes.job import Draft
+from everbell.serving.problems import IncompleteBody, JsonError, MediaTypeError, SlowBody
+from everbell.shapes.job_draft import Draft
 from everbell.shapes.reading import MAX_SHOWN, convert
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -31,8 +31,8 @@ def has_large_body(request: Request) -> bool:
 async def read_body(request: Request, limit: int, timeout_s: float) -> bytes:
     """Return the body.
 
-    Raises LimitError as soon as it is longer than ``limit`` bytes, and SlowBody if it isn't
-    complete after ``timeout_s``.
+    Raises LimitError as soon as it is longer than ``limit`` bytes, SlowBody if it isn't
+    complete after ``timeout_s``, and IncompleteBody if it ends before its announced length.
     """
     return await _with_timeout(_whole(request, limit), timeout_s)
 
@@ -40,18 +40,44 @@ async def read_body(request: Request, limit: int, timeout_s: float) -> bytes:
 async def read_end(request: Request, size: int, limit: int, timeout_s: float) -> bytes:
     """Return the last ``size`` bytes of a body's text, such as the log that comes with a ping.
 
-    A compressed body is unpacked to at most ``limit`` bytes. Raises SlowBody as ``read_body`` does.
+    A compressed body is unpacked to at most ``limit`` bytes. Raises SlowBody and IncompleteBody as
+    ``read_body`` does.
     """
     header = request.headers.get
     text = BodyText(header("content-type", ""), header("content-encoding", ""), limit)
 
     async def read_tail() -> bytes:
         tail = b""
-        async for part in request.stream():
+        async for part in _parts(request):
             tail = (tail + text.feed(part))[-size:]
         return (tail + text.finish())[-size:]
 
     return await _with_timeout(read_tail(), timeout_s)
+
+
+async def _parts(request: Request) -> AsyncIterator[bytes]:
+    """Yield the pieces of a body. Raises IncompleteBody if less arrives than was announced.
+
+    An application's own uvicorn drops the body of a request that offers another protocol. A route
+    would take that for a request without a body, and apply its defaults.
+    """
+    size = 0
+    async for part in request.stream():
+        size += len(part)
+        yield part
+    headers = request.headers
+    if "transfer-encoding" in headers:
+        # The length is unknown, and a chunked body may be empty. Only the offer reveals a loss.
+        is_incomplete = size == 0 and "upgrade" in headers
+    else:
+        announced = whole_number(headers.get("content-length", "")) or 0
+        is_incomplete = size < announced
+    if is_incomplete:
+        raise IncompleteBody(
+            "the request announced a body that didn't arrive whole; nothing was changed",
+            hint="send it as HTTP/1.1 without the header Upgrade: in Java, set "
+            "HttpClient.Version.HTTP_1_1; with curl, leave out --http2",
+        )
 
 
 async def _with_timeout(body: Awaitable[bytes], timeout_s: float) -> bytes:
@@ -71,7 +97,7 @@ async def _whole(request: Request, limit: int) -> bytes:
         raise _too_large(limit)
     parts: list[bytes] = []
     size = 0
-    async for part in request.stream():
+    async for part in _parts(request):
         size += len(part)
         if size > limit:
             raise _too_large(limit)

@@ -36,12 +36,14 @@ TITLES = {
     "idempotency_key_reused": "The idempotency key was used for another request",
     "not_found": "Not found",
     "conflict": "Conflict",
+    "made_keys_remain": "Removed, but their API keys need a choice",
     "version_mismatch": "Changed by another request",
     "unauthenticated": "Authentication required",
     "forbidden": "Forbidden",
     "limit_exceeded": "Too large",
     "rate_limited": "Too many requests",
     "request_timeout": "The request body took too long",
+    "incomplete_body": "The request body is incomplete",
     "headers_too_large": "The headers or the URL are too long",
     "invalid_config": "Invalid configuration",
     "store_error": "The database failed",
@@ -67,6 +69,12 @@ class SlowBody(UserError):
 
     code = "request_timeout"
     status = 408
+
+
+class IncompleteBody(UserError):
+    """The request announced a body that didn't arrive whole."""
+
+    code = "incomplete_body"
 
 
 class HeadersTooLarge(UserError):
@@ -180,7 +188,7 @@ def _headers(error: EverbellError) -> dict[str, str]:
     headers = {"cache-control": "no-store"}
     if isinstance(error, AuthenticationError):
         headers["www-authenticate"] = 'Bearer realm="everbell"'
-    if isinstance(error, SlowBody | HeadersTooLarge):
+    if isinstance(error, SlowBody | IncompleteBody | HeadersTooLarge):
         # The rest of this request must not be parsed as another one.
         headers["connection"] = "close"
     if error.status == 503:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import astuple
 
 from everbell.domain.jobs.deleted import DeletedJob, KeptJob
@@ -9,9 +11,9 @@ from everbell.stores import rows
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Sql
 
-_COLUMNS = "job_id, uuid, project_id, name, deleted_us, key_id, sealed"
+_COLUMNS = "job_id, uuid, project_id, name, deleted_us, key_id, sealed, is_confined"
 _DELETE_REPLACED = "DELETE FROM deleted_jobs WHERE job_id = $1 OR (project_id = $2 AND name = $3)"
-_INSERT = f"INSERT INTO deleted_jobs ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7)"
+_INSERT = f"INSERT INTO deleted_jobs ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)"
 _DELETE_OLDEST = """
     DELETE FROM deleted_jobs
     WHERE project_id = $1 AND (deleted_us, job_id) <= (
@@ -40,7 +42,13 @@ async def find_deleted_jobs(sql: Sql, key: int | str, project_id: int | None) ->
         f" WHERE {has_key} AND project_id = coalesce($2, project_id) ORDER BY job_id"
     )
     matching = await sql.rows(query, key, project_id)
-    return [DeletedJob(**rows.named(_COLUMNS, row)) for row in matching]
+    return [_deleted_job(row) for row in matching]
+
+
+def _deleted_job(row: Any) -> DeletedJob:
+    values = rows.named(_COLUMNS, row)
+    values["is_confined"] = bool(values["is_confined"])  # SQLite returns a number
+    return DeletedJob(**values)
 
 
 async def list_deleted_jobs(sql: Sql, project_id: int | None, since_us: int) -> list[KeptJob]:

@@ -89,6 +89,11 @@ async def recount_holds(sql: Sql, job_id: int) -> None:
     await sql.execute(update, job_id)
 
 
+async def set_confined(sql: Sql, job_id: int, is_confined: bool) -> None:
+    """Store whether a caller of one project has chosen a job's address."""
+    await sql.execute("UPDATE jobs SET is_confined = $2 WHERE id = $1", job_id, is_confined)
+
+
 async def keep_versions(sql: Sql, job_id: int, text: str) -> None:
     """Give ``text`` to the versions that refer to the job's definition, before that is replaced."""
     update = "UPDATE job_versions SET definition = $2 WHERE job_id = $1 AND definition = $3"

@@ -20,6 +20,7 @@ KINDS = (
     "secret",
     "limit",
     "project",
+    "host",
     "person",
     "credential",
     "session",
@@ -29,7 +30,12 @@ KINDS = (
 )
 NAMESAKES = 10
 """How many deleted jobs of one name are searched."""
-_PLURALS = {"person": "People", "credential": "API keys", "link": "Sign-in links"}
+_PLURALS = {
+    "host": "Private hosts",
+    "person": "People",
+    "credential": "API keys",
+    "link": "Sign-in links",
+}
 
 
 @Route("GET", "audit")

@@ -21,6 +21,7 @@ _MODULES = (
     "everbell.web.jobs.job_form",
     "everbell.web.runs.job_retry",
     "everbell.web.jobs.jobs",
+    "everbell.web.projects.hosts",
     "everbell.web.projects.limits",
     "everbell.web.schedule",
     "everbell.web.cluster",

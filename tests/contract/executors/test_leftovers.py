@@ -246,9 +246,10 @@ async def test_a_takeover_spares_a_program_whose_launcher_is_alive(node, new_pro
     assert (await original).state == "succeeded"
 
 
-async def test_a_takeover_spares_a_launcher_of_release_1_4_that_has_the_launch_id_itself(
+async def test_a_takeover_spares_a_launcher_that_has_the_launch_id_itself(
     node, new_program, monkeypatch
 ):
+    # A launcher has the id only while it starts a program, so we make that moment last.
     patch_launchers(monkeypatch, KEEP_THE_LAUNCH_ID)
     program = new_program()
     original = node.start(program.job_uuid, CommandAction(argv=("sh", "-c", program.text)))

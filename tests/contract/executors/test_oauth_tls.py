@@ -60,7 +60,9 @@ def test_a_client_certificate_still_needs_an_https_callback(server):
 @pytest.mark.parametrize(("port", "certificate"), [(8443, "PEM"), (9443, None)])
 def test_only_a_provider_at_the_callbacks_origin_gets_its_certificate(port, certificate):
     tls = ProjectTls("project", Tls(ca="CA", client="PEM"))
-    request = SimpleNamespace(target=read_url("https://127.0.0.1:8443/work"), tls=tls)
+    request = SimpleNamespace(
+        target=read_url("https://127.0.0.1:8443/work"), tls=tls, confinement=None
+    )
     oauth = OAuth(token_url=f"https://127.0.0.1:{port}/token", client_id="cron", client_secret="x")
 
     login = login_of("project", oauth, request)

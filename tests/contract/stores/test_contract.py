@@ -79,6 +79,10 @@ class TestPlannedHolds(contracts.PlannedHoldsContract):
     """See the contract."""
 
 
+class TestPrivateHosts(contracts.PrivateHostsContract):
+    """See the contract."""
+
+
 class TestSecrets(contracts.SecretsContract):
     """See the contract."""
 

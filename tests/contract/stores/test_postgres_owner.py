@@ -215,7 +215,8 @@ async def test_an_owner_still_upgrades_beside_a_table_that_was_only_granted(
     database: Database,
 ) -> None:
     database.migrate_as_released("keeper", to=RELEASED)
-    database.sql("ALTER TABLE secrets OWNER TO postgres; GRANT ALL ON secrets TO keeper")
+    # No later migration changes this table.
+    database.sql("ALTER TABLE limits OWNER TO postgres; GRANT ALL ON limits TO keeper")
 
     await database.start_node_as("keeper")
 

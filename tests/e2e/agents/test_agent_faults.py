@@ -24,12 +24,11 @@ from support.processes.agents import AgentProcess, Nginx, as_admin
 from support.processes.free_ports import free_port
 from support.processes.nodes import FAST_NODE, STEADY_NODE, NodeProcess, until
 from support.proof.network import SilentProxy
-from support.versions.releases import RELEASES, ReleasedNode
+from support.versions.releases import PREVIOUS, ReleasedNode
 
 pytestmark = pytest.mark.timeout(400)
 LEASE_OF_6_S = "[agents]\nlease = 6\n"
 LEASE_OF_3_S = "[agents]\nlease = 3\n"
-RELEASE_WITH_AGENTS = next(release for release in RELEASES if release.format)
 
 
 @pytest.fixture
@@ -132,9 +131,9 @@ def test_an_outage_of_the_proxy_costs_no_work(close_later, tmp_path):
     node.start()
     nginx = close_later(Nginx(tmp_path / "nginx", [node]))
 
-    # An agent of this version and one of an old release run eight commands in all.
+    # An agent of this version and one of the previous release run eight commands in all.
     jobs = []
-    for name, release in (("new", None), ("old", RELEASE_WITH_AGENTS)):
+    for name, release in (("new", None), ("old", PREVIOUS)):
         agent = close_later(agent_behind(nginx, node, tmp_path / name))
         agent.start(release=release)
         jobs += start_four_commands(node, agent, tmp_path)
@@ -164,7 +163,7 @@ def test_an_outage_of_the_proxy_costs_no_work(close_later, tmp_path):
         assert run["output_bytes"] == len("done\n"), run["job"]
 
 
-@pytest.mark.parametrize("release", [None, RELEASE_WITH_AGENTS], ids=str)
+@pytest.mark.parametrize("release", [None, PREVIOUS], ids=str)
 def test_all_output_gets_through_a_proxy_that_refuses_large_requests(
     close_later, tmp_path, release
 ):

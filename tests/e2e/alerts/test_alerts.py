@@ -111,6 +111,21 @@ def test_mail_says_what_failed_and_is_sent_once_though_the_server_was_down(
     assert len(server.wait(1)) == 1
 
 
+def test_mail_about_an_imported_line_has_no_password(
+    node: NodeProcess, server: MailServer, tmp_path: Path
+) -> None:
+    server.start()
+    node.cli("alert", "create", "ops", "--to", "ops@example.com")
+    (tmp_path / "tab").write_text("@yearly false --password=S3CRETa1 shop\n")
+    node.cli("import", "crontab", str(tmp_path / "tab"))
+
+    node.cli("job", "run", "2", "--wait", check=False)
+
+    [mail] = server.wait(1)
+    assert mail["subject"].startswith("false-password-shop failed")
+    assert "S3CRETa1" not in body_of(mail, "plain") + body_of(mail, "html")
+
+
 FAIL_WITHOUT_THE_FILE = (
     "test -e $0 && exit; "
     # On stderr: a progress display that is overwritten, a color code, and the secret.

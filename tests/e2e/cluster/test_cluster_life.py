@@ -64,7 +64,7 @@ def scheduler0s_first_steps_found_a_cluster(founders: list[ClusterMachine]) -> N
         machine.run(init)
 
     # A credential can be created before any node runs. Its secret isn't written to `.everbell`.
-    credential = json.loads(first.run("create credential --json"))["data"]
+    credential = json.loads(first.run("create credential --exec --json"))["data"]
     key, secret = credential["api_key"], credential["api_secret"]
     assert secret not in (first.directory / ".everbell").read_text()
 

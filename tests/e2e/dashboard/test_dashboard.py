@@ -93,6 +93,8 @@ def start_pages(demo, tmp_path):
     (tmp_path / "token").write_text("swordfish")
     demo.cli("secret", "set", "TOKEN", "--file", str(tmp_path / "token"), "-p", "demo")
     demo.cli("limit", "set", "database", "2", "-p", "demo")
+    for project in ("default", "demo"):
+        demo.cli("project", "allow", project, "app:8000")
     demo.cli("person", "invite", "colleague", "--role", "viewer")
     demo.cli("agent", "add", "web1", "--label", "role=web")
     demo.cli("alert", "create", "ops", "--to", demo.url, "--on", "parked", "-p", "demo")

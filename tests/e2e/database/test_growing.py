@@ -79,7 +79,7 @@ def advised_commands(message: str) -> list[str]:
 
 
 def create_key(machine: ClusterMachine) -> dict[str, str]:
-    key = json.loads(machine.run("create credential --json"))["data"]
+    key = json.loads(machine.run("create credential --exec --json"))["data"]
     return {"x-api-key": key["api_key"], "x-secret-key": key["api_secret"]}
 
 

@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Any
 
 import asyncpg
@@ -109,10 +108,17 @@ def cluster(proof: Proof, pooler: PgBouncer, postgres_server) -> Proof:
 
 def interrupt_commit(cluster: Proof, query: Query, signal_number: int) -> tuple[Member, RunKey]:
     """Send a signal to a pooled node that has locked the row of a finished run. Return both."""
+
+    def find_commit_at_gate() -> tuple[Member, Any] | None:
+        # On a busy machine, a statement may time out at the gate between these two queries.
+        for waiting in query(NODE_AT_GATE):
+            member = cluster.members[waiting["objid"] - 1]
+            for locked in query(LOCKED_RUN, member.name):
+                return member, locked
+        return None
+
     query(CLOSE_GATE)
-    waiting = until(partial(query, NODE_AT_GATE), 20, "a node is storing a success")
-    member = cluster.members[waiting[0]["objid"] - 1]
-    locked, *_ = query(LOCKED_RUN, member.name)
+    member, locked = until(find_commit_at_gate, 20, "a node is storing a success")
     member.signal(signal_number)
     query(OPEN_GATE)
     return member, RunKey(job_id=locked["job_id"], slot_us=locked["slot_us"], trigger_id="")

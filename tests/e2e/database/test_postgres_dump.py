@@ -153,7 +153,7 @@ def test_a_node_waits_at_an_older_dump_until_the_steps_of_a_restore(site):
 
     # After the steps of a restore, the job runs again.
     site.node.stop()
-    site.node.cli("restore", "--after-pg-restore", "--yes")
+    site.node.cli("restore", "--after-pg-restore", "--activate", "--yes")
     site.node.start()
     site.wait_for_runs()
 
@@ -177,7 +177,7 @@ def test_a_restore_that_cleans_works_after_the_step_in_djangos_reference(site):
     site.restore("--clean", option, "--single-transaction")
 
     # The job runs again on the restored tables.
-    site.node.cli("restore", "--after-pg-restore", "--yes")
+    site.node.cli("restore", "--after-pg-restore", "--activate", "--yes")
     site.node.start()
     site.wait_for_runs()
 

@@ -139,7 +139,7 @@ def test_a_restore_starts_what_it_has_announced(url, tmp_path, seed):
     held = asyncio.run(fill_database(url, tmp_path, chance))
     source = back_up(node, url)
     skipped = chance.sample(list(JOBS), 3)
-    restore = ["restore", source, "--hold", *(f"--skip={name}" for name in skipped)]
+    restore = ["restore", source, "--activate", "--hold", *(f"--skip={name}" for name in skipped)]
 
     # A dry run announces the jobs that will start.
     plan = program.run([*restore, "--dry-run"], tmp_path).stderr

@@ -65,7 +65,7 @@ class Process(NodeProcess):
             "EVERBELL_SERVER": f"http://127.0.0.1:{self.port}",
             "EVERBELL_SERVER_PORT": str(self.port),
         }
-        done = program.run(["create", "credential", "--json"], self.directory, env)
+        done = program.run(["create", "credential", "--exec", "--json"], self.directory, env)
         done.check_returncode()
         made = json.loads(done.stdout)["data"]
         self.headers = {"x-api-key": made["api_key"], "x-secret-key": made["api_secret"]}

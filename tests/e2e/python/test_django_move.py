@@ -222,7 +222,7 @@ def test_a_backup_is_restored_with_only_djangos_key(project, lose_data):
     project.manage("everbell backup copy.db")
     lose_data(project)
 
-    output = project.manage("everbell restore copy.db --yes")
+    output = project.manage("everbell restore copy.db --activate --yes")
 
     assert "decrypt" not in output
     assert "another database" not in output
@@ -231,6 +231,19 @@ def test_a_backup_is_restored_with_only_djangos_key(project, lose_data):
     backup_files = [path.name for path in project.home.glob("copy.db*")]
     assert not (project.home / ".everbell").exists()
     assert backup_files == ["copy.db"]
+    project.run_job_with_secret()
+
+
+def test_no_runner_starts_on_a_copy_until_the_advised_command(project):
+    project.add_job_with_secret()
+    project.manage("everbell backup copy.db")
+    delete_the_file(project)
+    project.manage("everbell restore copy.db --yes")
+
+    refusal = project.manage("scheduled_jobs_runner", fails=True)
+
+    assert " everbell restore --activate`" in refusal
+    project.manage("everbell restore --activate")
     project.run_job_with_secret()
 
 

@@ -81,15 +81,11 @@ def test_stored_responses_of_any_release_are_encrypted_and_survive_a_rekey(url, 
     assert revealed_by_a_backup(node, url, old_response) == {"old"}
     assert old_node.stop() == 0
 
-    # This version can repeat the old response. Soon, a backup reveals neither that nor a new one.
+    # This version can repeat the old response. A backup reveals neither that nor a new one.
     node.start()
     new_response = create_and_delete_job(node, "new")
     assert request_job(node, "old") == old_response
-    until(
-        lambda: not revealed_by_a_backup(node, url, old_response, new_response),
-        20,
-        "both responses are encrypted",
-    )
+    assert revealed_by_a_backup(node, url, old_response, new_response) == set()
     assert node.stop() == 0
 
     # Each rekey adds a key. After the second, no response may depend on the key of the first.
@@ -159,7 +155,8 @@ def stop_and_clear_the_log(node):
 def restore_and_check_what_runs(node, source, *, last_job_id, last_token):
     # The restore recognizes the job that made the backup, and announces to repeat only `other`.
     restored_us = time.time() * 1e6
-    done = program.run(["restore", source, "--skip", "skipped", "--hold", "-y"], node.directory)
+    restore = ["restore", source, "--activate", "--skip", "skipped", "--hold", "-y"]
+    done = program.run(restore, node.directory)
     assert done.returncode == 0, done.stderr
     assert "job `backup` was making a backup" in done.stderr
     assert "`at_most_once`: `other`\n" in done.stderr

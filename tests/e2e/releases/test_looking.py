@@ -68,6 +68,7 @@ LOOKS = (
     "import keiji db.db --dry-run", "import machine --dry-run",
     "import scheduler0 . --dry-run", "import systemd sync.timer --as-node --dry-run",
     "migrate --to sqlite:///other.db --plan", "restore copy.db --dry-run",
+    "project hosts default",
     "failed list", "failed retry --dry-run", "failed dismiss --job a --dry-run",
 )  # fmt: skip
 CHANGES = (
@@ -88,6 +89,7 @@ CHANGES = (
     "secret rekey --yes", "secret rotate A -f crontab", "secret set B -f crontab",
     "sign-in revoke ann", "failed retry --yes", "failed dismiss --job a --yes", "failed scan",
     "job delete-finished --yes", "project rotate-secret default", "job undelete a",
+    "project allow default app", "project disallow default app",
 )  # fmt: skip
 NOT_RUN = (
     "start", "demo", "agent start", "node join", "config init", "credential init",
@@ -266,7 +268,7 @@ def test_a_command_that_changes_something_upgrades_and_says_so(tmp_path):
 
 
 def test_a_command_that_waits_for_a_run_sees_what_the_older_node_does(tmp_path):
-    with contextlib.closing(set_up_older_release(tmp_path / "node")) as old:
+    with contextlib.closing(ReleasedNode(PREVIOUS, tmp_path / "node")) as old:
         old_version = schema_version(old.directory)
         old.commands("job create slow -- sh -c 'sleep 1; echo late'")
         old.start()

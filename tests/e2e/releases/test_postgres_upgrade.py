@@ -106,7 +106,7 @@ def replace_the_node(old, new, admin_url):
 
 def prepare_by_restore(old, url):
     """Raise the token and hold all jobs with one command."""
-    run_in_release(old, [*from_guide(RESTORE, "everbell restore --after-pg-restore"), "--yes"])
+    run_in_release(old, [*from_guide(GO_BACK, "everbell restore --after-pg-restore"), "--yes"])
 
 
 def prepare_by_psql(old, url):

@@ -1,6 +1,6 @@
 """`stop`, `service uninstall` and a move rely on what a real node reports about itself.
 
-A node reports its directory, and whether it can run commands as other users. Older releases don't.
+A node reports its directory, and whether it can run commands as other users.
 A *move* imports a machine's crontabs and switches them off, so it needs a node that can run them.
 """
 
@@ -25,7 +25,14 @@ from support.versions import releases
 pytestmark = pytest.mark.requires("root")
 THIS_VERSION = None
 UNINSTALL = ("service", "uninstall", "--delete-data", "--yes")
-[RELEASE_1_4] = [release for release in releases.RELEASES if release.commit.startswith("011b1ba1")]
+APPLICATION = """
+import time
+from everbell import Everbell
+
+Everbell("shop").start_background()
+time.sleep(600)
+"""
+"""A program with an embedded node, which reports no directory."""
 UNPRIVILEGED = """
 from everbell.cli.main import main
 from everbell.executors.process import users
@@ -104,14 +111,16 @@ def test_a_node_that_was_started_elsewhere_is_stopped_but_not_from_a_copy(tmp_pa
 
 @pytest.mark.usefixtures("as_service")
 def test_nothing_is_deleted_under_a_node_that_reports_no_directory(tmp_path):
-    node = releases.ReleasedNode(RELEASE_1_4, tmp_path / "node")
-    with started_elsewhere(node, RELEASE_1_4):
-        # `stop` can't be sure that this is the directory's node, so it only names the process.
-        stop = run(node, "stop")
-        assert stop.returncode == EXIT_CONFLICT
-        assert f"process {node.process.pid}" in stop.stderr
+    node = NodeProcess(tmp_path / "node")
+    with contextlib.closing(node):
+        node.process = subprocess.Popen([sys.executable, "-c", APPLICATION], cwd=node.directory)
+        until(lambda: node.cli("node", "list", "-q"), 20, "the node has started")
 
-        # Uninstalling is refused too.
+        # `stop` leaves the application alone.
+        assert run(node, "stop").returncode == EXIT_NOT_FOUND
+        assert node.process.poll() is None
+
+        # Uninstalling is refused.
         assert run(node, *UNINSTALL).returncode == EXIT_CONFLICT
 
         # It is refused even if the configuration can't be read, and the database survives.

@@ -7,7 +7,7 @@ that the file omits are removed (*pruned*). The clock starts at 2026-02-02 02:40
 import pytest
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.shapes.job import JobIn
+from everbell.shapes.job_forms import JobIn
 from everbell.usecases.files.exports import without_defaults
 from everbell.usecases.jobs import jobs
 from support.contracts.making import claim, decision

@@ -24,6 +24,9 @@ STEPS = [
     ("projects_create", "POST", "/projects", {"name": "p"}, "project.create"),
     ("projects_change", "PATCH", "/projects/p", {"description": "d"}, "project.change"),
     ("projects_replace", "PUT", "/projects/p", {"name": "q"}, "project.change"),
+    ("projects_change_hosts", "PATCH", "/projects/q/hosts", {"allow": ["app"]}, "host.allow"),
+    ("projects_change_hosts", "PATCH", "/projects/q/hosts", {"allow": ["app"]}, None),
+    ("projects_change_hosts", "PATCH", "/projects/q/hosts", {"remove": ["app"]}, "host.remove"),
     ("jobs_create", "POST", "/jobs", {**JOB, "project": "q"}, "job.create"),
     ("jobs_change", "PATCH", "/jobs/j", {"data": "x"}, "job.change"),
     ("jobs_replace", "PUT", "/jobs/j", JOB, "job.change"),
@@ -92,7 +95,12 @@ READS = {"schedules_preview", "crontabs_preview"}  # these use POST, but write n
 
 async def read_log(client):
     """Return the audit log, oldest entry first."""
-    return (await client.get("/audit")).data[::-1]
+    page = (await client.get("/audit")).json()
+    entries = page["data"]
+    while cursor := page["page"]["next"]:
+        page = (await client.get(f"/audit?cursor={cursor}")).json()
+        entries += page["data"]
+    return entries[::-1]
 
 
 def whats(entries):

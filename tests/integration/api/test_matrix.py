@@ -21,6 +21,7 @@ BODIES = {
     "projects_create": {"name": "x"},
     "projects_replace": {"name": "x"},
     "projects_change": {"description": "x"},
+    "projects_change_hosts": {"allow": ["app"]},
     "jobs_create": {"name": "x", "action": HOOK},
     "jobs_replace": {"name": "x", "action": HOOK},
     "jobs_change": {"description": "x"},

@@ -63,7 +63,7 @@ class SlowSender:
             if not sent and not self._may_send.is_set():
                 self.in_progress += 1
                 await self._may_send.wait()
-            return {"type": "http.request", "body": BODY, "more_body": False}
+            return {"type": "http.request", "body": BODY.ljust(content_length), "more_body": False}
 
         async def send(message):
             sent.append(message)

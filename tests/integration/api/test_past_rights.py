@@ -8,9 +8,9 @@ a command follows it through `then`. `HOOK` and `COMMAND` both have the hidden v
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.lookup import nodes_without_history_until_us
 from everbell.domain.job import US
 from everbell.usecases.context import LOCAL, Actor
+from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.rights import sessions
 from support.callers.reach import (
     COMMAND,
@@ -143,10 +143,10 @@ async def test_a_version_from_the_time_of_a_node_of_1_0_has_no_guessed_action(wo
     await change_a_minute_later("four")
     await world.local.post("/jobs/ed/disable")
 
-    # The old node is removed, but the server remembers until when it may have run.
+    # The old node is removed after the upgrade, which remembers until when it may have run.
+    await upgrade_earlier_rows(world.store, world.clock, [b"k" * 32], world.services.entropy)
     await world.store.heartbeat(replace(node, state="left"))
     assert (await world.local.delete("/nodes/old")).status < 300
-    assert await nodes_without_history_until_us(world.store) == node.lease_until_us
 
     # So only the action of version 2 is unknown, and can't be restored.
     history = (await world.local.get("/jobs/ed/versions?actions=true")).data

@@ -4,7 +4,7 @@ import pytest
 
 from everbell.domain.job import Definition, PythonAction
 from everbell.integrations.sync import StoredJobs
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from support.costs.round_trips import counted_store
 
 FEW = 2
@@ -99,9 +99,9 @@ async def test_apply_removes_jobs(post):
         await post("/apply", job_file(owner, count))
         return await post("/apply", job_file(owner, 0))
 
-    # Seven of them keep the definition, in a separate transaction that may fail alone.
+    # Eight of them keep the definition and its mark, in a transaction that may fail alone.
     # Four delete the history, in a transaction that waits until all removed jobs have stopped.
-    assert await for_each_job(remove) <= 26
+    assert await for_each_job(remove) <= 27
 
 
 @pytest.fixture

@@ -131,7 +131,7 @@ def test_a_key_lets_a_user_manage_and_watch_jobs_from_another_directory(home):
     elsewhere.mkdir()
 
     with Node(home) as node:
-        key = create_key(home)
+        key = create_key(home, "--exec")
         remote = partial(everbell, elsewhere, env=key | {"EVERBELL_SERVER": node.address})
 
         # `run watch` follows the output of a run to its end.

@@ -23,7 +23,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Definition, OnFailure, PythonAction
 from everbell.integrations.job import RunHandle
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

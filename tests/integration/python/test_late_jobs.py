@@ -185,7 +185,7 @@ async def test_a_late_job_waits_until_any_process_adds_it_and_gets_the_new_argum
 
 
 async def mark_as_missing_like_release_1_10(app, job):
-    """A starting worker of 1.10 writes this mark, even while another process has the job."""
+    """A starting worker of 1.10 stored this mark, even while another process had the job."""
     key = meta_keys.late_jobs(job.project_id, "shop")
     await app.services.store.overwrite_meta(key, f'{{"ann": {job.updated_us}}}')
 

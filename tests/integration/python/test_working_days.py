@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from everbell import Everbell
 from everbell.domain.schedule.base import to_us
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.testing.kit import freeze
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL

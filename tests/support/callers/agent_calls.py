@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from everbell.api.app import create_app
 from everbell.config.schema import Execution
 from everbell.domain.agents.agents import Token
+from everbell.domain.cluster.formats import FORMAT
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -53,6 +54,7 @@ class Caller:
 
     async def sync(self, *runs, **fields):
         own = {"protocol": 1, "instance": "0" * 8, "start": 1, "version": "1.0", "workers": 4}
+        own["format"] = FORMAT
         return await self.http.post("/agent/sync", {**own, "runs": runs, **fields})
 
     async def orders(self, *runs, **fields):

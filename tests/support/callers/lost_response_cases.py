@@ -185,6 +185,7 @@ READS: dict[str, Callable[[Scene], Case]] = {
     "projects_get": lambda scene: Case(
         key=scene.project, meanwhile=scene.later("DELETE", scene.project_path)
     ),
+    "projects_hosts": lambda scene: Case(key=scene.project),
     "projects_secret": lambda scene: Case(key=scene.project),
     "credentials_get": lambda scene: Case(key=scene.credential),
     "jobs_get": on_job(),
@@ -223,6 +224,11 @@ STATE_CHANGES: dict[str, Callable[[Scene], Case]] = {
         key=scene.project,
         body={"description": "first"},
         meanwhile=scene.later("PATCH", scene.project_path, {"description": "second"}),
+    ),
+    "projects_change_hosts": lambda scene: Case(
+        key=scene.project,
+        body={"allow": ["app"]},
+        meanwhile=scene.later("PATCH", f"{scene.project_path}/hosts", {"remove": ["app"]}),
     ),
     "projects_delete": lambda scene: Case(
         key=scene.project, meanwhile=scene.later("POST", "/projects", {"name": scene.name})

@@ -21,6 +21,7 @@ from support.contracts.needs import NeedsContract
 from support.contracts.owed_slots import OwedSlotsContract
 from support.contracts.placement import PlacementContract
 from support.contracts.planned_holds import PlannedHoldsContract
+from support.contracts.private_hosts import PrivateHostsContract
 from support.contracts.queue import QueueContract
 from support.contracts.recovery import RecoveryContract
 from support.contracts.results import ResultsContract
@@ -50,6 +51,7 @@ __all__ = [
     "OwedSlotsContract",
     "PlacementContract",
     "PlannedHoldsContract",
+    "PrivateHostsContract",
     "QueueContract",
     "RecoveryContract",
     "ResultsContract",

@@ -236,9 +236,6 @@ class FiltersContract:
 
     @pytest.mark.parametrize("most_sorted", [0, 100], ids=["by an index", "by sorting"])
     async def test_lifted_jobs_follow_the_failing_ones(self, store, monkeypatch, most_sorted):
-        # Benchmarks import this package with earlier releases, which lack the module.
-        from everbell.ports.lifting_filter import LiftingFilter
-
         monkeypatch.setattr("everbell.stores.postgres.queries.job_lists.SORTED", most_sorted)
         all_names = ("a", "b", "w-stalled", "x-copy-fails", "y-copy-stalls", "z-fails")
         jobs = {name: await add_job(store, name) for name in all_names}
@@ -255,7 +252,7 @@ class FiltersContract:
         }
 
         for lifted, initials in whole_lists.items():
-            where = LiftingFilter(order="attention", without_copies=True, lifted=lifted)
+            where = JobFilter(order="attention", without_copies=True, lifted=lifted)
             for offset in range(6):
                 page, _ = await store.list_jobs(where, Page(limit=2, offset=offset))
                 assert "".join(job.name[0] for job in page) == initials[offset : offset + 2]

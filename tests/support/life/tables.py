@@ -9,7 +9,7 @@ from everbell.api.pings import PINGS
 from everbell.api.start_urls import START_URLS
 from everbell.api.table import ENDPOINTS
 from everbell.domain.jobs.kinds import KINDS
-from everbell.shapes.job import JobIn
+from everbell.shapes.job_forms import JobIn
 from everbell.shapes.reading import structs_in
 from everbell.web.table import ROUTES as PAGES
 
@@ -54,6 +54,11 @@ _EXCUSED = {
         "POST /ui/projects/new",
         "POST /ui/projects/{id}/edit",
         "POST /ui/projects/{id}/delete",
+    ],
+    "the targets of a life have no addresses that the executor would check": [
+        "PATCH /projects/{id}/hosts",
+        "POST /ui/projects/{id}/hosts/allow",
+        "POST /ui/projects/{id}/hosts/remove",
     ],
     "alerts are created and edited as jobs of the kind notify": [
         "POST /ui/alerts/new",

@@ -226,7 +226,9 @@ class Agent(_Process):
         clock = SimClock(world.base_us)
         start = len(world.processes)
         executors = {kind.name: world.target for kind in KINDS if kind.runs_on_agents}
-        own = Sync(protocol=PROTOCOL, instance="0" * 8, start=0, version="0", workers=20)
+        own = Sync(
+            protocol=PROTOCOL, instance="0" * 8, start=0, version="0", workers=20, format=FORMAT
+        )
         own = replace(own, has_project_users=True, format=FORMAT)
         starts = iter(range(start * 1000, start * 1000 + 999))
         workplace = Workplace(clock, SimEntropy(self.seed), executors, BoundedSink)

@@ -13,6 +13,7 @@ from everbell.domain.job import US, Definition, Job, JobVersion
 from everbell.domain.jobs.deleted import DeletedJob
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Release, ReplacementRun, UnclaimedSlot, UndecidedSlots
+from everbell.domain.projects.private_hosts import HostList
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import awaits_retry, may_plan, may_start
@@ -74,6 +75,9 @@ class Data:
         self.earlier: dict[int, list[EarlierAction]] = {}
         self.summaries = {}
         self.deleted_jobs: dict[int, DeletedJob] = {}
+        self.host_lists: dict[int, HostList] = {}
+        self.confined_jobs: dict[int, bool] = {}
+        self.confined_secrets: dict[tuple[int, str], bool] = {}
         self.secrets: dict[tuple[int, str], Secret] = {}
         self.token = 0
         self.own_changes = 0

@@ -27,6 +27,7 @@ from everbell.domain.job import Job, JobVersion, NotifyAction
 from everbell.domain.jobs.order import sort_key
 from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.ledger.passed_slots import earlier_slots
+from everbell.domain.projects.private_hosts import HostList
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
 from everbell.domain.run import FINAL
 from everbell.domain.runs.owed import owes_each_slot
@@ -40,13 +41,19 @@ from support.memory_store.deleted_jobs import MemoryDeletedJobs
 from support.memory_store.failures import is_superseded
 from support.memory_store.limits import MemoryLimits
 from support.memory_store.planned_holds import MemoryPlannedHolds
+from support.memory_store.private_hosts import MemoryPrivateHosts
 from support.memory_store.secrets import MemorySecrets
 from support.memory_store.summaries import MemorySummaries
 from support.memory_store.waiting import keep_active_runs
 
 
 class MemoryDefinitions(
-    MemoryLimits, MemorySecrets, MemoryDeletedJobs, MemoryPlannedHolds, MemorySummaries
+    MemoryLimits,
+    MemorySecrets,
+    MemoryDeletedJobs,
+    MemoryPlannedHolds,
+    MemoryPrivateHosts,
+    MemorySummaries,
 ):
     """Implements DefinitionStore."""
 
@@ -64,6 +71,7 @@ class MemoryDefinitions(
                 raise project_name_taken(project.name)
         added = replace(project, id=data.new_id("project"))
         data.projects[added.id] = added
+        data.host_lists[added.id] = HostList(0, frozenset())
         return added
 
     async def get_project(self, key: int | str) -> Project:
@@ -114,6 +122,7 @@ class MemoryDefinitions(
         if project_id not in data.projects:
             raise no_such("project", project_id)
         del data.projects[project_id]
+        data.host_lists.pop(project_id, None)
         for key in [key for key in data.secrets if key[0] == project_id]:
             del data.secrets[key]
         for deleted in self._oldest_deleted(project_id):
@@ -227,6 +236,7 @@ class MemoryDefinitions(
             copy_of=new.copy_of,
         )
         self._store_version(job, now_us)
+        self._data.confined_jobs[job.id] = new.is_confined
         return job
 
     def _store_version(self, job: Job, now_us: int) -> None:
@@ -270,7 +280,7 @@ class MemoryDefinitions(
         if where.finished:
             found = [job for job in found if await self._is_finished(job, where)]
         found.sort(key=lambda job: sort_key(job, where.order))
-        if where.order == "attention" and hasattr(where, "lifted"):
+        if where.order == "attention" and where.lifted is not None:
             lifted = set(where.lifted)
             for job in self._data.jobs.values():
                 if job.id in where.lifted or (job.failures and job.enabled):
@@ -328,6 +338,7 @@ class MemoryDefinitions(
         undecided: UndecidedSlots | None = None,
         *,
         replaced: EarlierAction | None = None,
+        is_confined: bool | None = None,
     ) -> Job:
         """See DefinitionStore."""
         data = self._data
@@ -362,6 +373,8 @@ class MemoryDefinitions(
         self._store_version(changed, now_us)
         if replaced is not None:
             self._keep_action(replaced)
+        if is_confined is not None:
+            data.confined_jobs[job.id] = is_confined
         for run in list(data.of_job(job.id).values()):
             data.skip_if_disabled(run, changed, now_us)
         return changed

@@ -20,7 +20,9 @@ class MemorySecrets:
     _data: Data
 
     @noted
-    async def set_secret(self, secret: Secret, most: int) -> Secret:
+    async def set_secret(
+        self, secret: Secret, most: int, *, is_confined: bool | None = None
+    ) -> Secret:
         """See SecretStore."""
         if secret.project_id not in self._data.projects:
             raise no_such("project", secret.project_id)
@@ -29,6 +31,8 @@ class MemorySecrets:
         if old is None and sum(project == secret.project_id for project, _ in stored) >= most:
             raise too_many_secrets(most)
         stored[key] = secret if old is None else replace(secret, created_us=old.created_us)
+        if old is None or is_confined is not None:
+            self._data.confined_secrets[key] = bool(is_confined)
         return replace(stored[key], sealed=b"")
 
     async def read_secrets(self, project_id: int, names: Collection[str]) -> list[Secret]:

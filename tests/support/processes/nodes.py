@@ -85,7 +85,7 @@ class NodeProcess:
         directory.mkdir(parents=True, exist_ok=True)
         (directory / "everbell.toml").write_text(config.format(port=self.port))
         everbell(directory, os.environ, "credential", "init", "--generate").check_returncode()
-        done = everbell(directory, os.environ, "create", "credential", "--json")
+        done = everbell(directory, os.environ, "create", "credential", "--exec", "--json")
         done.check_returncode()
         made = json.loads(done.stdout)["data"]
         self.headers = {"x-api-key": made["api_key"], "x-secret-key": made["api_secret"]}

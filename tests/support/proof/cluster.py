@@ -201,7 +201,7 @@ class Proof:
         made = Member(self.directory, f"m{len(self.members) + 1}", env, **options)
         if not self.members:
             made.cli("credential", "init", "--generate")
-            said = json.loads(made.cli("create", "credential", "--json"))["data"]
+            said = json.loads(made.cli("create", "credential", "--exec", "--json"))["data"]
             self._headers = {"x-api-key": said["api_key"], "x-secret-key": said["api_secret"]}
         made.headers = self._headers
         self.members.append(made)

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from everbell.domain.agents.agents import PROTOCOL, Agent
+from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import ConflictError, StoreError, StoreUnavailable
 from everbell.domain.job import US
 from everbell.domain.run import Run
@@ -127,7 +128,14 @@ class AgentLife:
             SimSink,
             kill_grace_s,
         )
-        own = Sync(protocol=PROTOCOL, instance="0" * 8, start=0, version="0", workers=fleet.workers)
+        own = Sync(
+            protocol=PROTOCOL,
+            instance="0" * 8,
+            start=0,
+            version="0",
+            workers=fleet.workers,
+            format=FORMAT,
+        )
         own = msgspec.structs.replace(own, **fields)
         self.engine = AgentEngine(self.link, workplace, Installation(lambda: own, fleet.next_start))
         context = contextvars.copy_context()

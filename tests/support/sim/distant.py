@@ -18,7 +18,7 @@ from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import NewJob
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
 from everbell.usecases.context import LOCAL, Services

@@ -24,7 +24,7 @@ from everbell.domain.job import (
 )
 from everbell.domain.run import ACTIVE
 from everbell.ports.store import JobFilter, Page, RunFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.testing.virtual import SimClock
 from everbell.usecases import holds
 from everbell.usecases.cluster import nodes

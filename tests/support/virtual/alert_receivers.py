@@ -15,7 +15,7 @@ from everbell.domain.jobs.action_rules import read_url
 from everbell.domain.run import Outcome
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.executor import ProgramMail
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs.owed.counts import count_of_job

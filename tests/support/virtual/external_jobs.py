@@ -5,7 +5,7 @@ from __future__ import annotations
 from everbell.domain.job import Definition, ExternalAction
 from everbell.domain.urls.job_urls import ping_token
 from everbell.executors.external import ExternalExecutor
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.urls import pings

@@ -6,7 +6,7 @@ from urllib.parse import parse_qs, urlsplit
 from msgspec.structs import replace
 
 from everbell.domain.job import US, Definition, HttpAction, Misfire
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions

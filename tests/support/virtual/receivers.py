@@ -21,7 +21,7 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.executors.registry import build_executors
 from everbell.ports.store import RunFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
 from everbell.usecases.context import LOCAL, Services

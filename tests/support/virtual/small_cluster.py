@@ -11,7 +11,7 @@ from everbell.domain.job import CommandAction, Definition, HttpAction, Job
 from everbell.domain.run import FINAL, Outcome, Run
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import RunFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs

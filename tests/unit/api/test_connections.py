@@ -257,3 +257,76 @@ async def test_clients_that_do_not_read_make_room_for_others():
         served = site.connect()
         assert second.transport.closed
         assert not served.transport.closed
+
+
+# --- requests that offer another protocol ---------------------------------------------------------
+
+OFFER = b"POST /jobs HTTP/1.1\r\nhost: h\r\nconnection: Upgrade\r\nupgrade: h2c\r\n"
+WITH_LENGTH = OFFER + b"content-length: 5\r\n\r\nhello"
+CHUNKED = OFFER + b"transfer-encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n"
+CLOSING = WITH_LENGTH.replace(b"Upgrade", b"Upgrade, close")
+WEBSOCKET = WITH_LENGTH.replace(b"h2c", b"websocket")
+
+for_each_offer = pytest.mark.parametrize(
+    "sent",
+    [WITH_LENGTH, CHUNKED, CLOSING, WEBSOCKET],
+    ids=["length", "chunked", "closing", "websocket"],
+)
+
+
+async def send(site, *packets):
+    site.may_respond.set()
+    for packet in packets:
+        site.protocol.data_received(packet)
+        await site.settle()
+
+
+@for_each_offer
+async def test_after_an_offer_a_body_in_the_packet_of_the_head_arrives(site, sent):
+    await send(site, sent)
+
+    assert site.bodies == [b"hello"]
+
+
+@for_each_offer
+async def test_after_an_offer_a_body_in_later_packets_arrives(site, sent):
+    await send(site, *(bytes([byte]) for byte in sent))
+
+    assert site.bodies == [b"hello"]
+
+
+async def test_an_offer_that_expects_100_continue_gets_it_once(site):
+    await send(site, OFFER + b"expect: 100-continue\r\ncontent-length: 5\r\n\r\n")
+    assert site.wire.written == b"HTTP/1.1 100 Continue\r\n\r\n"
+
+    await send(site, b"hello")
+
+    assert site.bodies == [b"hello"]
+
+
+async def test_after_an_offer_the_connection_serves_further_requests(site):
+    await send(site, WITH_LENGTH, CHUNKED)
+
+    assert site.bodies == [b"hello", b"hello"]
+    assert not site.wire.closed
+
+
+async def test_pipelined_offers_keep_their_bodies(site):
+    await send(site, WITH_LENGTH + CHUNKED + WITH_LENGTH.replace(b"hello", b"third"))
+
+    assert site.bodies == [b"hello", b"hello", b"third"]
+
+
+async def test_after_an_offer_the_next_head_is_still_limited(site):
+    await send(site, WITH_LENGTH, OFFER + b"x: ")
+
+    accepted = await site.repeat(FILLER)
+
+    assert accepted <= MAX_ACCEPTED
+    assert b"HTTP/1.1 431 " in site.wire.written
+
+
+async def test_an_offer_logs_no_warning(site, caplog):
+    await send(site, WITH_LENGTH)
+
+    assert caplog.messages == []

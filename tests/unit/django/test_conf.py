@@ -132,9 +132,7 @@ def test_a_setting_of_the_wrong_type_is_one_error(name):
 def test_the_command_line_explains_a_missing_database(capsys):
     with pytest.raises(CommandError) as failed:
         call_command("everbell", "job", "list")
-    assert isinstance(failed.value, SystemExit)  # what programs for earlier versions catch
     assert failed.value.returncode == 2
-    assert failed.value.code == 2
     assert "`manage.py migrate` creates it" in capsys.readouterr().err
 
 

@@ -1,26 +1,23 @@
-"""A form that is decoded in pieces has the fields that Python's own reader finds."""
+"""A form has room for the longest script, but not for every body that the API accepts."""
 
-from unittest import mock
-from urllib.parse import parse_qsl
+from urllib.parse import urlencode
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from everbell.domain import form_text
-
-FRAGMENTS = ["a", "=", "&", "+", "%", "%2", "%26", "%2B", "%C3%A9", "%FF", "é"]
+from everbell.domain.errors import LimitError
+from everbell.domain.form_text import MAX_FORM_BYTES, form_fields
+from everbell.domain.jobs.action_rules import MAX_SCRIPT
 
 
-@given(st.lists(st.sampled_from(FRAGMENTS)).map("".join), st.integers(3, 9), st.booleans())
-def test_the_fields_are_those_of_parse_qsl(text, piece_bytes, is_strict):
-    try:
-        expected = parse_qsl(text, True, is_strict, errors="strict", max_num_fields=4)
-    except ValueError:
-        expected = None
-    with mock.patch.object(form_text, "PIECE_BYTES", piece_bytes):
-        if expected is None:
-            with pytest.raises(ValueError):
-                form_text.form_fields(text.encode(), 4, is_strict=is_strict)
-        else:
-            assert form_text.form_fields(text.encode(), 4, is_strict=is_strict) == expected
+def test_the_longest_script_fits_into_a_form():
+    line = 'rsync -a "$HOME/café" backup.example.com:shop/\r\n'
+    script = line * (MAX_SCRIPT // len(line))
+
+    fields = form_fields(urlencode({"text": script}).encode(), 1)
+
+    assert fields == [("text", script)]
+
+
+def test_a_longer_form_is_refused():
+    with pytest.raises(LimitError, match="the form is longer"):
+        form_fields(b"text=" + b"a" * MAX_FORM_BYTES, 1)

@@ -13,7 +13,6 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain import job
-from everbell.domain.cluster.formats import stored_form
 from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.errors import ConflictError
 from everbell.stores.sqlite import SqliteStore
@@ -72,7 +71,7 @@ def store_in_long_form(path, jobs):
         for one in jobs:
             forms = {"definitions": one.definition, "job_versions": outline(one.definition)}
             for table, form in forms.items():
-                text = msgspec.json.encode(stored_form(form)).decode()
+                text = msgspec.json.encode(form).decode()
                 db.execute(f"UPDATE {table} SET definition = ? WHERE job_id = ?", (text, one.id))
 
 

@@ -142,19 +142,24 @@ def moved_jobs(
     ``--prune`` removes the owner's jobs that aren't in the request. That would include a moved job,
     whose line is a comment, and its command would then run nowhere.
     """
-    from everbell.shapes.job import JobIn
+    from everbell.compat.crontab.reimport import follow_renames, renames_of
+    from everbell.shapes.job_forms import JobIn
     from everbell.usecases.files.exports import without_defaults
 
     # Without a `project`, the lines go to "default", but we search all projects for moved jobs.
     # Leave out a job that `lines` already has, which takes the same name and the same project.
     query = {"owner": str(owner), "tag": TAG}
     ids_in_project = {job["id"] for job in importing.stored_jobs(api, project or "default", query)}
-    names = {line["name"] for line in lines}
-    return [
+    new_names = renames_of(lines)
+    names = {line["name"] for line in lines} | new_names.keys()
+    bodies = [
         without_defaults(job, JobIn) | {"project": job["project"]}
         for job in importing.stored_jobs(api, project, query)
         if "copy_of" not in job and not (job["id"] in ids_in_project and job["name"] in names)
     ]
+    for body in bodies:
+        follow_renames(body, new_names)
+    return bodies
 
 
 def add_alerts(api: Api, alerts: Sequence[dict[str, Any]], body: Mapping[str, Any]) -> None:

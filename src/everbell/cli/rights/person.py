@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import TYPE_CHECKING
 
 import click
 
 from everbell.cli.base import LazyGroup, state, yes_option
 from everbell.cli.connection import connect
-from everbell.cli.messages import confirm, note, say, show_notes
+from everbell.cli.messages import confirm, note, show_notes
 from everbell.cli.output import Column, print_answer
+from everbell.cli.rights.made_keys import made_keys_option, remove_and_decide
 from everbell.cli.rights.sign_in import print_link
 from everbell.domain.rights.access import ROLES
 
@@ -35,7 +37,7 @@ def person() -> None:
 def _show_link(api: Api, answer: Response[PersonJson]) -> None:
     link = answer["data"]["link"]
     assert link is not None
-    print_link(api, {"data": link})
+    print_link(api, {"data": link, "success": True})
     note(f"send it to {answer['data']['name']}; it works once, for a day")
     show_notes(answer)
 
@@ -77,14 +79,22 @@ def set_role(name: str, role: str) -> None:
 
 @person.command("remove")
 @click.argument("name")
+@made_keys_option
 @yes_option
-def remove(name: str, *, yes: bool) -> None:
+def remove(name: str, made_keys: str | None, *, yes: bool) -> None:
     """Remove NAME, and end their sessions.
 
-    The API keys and open invitations that they created stay valid, and are listed.
+    If API keys that they created still work, they are listed, and you choose what happens to them.
+    Their open invitations stay valid, and are listed.
     """
     api = connect(state(), changes=True)
     confirm(f"Remove `{name}`?", yes=yes)
-    answer = api.call("people_remove", name)
-    say(f"`{name}` removed")
-    show_notes(answer)
+    # Advise the id: by the time that the command is repeated, another person may have the name.
+    ids_by_name = {row["name"]: str(row["id"]) for row in api.pages("people_list", {})["data"]}
+    key = ids_by_name.get(name, name)
+    remove_and_decide(
+        lambda query: api.call("people_remove", key, query=query),
+        made_keys,
+        command=f"person remove {shlex.quote(key)}",
+        done=f"`{name}` removed",
+    )

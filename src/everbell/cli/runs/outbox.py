@@ -16,7 +16,7 @@ from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import JobJson, Response, RunJson
+    from everbell.cli.responses import JobJson, PageJson, Response, RunJson
     from everbell.config.loader import Loaded
 
 
@@ -116,7 +116,7 @@ def with_requests(
         return answer
     runs = [*answer["data"], *requests]
     runs.sort(key=lambda run: datetime.fromisoformat(run["slot"]), reverse=not is_future)
-    page = (answer.get("page") or {}).copy()
+    page: PageJson = {"limit": limit, **answer.get("page", {})}
     # We can only give a total if the number of runs is known: the server sent it, or sent them all.
     if "total" in page or not page.get("next"):
         duplicates = len(listed_requests) - len(requests)

@@ -49,11 +49,12 @@ _READABLE: list[Column] = [
 def report(**query: Any) -> None:
     """Compare each job's duration, CPU and memory with the period before."""
     compared = connect(state(), reads=True).call("report", query=query)["data"]
-    rows = compared.pop("jobs")
+    rows = compared["jobs"]
     if state().form == "table" and sys.stdout.isatty():
         _print_table(report_table(rows))
     else:
-        print_answer({"data": rows, **compared}, _EXACT)
+        periods = {name: value for name, value in compared.items() if name != "jobs"}
+        print_answer({"data": rows, **periods}, _EXACT)
     if compared["total"] > len(rows):
         note(f"these are {len(rows):,} of {compared['total']:,} jobs; raise --limit to see more")
 

@@ -15,6 +15,7 @@ import fcntl
 import os
 import socket
 import threading
+from collections.abc import Sequence
 from concurrent.futures import Future
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -33,7 +34,22 @@ from everbell.domain.machines.machines import directory_label, has_directory
 from everbell.domain.records import FINISHING_ROLE, LIVING
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import NodeJson
+    from typing import NotRequired
+
+    from typing_extensions import ReadOnly, TypedDict
+
+    class NodeFacts(TypedDict):
+        """The fields of the API's node that we use. A lock file shows only some of them."""
+
+        name: ReadOnly[str]
+        pid: ReadOnly[int]
+        address: ReadOnly[NotRequired[str]]
+        version: ReadOnly[NotRequired[str]]
+        state: ReadOnly[NotRequired[str]]
+        host: ReadOnly[NotRequired[str]]
+        roles: ReadOnly[NotRequired[list[str]]]
+        labels: ReadOnly[NotRequired[list[str]]]
+
 
 SEARCH_S = 5.0
 """How long to wait for the database if a lock file has already shown the node."""
@@ -44,7 +60,7 @@ Whereabouts = Literal["here", "elsewhere", "ended", "unknown"]
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     """A node as the API shows it, and its process. ``started``: the lock file that showed it."""
 
-    node: NodeJson
+    node: NodeFacts
     process: psutil.Process
     started: StartedNode | None = None
 
@@ -56,15 +72,15 @@ class LocalNodes(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that run in the directory, except finishing ones."""
     finishing: list[psutil.Process]
     """The old nodes in the directory that only finish their runs."""
-    unknown: list[NodeJson]
+    unknown: list[NodeFacts]
     """Nodes on this machine, for which we can't tell whether they run in the directory."""
-    others: list[NodeJson]
+    others: list[NodeFacts]
     """Nodes in another directory or on another machine."""
 
 
 def find(cli_state: State, loaded: Loaded, name: str | None = None) -> LocalNodes:
     """Return the nodes with a name; None = all. Raises if the database can't be read."""
-    listed: list[NodeJson]
+    listed: Sequence[NodeFacts]
     if loaded.settings.cluster.members and name in {None, loaded.settings.node.name}:
         listed = _own_member(cli_state, loaded)
     else:
@@ -78,7 +94,7 @@ def find(cli_state: State, loaded: Loaded, name: str | None = None) -> LocalNode
     # The user may have set `node.host` after the node started, so accept the real host name too.
     hosts = {cli_state.host(), socket.gethostname()}
     on_machine = [node for node in living if node["host"] in hosts]
-    others = [node for node in living if node["host"] not in hosts]
+    others: list[NodeFacts] = [node for node in living if node["host"] not in hosts]
     nodes = LocalNodes(current=[], finishing=[], unknown=[], others=others)
 
     # `locked` has the pids of the nodes whose lock file marks them as finishing. We need both
@@ -124,7 +140,7 @@ def find_by_locks(loaded: Loaded, name: str | None) -> LocalNodes:
     for started in recorded:
         if name not in {None, started.name}:
             continue
-        node: NodeJson = {
+        node: NodeFacts = {
             "name": started.name,
             "pid": started.process.pid,
             "address": started.address,
@@ -166,7 +182,7 @@ def _everbell_processes(pids: set[int]) -> list[psutil.Process]:
     return processes
 
 
-def _add(nodes: LocalNodes, node: NodeJson, directory: str) -> None:
+def _add(nodes: LocalNodes, node: NodeFacts, directory: str) -> None:
     try:
         process = psutil.Process(node["pid"])
         whereabouts = _whereabouts(node, process, os.path.realpath(directory))
@@ -185,41 +201,22 @@ def _add(nodes: LocalNodes, node: NodeJson, directory: str) -> None:
         nodes.current.append(LocalNode(node=node, process=process))
 
 
-def _whereabouts(node: NodeJson, process: psutil.Process, directory: str) -> Whereabouts:
+def _whereabouts(node: NodeFacts, process: psutil.Process, directory: str) -> Whereabouts:
     if has_ended(process):
         return "ended"
-    is_here = directory_label(directory) in node["labels"]
-    if has_directory(node["labels"]) and not is_here:
+    if not has_directory(node["labels"]):  # it is part of another program
+        return "unknown"
+    if directory_label(directory) not in node["labels"]:
         return "elsewhere"
     # The pid may have been reused, or be that of a container with this machine's host name.
-    if not _runs_everbell(process):
-        return "unknown"
-    # An earlier release reports no directory. It has its working directory unless it was given a
-    # configuration, and it must be possible to stop it for an upgrade.
-    if is_here or (process.cwd() == directory and not _names_other_config(process, directory)):
-        return "here"
-    return "unknown"
+    return "here" if _runs_everbell(process) else "unknown"
 
 
 def _runs_everbell(process: psutil.Process) -> bool:
     return "everbell" in " ".join(process.cmdline())
 
 
-def _names_other_config(process: psutil.Process, directory: str) -> bool:
-    """Return whether a process in a directory was started with a configuration outside of it."""
-    config = process.environ().get("EVERBELL_CONFIG", "")
-    words = process.cmdline()
-    for previous, word in zip(["", *words], words, strict=False):
-        if previous in {"--config", "-config", "-c"}:
-            config = word
-        elif word.startswith(("--config=", "-config=")):
-            config = word.partition("=")[2]
-        elif word.startswith("-c"):
-            config = word.removeprefix("-c")
-    return bool(config) and os.path.realpath(Path(directory, config).parent) != directory
-
-
-def _own_member(cli_state: State, loaded: Loaded) -> list[NodeJson]:
+def _own_member(cli_state: State, loaded: Loaded) -> list[NodeFacts]:
     """Return this node of a cluster, if it is running, from its lock in ``cluster.directory``.
 
     The cluster's database may not answer while other nodes are down, so we don't ask it.
@@ -229,7 +226,7 @@ def _own_member(cli_state: State, loaded: Loaded) -> list[NodeJson]:
         try:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
-            member: NodeJson = {
+            member: NodeFacts = {
                 "name": loaded.settings.node.name,
                 "state": "up",
                 "host": cli_state.host(),

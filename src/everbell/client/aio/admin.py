@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -17,6 +17,7 @@ from everbell.client.records import (
     Cluster,
     Credential,
     Health,
+    Hosts,
     Node,
     Person,
     Project,
@@ -76,6 +77,17 @@ class AsyncProjects:
     async def delete(self, project: ProjectRef, *, if_match: str | None = None) -> None:
         """Delete an empty project. Raises Conflict if it has jobs."""
         await self._core.nothing(Ask("projects_delete", project, if_match=if_match))
+
+    async def hosts(self, project: ProjectRef) -> Hosts:
+        """Return the private hosts that the project's own keys may call; needs ``admin``."""
+        return await self._core.data(Ask("projects_hosts", project), Hosts)
+
+    async def change_hosts(
+        self, project: ProjectRef, *, allow: Sequence[str] = (), remove: Sequence[str] = ()
+    ) -> Hosts:
+        """Allow or remove private hosts, such as ``app:8000``, and return them all."""
+        ask = Ask("projects_change_hosts", project, body={"allow": allow, "remove": remove})
+        return await self._core.data(ask, Hosts)
 
     async def secret(self, project: ProjectRef) -> SigningSecret:
         """Return the secret that signs a project's callbacks; needs the scope ``admin``."""
@@ -138,9 +150,16 @@ class AsyncCredentials:
         ask = Ask("credentials_change", credential, body={"scopes": scopes})
         return await self._core.data(ask, Credential)
 
-    async def revoke(self, credential: int | str) -> None:
-        """Revoke a credential permanently."""
-        await self._core.nothing(Ask("credentials_revoke", credential))
+    async def revoke(
+        self, credential: int | str, *, made_keys: Literal["revoke", "keep"] | None = None
+    ) -> None:
+        """Revoke a credential permanently.
+
+        If keys that it created still work and ``made_keys`` is missing, it is revoked, and
+        ``Conflict`` with the code ``made_keys_remain`` names them. Call again with the choice.
+        """
+        ask = Ask("credentials_revoke", credential, query={"made_keys": made_keys})
+        await self._core.nothing(ask)
 
     async def rotate(self, credential: int | str, *, grace: float | None = None) -> Credential:
         """Give a credential a new secret; the old one stays valid for ``grace`` seconds."""
@@ -196,9 +215,11 @@ class AsyncPeople:
         """End a person's password and sessions; the result has a new ``link``."""
         return await self._core.data(Ask("people_reset", person), Person)
 
-    async def remove(self, person: int | str) -> None:
-        """Remove a person."""
-        await self._core.nothing(Ask("people_remove", person))
+    async def remove(
+        self, person: int | str, *, made_keys: Literal["revoke", "keep"] | None = None
+    ) -> None:
+        """Remove a person. ``made_keys`` works as in ``credentials.revoke``."""
+        await self._core.nothing(Ask("people_remove", person, query={"made_keys": made_keys}))
 
 
 class AsyncNodes:

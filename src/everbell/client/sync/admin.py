@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -16,6 +16,7 @@ from everbell.client.records import (
     Cluster,
     Credential,
     Health,
+    Hosts,
     Node,
     Person,
     Project,
@@ -78,6 +79,17 @@ class Projects:
         """Delete an empty project. Raises Conflict if it has jobs."""
         self._core.nothing(Ask("projects_delete", project, if_match=if_match))
 
+    def hosts(self, project: ProjectRef) -> Hosts:
+        """Return the private hosts that the project's own keys may call; needs ``admin``."""
+        return self._core.data(Ask("projects_hosts", project), Hosts)
+
+    def change_hosts(
+        self, project: ProjectRef, *, allow: Sequence[str] = (), remove: Sequence[str] = ()
+    ) -> Hosts:
+        """Allow or remove private hosts, such as ``app:8000``, and return them all."""
+        ask = Ask("projects_change_hosts", project, body={"allow": allow, "remove": remove})
+        return self._core.data(ask, Hosts)
+
     def secret(self, project: ProjectRef) -> SigningSecret:
         """Return the secret that signs a project's callbacks; needs the scope ``admin``."""
         return self._core.data(Ask("projects_secret", project), SigningSecret)
@@ -137,9 +149,16 @@ class Credentials:
         ask = Ask("credentials_change", credential, body={"scopes": scopes})
         return self._core.data(ask, Credential)
 
-    def revoke(self, credential: int | str) -> None:
-        """Revoke a credential permanently."""
-        self._core.nothing(Ask("credentials_revoke", credential))
+    def revoke(
+        self, credential: int | str, *, made_keys: Literal["revoke", "keep"] | None = None
+    ) -> None:
+        """Revoke a credential permanently.
+
+        If keys that it created still work and ``made_keys`` is missing, it is revoked, and
+        ``Conflict`` with the code ``made_keys_remain`` names them. Call again with the choice.
+        """
+        ask = Ask("credentials_revoke", credential, query={"made_keys": made_keys})
+        self._core.nothing(ask)
 
     def rotate(self, credential: int | str, *, grace: float | None = None) -> Credential:
         """Give a credential a new secret; the old one stays valid for ``grace`` seconds."""
@@ -195,9 +214,11 @@ class People:
         """End a person's password and sessions; the result has a new ``link``."""
         return self._core.data(Ask("people_reset", person), Person)
 
-    def remove(self, person: int | str) -> None:
-        """Remove a person."""
-        self._core.nothing(Ask("people_remove", person))
+    def remove(
+        self, person: int | str, *, made_keys: Literal["revoke", "keep"] | None = None
+    ) -> None:
+        """Remove a person. ``made_keys`` works as in ``credentials.revoke``."""
+        self._core.nothing(Ask("people_remove", person, query={"made_keys": made_keys}))
 
 
 class Nodes:

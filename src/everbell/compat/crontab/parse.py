@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from everbell.compat.crontab.differences import of_entry, of_file
 from everbell.compat.crontab.foreign import foreign_format
 from everbell.compat.crontab.model import (
@@ -77,6 +79,7 @@ def parse_crontab(text: str, source: Source, names: Names | None = None) -> Cron
     for number, line in enumerate(lines, 1):
         check_budget()
         reader.read(number, line)
+    reader.remove_passwords_from_names()
     has_errors = any(finding.level == "error" for finding in reader.findings)
     foreign = foreign_format(text) if has_errors and not reader.entries else None
     if foreign:
@@ -395,6 +398,16 @@ class _Reader:
         self.entries.append(entry)
         for finding in of_entry(entry, schedule, self.source.now_us):
             self._add_finding(finding)
+
+    def remove_passwords_from_names(self) -> None:
+        """Give the entries their final names. Call this after the last line."""
+        for index, entry in enumerate(self.entries):
+            check_budget()
+            name = self._names.without_password(
+                entry.name, self.source.prefix, entry.command, entry.description
+            )
+            if name != entry.name:
+                self.entries[index] = replace(entry, name=name, former_name=entry.name)
 
     def _user(self, line: str, at: int) -> tuple[str, int]:
         word = _WORD.match(line, at)

@@ -12,7 +12,7 @@ Lines and jobs are both in the form of request bodies. Their ``argv`` is one of 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from typing import Any
 
 from everbell.compat.crontab.moved import MAX_PAIRS, TAG, command_words
@@ -132,6 +132,21 @@ def _similar(lines: Mapping[int, Body], jobs: Mapping[str, Body]) -> list[tuple[
             if score >= 0.75:
                 pairs.append((-score, index, name))
     return [(index, name) for _, index, name in sorted(pairs)]
+
+
+def renames_of(bodies: Iterable[Body]) -> dict[str, str]:
+    """Return the new names of the jobs that an import renames, by their stored names."""
+    return {body["renamed_from"]: body["name"] for body in bodies if "renamed_from" in body}
+
+
+def follow_renames(body: dict[str, Any], new_names: Mapping[str, str]) -> None:
+    """Change a body's ``then`` and ``needs`` to the new names of the jobs that they refer to."""
+    if not new_names:
+        return
+    if links := body.get("then"):
+        body["then"] = [link | {"job": new_names.get(link["job"], link["job"])} for link in links]
+    if needs := body.get("needs"):
+        body["needs"] = needs | {"jobs": [new_names.get(name, name) for name in needs["jobs"]]}
 
 
 def merged(line: Body, job: Body, *, has_delivery: bool) -> dict[str, Any]:

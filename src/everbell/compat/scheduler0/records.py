@@ -6,6 +6,7 @@ import hashlib
 import itertools
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from everbell.compat.scheduler0.requests import (
@@ -16,7 +17,7 @@ from everbell.compat.scheduler0.requests import (
     route,
     shown,
 )
-from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
+from everbell.domain.errors import ConflictError, FieldProblem, MadeKeysRemain, ValidationError
 from everbell.domain.run import UNFINISHED, Run, State
 from everbell.domain.times import MINUTE_US, iso, parse_time
 from everbell.ports.store import RunFilter
@@ -245,7 +246,7 @@ async def _get_credential(request: ClientRequest) -> Record:
 async def change_credential(request: ClientRequest) -> Record:
     """Revoke a credential if ``archived`` is true; nothing else can change."""
     if request.field("archived"):
-        await request.own("DELETE /credentials/{id}", request.key)
+        await _revoke(request)
     credential = await _get_credential(request)
     if credential["archived"] and request.field("archived") is False:
         raise ConflictError("an archived credential stays archived", hint="create a new one")
@@ -253,7 +254,9 @@ async def change_credential(request: ClientRequest) -> Record:
 
 
 async def _revoke(request: ClientRequest) -> None:
-    await request.own("DELETE /credentials/{id}", request.key)
+    # These clients can't make a choice, so the keys that this one created stay as they are.
+    with suppress(MadeKeysRemain):
+        await request.own("DELETE /credentials/{id}", request.key)
 
 
 archive_credential = route("POST /credentials/{id}/archive", "admin", status=204)(_revoke)

@@ -19,11 +19,13 @@ from msgspec.structs import replace
 from everbell.core.secrets.redaction import Redaction
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.records import Project, Secret
 from everbell.domain.secrets.references import as_plain_text, fill, names_in, recipients, refusal
 from everbell.domain.secrets.secrets import unseal
+from everbell.domain.secrets.shell_text import interpreted_secret, variable_hint
 from everbell.ports.store import DefinitionStore
 
 _ReadKey = tuple[int, frozenset[str]]
@@ -91,6 +93,22 @@ def _require_usable(
                 raise RefusedError(reason)
 
 
+def _require_literal(definition: Definition, values: Mapping[str, str]) -> None:
+    """Raise RefusedError if a shell would interpret the value of a secret.
+
+    Only ssh commands, and jobs from before 2.0, have a secret in the text for a shell.
+    """
+    for pointer, action in actions_of(definition):
+        argv = getattr(action, "argv", ())
+        if name := interpreted_secret(argv, values):
+            place = "check" if pointer == "/check" else "command"
+            # A run keeps only the message of this error, so the advice is a part of it.
+            raise RefusedError(
+                f"the {place} has `${{secret.{name}}}` in the text for a shell, which would"
+                f" interpret characters of its value; {variable_hint(name, argv)}"
+            )
+
+
 class SecretReader:
     """Reads secrets for runs. Runs that start together share one query for the same secrets."""
 
@@ -104,9 +122,9 @@ class SecretReader:
     async def fill(self, definition: Definition, project: Project) -> Filled:
         """Return the definition with its secrets.
 
-        Raises StoreError, and RefusedError if a secret is missing, can't be decrypted, or isn't
-        allowed for the action. If that secret is in an address of a message, the address stays
-        unfilled instead, so that the others still get the message.
+        Raises StoreError, and RefusedError if a secret is missing, can't be decrypted, isn't
+        allowed for the action, or would be interpreted by a shell. If that secret is in an address
+        of a message, the address stays unfilled instead, so that the others still get the message.
         """
         if kind_of(definition.action).has_status and definition.check is None:
             return await self._fill_callback(definition, project)
@@ -203,6 +221,7 @@ class SecretReader:
         values = {
             name: unseal(self._keys, secret, project.uuid) for name, secret in secrets.items()
         }
+        _require_literal(definition, values)
         hidden = tuple(sorted(values.values()))
         filled = fill(definition, values)
         return Filled(filled, hidden, Redaction(hidden, _addresses(filled)))

@@ -25,8 +25,8 @@ class AlertState(Record, frozen=True):
     is_counted: bool = False
     """Whether the job's own counter, ``job.failures``, had reached the alert's setting ``after``.
 
-    The success that resets that counter then reports the recovery. Release 1.0 does so without
-    closing the state, so an open state with this flag may need no further message.
+    The success that resets that counter then reports the recovery. Release 1.0 left the stored
+    state open at that point, so an open state with this flag may need no further message.
     """
     is_lasting: bool = False
     """Whether a success isn't enough to end the problem, so that the periodic check must do it.
@@ -68,7 +68,7 @@ def knows_failure(state: AlertState | None, job: Job, success_us: int, resolved_
         return False
     if success_us > state.at_us and not state.is_lasting:
         return False
-    # In earlier releases, `job resolve` resets `job.failures`, but stores no `resolved_us`. So a
+    # In earlier releases, `job resolve` reset `job.failures`, but stored no `resolved_us`. So a
     # counter that is back at 0, on a job that was changed after the report, means the same.
     was_resolved = state.is_counted and not job.failures and job.updated_us > state.at_us
     return not was_resolved

@@ -9,7 +9,7 @@ from everbell.domain.job import Definition, NotifyAction
 _ADDED_TEMPLATE = (
     "&message=%7B%7Bor%20.message%20%28printf%20%22%25.999s%22%20.job.data.text%29%7D%7D"
 )
-"""What ``push.stored_address`` has added since then. Only nodes of 1.11 ever use that template."""
+"""What ``push.stored_address`` adds to that form. Our requests give the same message with both."""
 
 
 def with_stored_addresses(wanted: Definition, stored: Definition) -> Definition:

@@ -25,20 +25,24 @@ def encode(definition: Definition) -> str:
 
     So a default in ``domain.job`` must never change.
     """
-    return _encode(_short(definition)).decode()
+    return _encode(short_form(definition)).decode()
 
 
-def _short(record: Record) -> dict[str, Any]:
+def short_form(record: Record) -> dict[str, Any]:
+    """Return a definition, or a part of it, as JSON values without the fields at their defaults.
+
+    A program of the previous release can read that, unless a new field is in use.
+    """
     tag, keys, defaults = _layout(type(record))
     form = dict(tag)
     for key, value, default in zip(keys, astuple(record), defaults, strict=True):
         if value is default or value == default:
             continue
         if isinstance(value, Record):
-            form[key] = _short(value)
+            form[key] = short_form(value)
         elif isinstance(value, tuple):
             form[key] = [
-                _short(member) if isinstance(member, Record) else member for member in value
+                short_form(member) if isinstance(member, Record) else member for member in value
             ]
         else:
             form[key] = value

@@ -55,7 +55,7 @@ def failed_runs(job: Job, results: Iterable[Run], resolved_us: int = 0) -> list[
     for run in sorted(results, key=run_end_us, reverse=True):
         if is_counted(run):
             counted += 1
-        # In earlier releases, `job resolve` resets `job.failures`, but stores no `resolved_us`.
+        # In earlier releases, `job resolve` reset `job.failures`, but stored no `resolved_us`.
         # So once we have seen more failures than the job counts, the rest were resolved.
         if run.state == "succeeded" or run_end_us(run) <= resolved_us or counted > job.failures:
             break

@@ -31,3 +31,5 @@ class DeletedJob(Record, frozen=True, kw_only=True):
     deleted_us: int
     key_id: str
     sealed: bytes
+    is_confined: bool = False
+    """Whether a caller of one project chose its address (``domain.projects.private_hosts``)."""

@@ -75,7 +75,7 @@ def directory_label(real_path: str) -> str:
 
 
 def has_directory(labels: Iterable[str]) -> bool:
-    """Return whether a node reports its directory. Older releases and embedded nodes don't."""
+    """Return whether a node reports its directory. An embedded node doesn't."""
     return bool(_value(DIRECTORY_LABEL, labels))
 
 
@@ -96,7 +96,7 @@ def container_jobs_in(labels: Iterable[str]) -> int | None:
 
 
 def commands_user(labels: Collection[str]) -> str:
-    """Return the user that runs the commands of jobs; "" = unknown, in an older release."""
+    """Return the user that runs the commands of jobs; "" = the labels don't say."""
     return _value(COMMANDS_LABEL, labels) or _value(USER_LABEL, labels)
 
 

@@ -19,8 +19,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
 from everbell.domain.job import US, Needs, Record
-from everbell.domain.reasons import NEEDS as NEEDS  # noqa: PLC0414 - offered here too
-from everbell.domain.reasons import NEEDS_MET as NEEDS_MET  # noqa: PLC0414 - offered here too
+from everbell.domain.reasons import NEEDS, NEEDS_MET
 from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.runs.keys import is_backfill, is_of_slot, is_replacement, is_retry
 from everbell.domain.runs.work import deciding_run

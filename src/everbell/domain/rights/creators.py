@@ -1,12 +1,13 @@
 """Which API keys and invitations come from a person or a key, and the notes that name them.
 
-When a person is removed, the keys that they created and the invitations that they sent still work.
-The administrator gets a note that lists them.
+When a person's sessions end, the keys that they created and the invitations that they sent still
+work. The administrator gets a note that lists them. After a removal, the keys need a choice.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from typing import Literal
 
 from everbell.domain.amounts import count
 from everbell.domain.records import Creator, Credential
@@ -14,6 +15,12 @@ from everbell.domain.records import Creator, Credential
 NAMED_KEYS = 8
 NAME_LENGTH = 30
 """How many keys a note names, and how much of each name. It must fit into a cookie and a header."""
+KEYS_IN_ERROR = 100
+"""How many keys an error names. It is in a body, so it has more room than a note."""
+
+MadeKeysChoice = Literal["revoke", "keep"]
+"""What happens to the keys that a removed person or key made. The remover takes over kept keys."""
+MADE_KEYS_CHOICES: tuple[MadeKeysChoice, ...] = ("revoke", "keep")
 
 
 def keys_from(source: Creator, keys: Iterable[Credential]) -> list[Credential]:
@@ -48,10 +55,16 @@ def with_descendants(key_ids: Collection[int], creator_ids: Mapping[int, int | N
     ``creator_ids`` has each key's id, with the id of the key that created it; None = no key did.
     """
     family: set[int] = set()
-    # A key has a higher id than the key that created it, so one pass finds whole chains.
-    for key_id in sorted(creator_ids):
-        if key_id in key_ids or creator_ids[key_id] in family:
+    children: dict[int | None, list[int]] = {}
+    for key_id, creator_id in creator_ids.items():
+        children.setdefault(creator_id, []).append(key_id)
+    # After a handover, a key's creator can be a newer key, or even the key itself.
+    waiting = [key_id for key_id in creator_ids if key_id in key_ids]
+    while waiting:
+        key_id = waiting.pop()
+        if key_id not in family:
             family.add(key_id)
+            waiting += children.get(key_id, [])
     return sorted(family)
 
 
@@ -67,6 +80,25 @@ def creator_text(kind: str, name: str, key_id: int | None) -> str:
     if kind == "key":
         return f"key {name} (id {key_id})"
     return name or "unknown"
+
+
+def key_label(key: Credential) -> str:
+    """Return a key's name and id, because names aren't unique."""
+    return f"{key.name or key.api_key} (id {key.id})"
+
+
+def made_keys_message(source: Creator, keys: Collection[Credential]) -> str:
+    """Return the message that a person or key is out, and which keys from them still work."""
+    named = [key_label(key) for key in keys]
+    if len(named) > KEYS_IN_ERROR:
+        named[KEYS_IN_ERROR:] = [f"and {len(named) - KEYS_IN_ERROR:,} more in the list of keys"]
+    if source.kind == "key":
+        done = f"the key {source.name} is revoked"
+    else:
+        done = f"{source.name} is removed"
+    verb = "works" if len(keys) == 1 else "work"
+    remaining = f"{count(len(keys), 'API key')} from {source.name} still {verb}"
+    return f"{done}, but {remaining}: {', '.join(named)}"
 
 
 def remaining_keys_note(person: str, names_by_id: Mapping[int, str]) -> str:

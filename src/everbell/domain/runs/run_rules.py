@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
-from everbell.domain.job import Job
+from everbell.domain.job import Definition, Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import ACTIVE, Run, RunKey
@@ -157,3 +158,9 @@ def is_claim_certain(run: Run, held_since_us: int, polled: Moment, now: Moment) 
     recent = age_us <= NOTICE_US - MARGIN_US + max(now.wall_us - run.due_us, 0)
     # A poll from before the node knew of the claim says nothing about this run.
     return recent and polled.wall_us >= sure_from_us and polled.monotonic_us >= held_since_us
+
+
+def awaits_ping(run: Run, definition: Definition) -> bool:
+    """Return whether a run is "running" only because we wait for a job that runs elsewhere."""
+    is_open = run.state == "running" and not run.cancel_requested
+    return is_open and kind_of(definition.action).runs_elsewhere

@@ -24,9 +24,9 @@ _SHORTEST_MONTH = 28
 
 
 def with_iso_start(text: str) -> str:
-    """Return a text whose start is one word, ``starting 2027-03-27T09:00``, as 1.12 reads it.
+    """Return a text whose start is one word, as in ``starting 2027-03-27T09:00``.
 
-    A text that is already readable stays as it is, because a changed text counts as an edit.
+    A text that already has this form stays as it is, because a changed text counts as an edit.
     """
     match = _START.search(text)
     if match is None or (match["word"] == "starting" and match["gap"] in {None, "T", "t"}):

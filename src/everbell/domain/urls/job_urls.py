@@ -18,7 +18,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition, ExternalAction, Job
+from everbell.domain.job import Definition, ExternalAction, Job, Record
 from everbell.domain.jobs.kinds import kind_of
 
 
@@ -104,6 +104,51 @@ def after_versions(new: Definition, earlier: Iterable[Definition]) -> Definition
     """
     highest = max((version.start_url_number for version in earlier), default=0)
     return _at_least(new, highest + 1)
+
+
+class UrlState(Record, frozen=True, kw_only=True):
+    """What a restore must know about the URLs of a job in the database that it replaces."""
+
+    kind: str
+    """As from ``kind_of_url``."""
+    number: int
+    highest: int
+    """The highest number in the definition, which may be that of a removed URL."""
+    version: int
+    updated_us: int
+
+
+def url_state(job: Job) -> UrlState:
+    """Return the state of a job's URLs."""
+    number = _number(job.definition)
+    return UrlState(
+        kind=kind_of_url(job.definition),
+        number=number,
+        highest=max(number, job.definition.start_url_number),
+        version=job.version,
+        updated_us=job.updated_us,
+    )
+
+
+def without_lost_url(restored: Job, latest: UrlState) -> Definition:
+    """Return a restored job's definition without a URL that was replaced or removed since.
+
+    A restore also lowers the job's version, on which ``without_revoked_url`` relies as a bound. So
+    the definition gets the bound instead, and no later URL is one that the job has had before.
+    """
+    definition = restored.definition
+    own = url_state(restored)
+    if own.kind and own.kind == latest.kind:
+        return _at_least(definition, latest.number)
+
+    # It takes two edits to add a URL and to remove it again, which leaves no other trace.
+    may_have_had_url = latest.version >= own.version + 2 or latest.highest > own.highest
+    if not (own.kind or latest.kind or may_have_had_url):
+        return definition
+    bound = max(own.highest, latest.highest, latest.version)
+    if own.kind == "ping":
+        return _at_least(definition, bound + 1)  # an external job can't be without a URL
+    return replace(definition, start_by_url=False, start_url_number=bound)
 
 
 def with_new_url(new: Definition, old: Definition) -> Definition:

@@ -40,4 +40,5 @@ class CatalogCleanup(Service):
             return PAGE_PAUSE_S
         self._catalog.forget_unused_projects()
         await self._catalog.refresh_projects()
+        await self._catalog.allowed_hosts.read_all()
         return self.period_s

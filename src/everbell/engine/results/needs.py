@@ -20,7 +20,8 @@ from everbell.core.pipelines.needed import read_needs
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
-from everbell.domain.pipelines.needs import NEEDS, is_waiting, must_wait, obstacle
+from everbell.domain.pipelines.needs import is_waiting, must_wait, obstacle
+from everbell.domain.reasons import NEEDS
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import work_in_key
 from everbell.domain.runs.run_rules import is_delayed_follower

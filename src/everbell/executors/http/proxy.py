@@ -7,7 +7,7 @@ import ipaddress
 from yarl import URL
 
 from everbell.config.schema import Callbacks
-from everbell.executors.http.addresses import parse_network
+from everbell.domain.address_policy import parse_network
 
 
 def proxy_for(callbacks: Callbacks, target: URL) -> URL | None:

@@ -12,7 +12,8 @@ from functools import partial
 from aiohttp.abc import AbstractResolver, ResolveResult
 from msgspec import Struct
 
-from everbell.executors.http.addresses import AddressPolicy, refuse_unless_allowed
+from everbell.domain.address_policy import AddressPolicy
+from everbell.executors.http.addresses import refuse_unless_allowed
 from everbell.executors.http.connections import SENDING
 
 LOOKUPS_MAX = 500

@@ -7,8 +7,7 @@ A marked process is a *leftover* only if it is not a living launcher, and no liv
 ancestor. A launcher adopts the orphans of its programs, so it stays their ancestor until it dies,
 and only that launcher may end them. The launch id alone proves nothing:
 
-- A launcher has the launch id while it starts a program. A launcher of release 1.4 keeps it
-  afterwards.
+- A launcher has the launch id while it starts a program.
 - Another node on this machine may have a run with the same launch ids, such as a node that is
   paused.
 - An earlier attempt may have left a program running on purpose, with ``keep_background``.

@@ -7,6 +7,9 @@ Its arguments are process ids. Its input is a pipe that only the node's exit clo
 inherits the node's pipes to the programs, so that they don't notice the exit before our signal.
 """
 
+# After an install, a running node of the previous release starts this program from the new files.
+# So its path and the meaning of its arguments and pipes must stay for one release.
+
 from __future__ import annotations
 
 import contextlib

@@ -47,7 +47,9 @@ _OBJECT_NAMES = f"""
 """
 _DATABASE_ID = f"SELECT value FROM {SCHEMA}.meta WHERE key = '{meta_keys.DATABASE_ID}'"
 _HAS_HEARTBEAT = "SELECT true FROM nodes WHERE id = $1 AND heartbeat_us >= $2"
-_RESTORE_STEPS = "stop all nodes, run `everbell restore --after-pg-restore`, and start them again"
+_RESTORE_STEPS = (
+    "stop all nodes, run `everbell restore --after-pg-restore --activate`, and start them again"
+)
 
 
 class _Tables(NamedTuple):

@@ -11,7 +11,6 @@ executed, and the client sends them again.
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import ssl
 from collections.abc import AsyncIterator, Sequence
@@ -23,6 +22,7 @@ import msgspec
 
 from everbell.config.addresses import RqliteAddress
 from everbell.core.libraries import untraced
+from everbell.domain.basic_login import basic_login
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import (
     ConfigError,
@@ -156,8 +156,7 @@ class Client:
         self._hint = hint or QUORUM
         headers = dict(_HEADERS)
         if address.username:
-            login = f"{address.username}:{address.password}".encode()
-            headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
+            headers["Authorization"] = basic_login(address.username, address.password)
         session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(ssl=tls or True, limit=64),
             headers=headers,

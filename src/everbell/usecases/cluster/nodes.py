@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec.structs import replace
 
 from everbell.core.health.pauses import note_resumed
-from everbell.core.lookup import node_names, nodes_without_history_until_us
+from everbell.core.lookup import node_names
 from everbell.domain.agents.agents import latest_sessions, serves
 from everbell.domain.cluster.cluster_warnings import group_of, notices
 from everbell.domain.cluster.placement import SHARDS, capacities_of, ratio
@@ -236,9 +236,6 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
         message = f"node {living.name} is {living.state}; only dead nodes can be removed"
         raise ConflictError(message, hint="stop its process first")
 
-    # Nodes of 1.0 or earlier left gaps in the history of jobs, and only their rows show until when.
-    # ``keep`` stores that time before we delete any row; the result isn't needed here.
-    await nodes_without_history_until_us(services.store, keep=True)
     for node in chosen:
         store = audited_store(services, actor, "node.remove", target=node.name)
         await store.remove_node(node.id, services.clock.now_us())

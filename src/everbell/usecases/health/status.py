@@ -18,7 +18,7 @@ from everbell.domain.records import Credential, Hold
 from everbell.domain.run import Run, State
 from everbell.domain.runs.keys import has_chosen_time
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
-from everbell.shapes.job import JobOut
+from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import ServerProblemOut, StatusOut, UndoneSlotsOut
 from everbell.shapes.records import RunOut
 from everbell.usecases import holds, planned_holds, views

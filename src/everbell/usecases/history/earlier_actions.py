@@ -13,8 +13,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from everbell.core.lookup import nodes_without_history_until_us
 from everbell.core.rights import Chains
+from everbell.domain import meta_keys
 from everbell.domain.database.stored import decode, encode, is_readable
 from everbell.domain.job import Definition, Job, JobVersion
 from everbell.domain.jobs.changes import changed_fields
@@ -92,7 +92,7 @@ async def whole_definitions(
 
     # Nodes of 1.0 and earlier replaced actions without keeping a record. One may have run until
     # then.
-    unrecorded_us = await nodes_without_history_until_us(services.store)
+    unrecorded_us = int(await services.store.read_meta(meta_keys.NODES_WITHOUT_HISTORY_UNTIL) or 0)
 
     def opened(record: EarlierAction) -> Definition | None:
         definition, problem = decode(_opened(services.keys_of_values, job, record), job.name)

@@ -98,8 +98,8 @@ async def deleted_by(services: Services, actor: Actor, deleted: DeletedJob) -> s
 async def is_superseded(services: Services, deleted: DeletedJob) -> bool:
     """Return whether another job of the same name and project was deleted after this kept one.
 
-    That deletion normally replaces or erases the kept definition. But a node of 1.5 doesn't know
-    about kept definitions, and leaves the older one, which ``undelete`` must not bring back.
+    That deletion normally replaces or erases the kept definition. But a deletion by release 1.5
+    left the older one in the database, and ``undelete`` must not bring that back.
     """
     deletions = await _deletions(services, deleted.name, deleted.project_id)
     return any(deletion.at_us > deleted.deleted_us for deletion in deletions)

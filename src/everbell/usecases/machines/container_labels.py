@@ -29,7 +29,8 @@ from everbell.domain.job import US, ContainerAction, Job
 from everbell.domain.machines.containers import GONE_TAG, OWNER_PREFIX, ContainerList, within_limits
 from everbell.domain.records import SCOPES, Project
 from everbell.ports.store import DefinitionStore, JobFilter, Store
-from everbell.shapes.job import Draft, to_draft
+from everbell.shapes.job import to_draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.agents import machine_names
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files import apply

@@ -41,7 +41,7 @@ from everbell.ports.cluster import ClusterStore
 from everbell.ports.needs import NeedsStore
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Store
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import MACHINES, Services
 from everbell.usecases.jobs import histories, jobs

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Definition, Job, needed_names
 from everbell.domain.pipelines.needs_warnings import warnings_of
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import LOOKUPS_MAX, find_cycle
 

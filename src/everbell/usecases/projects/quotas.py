@@ -12,9 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 
-import msgspec
-
-from everbell.domain.cluster.formats import stored_form
+from everbell.domain.database import stored
 from everbell.domain.errors import LimitError, too_many_jobs
 from everbell.domain.job import Definition
 from everbell.domain.jobs.kinds import kind_of
@@ -32,6 +30,8 @@ ALERTS_MAX = 1000
 """Jobs of one project that notify. Nodes read them regularly, and ending runs wait for that."""
 
 MIB = 1_048_576
+SMALLEST_JOB_BYTES = 500
+"""What a job counts at least. Its definition may have 50 bytes, but rows and indexes take more."""
 PACE_BYTES = 4 * MIB
 """Bytes of jobs that the credentials of one project can store per second.
 
@@ -83,8 +83,8 @@ async def room_for_alerts(
         for project_id in adding:
             reserved = services.new_alerts[project_id]
             where = JobFilter(project_ids=(project_id,), notifies=True)
-            _, stored = await services.store.list_jobs(where, Page(limit=1))
-            if stored + reserved > ALERTS_MAX:
+            _, stored_count = await services.store.list_jobs(where, Page(limit=1))
+            if stored_count + reserved > ALERTS_MAX:
                 raise LimitError(
                     f"a project would have more than {ALERTS_MAX} alerts and scheduled messages",
                     hint="delete some; one alert can cover many jobs, by name or by tag",
@@ -118,18 +118,14 @@ async def count_bytes(services: Services, actor: Actor, definitions: Sequence[De
     A changed job counts as much as a new one, because it is written completely.
     """
     if actor.project_id is not None:
-        sizes = (_long_size(definition) for definition in definitions)
+        sizes = (counted_size(definition) for definition in definitions)
         size = await services.offload.run(lambda: sum(sizes))
         await count_size(services, actor.project_id, size)
 
 
-def _long_size(definition: Definition) -> int:
-    """Return the length of a definition's long form, which spells out most default values.
-
-    The database has a shorter form, but that would understate what the rows and indexes of a small
-    job take. Despite its name, ``stored_form`` returns the long form.
-    """
-    return len(msgspec.json.encode(stored_form(definition)).decode())
+def counted_size(definition: Definition) -> int:
+    """Return how many bytes a definition counts against its project's quota."""
+    return max(len(stored.encode(definition)), SMALLEST_JOB_BYTES)
 
 
 async def count_size(services: Services, project_id: int, size: int) -> None:

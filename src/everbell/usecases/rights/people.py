@@ -25,7 +25,8 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import looks_like_id, name_problems
-from everbell.domain.records import Credential, Scope
+from everbell.domain.records import Creator, Credential, Scope
+from everbell.domain.remembered import topic
 from everbell.domain.rights import passwords
 from everbell.domain.rights.access import ROLES
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
@@ -187,9 +188,17 @@ async def _change_as_administrator(
 ) -> Credential:
     """Store a changed person, and warn of their API keys and invitations, which stay valid."""
     stored = await _change(services, actor, what, new, was)
-    origin = origins.Origin(issuer=origins.PASSWORD, key=was.id)
-    await credentials.warn_of_remaining(services, actor, origins.as_creator(origin, was.name))
+    await credentials.warn_of_remaining(services, actor, as_source(was))
     return stored
+
+
+def as_source(person: Credential) -> Creator:
+    """Return the ``Creator`` of the keys and invitations that a person makes."""
+    return _source(person.id, person.name)
+
+
+def _source(person_id: int, name: str) -> Creator:
+    return origins.as_creator(origins.Origin(issuer=origins.PASSWORD, key=person_id), name)
 
 
 async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:
@@ -210,10 +219,48 @@ async def set_role(services: Services, actor: Actor, key: int | str, role: str) 
 
 
 async def remove(services: Services, actor: Actor, key: int | str) -> Credential:
-    """Remove a person. The history keeps their name."""
+    """Remove a person. The history keeps their name.
+
+    Interfaces call ``removal.remove_person``, which also decides about the person's API keys.
+    """
     was = await get(services, actor, key)
     new = replace(was, archived=True, secret_hash="", expires_us=0)
-    return await _change_as_administrator(services, actor, "person.remove", new, was)
+    return await _change(services, actor, "person.remove", new, was)
+
+
+async def find_removed(services: Services, actor: Actor, key: int | str) -> Creator | None:
+    """Return a removed person by id or name; None = there is none. Raises ForbiddenError.
+
+    A person who is present hides a removed one with the same name.
+    """
+    _require_administrator(actor)
+    store = services.store
+    key = as_key(key)
+    try:
+        if isinstance(key, str):
+            person = await store.find_credential(key_of(services, key))
+        else:
+            person = await store.get_credential(key)
+    except NotFoundError:
+        person = None
+    if person is not None:
+        is_removed = person.kind == "person" and person.archived
+        return as_source(person) if is_removed else None
+
+    # A node soon purges the row. The person's keys and the audit log's names still know them.
+    for creator in await credentials.key_creators(services, actor):
+        if creator.issuer != origins.PASSWORD:
+            continue
+        if isinstance(key, str):
+            is_wanted = key_of(services, creator.name) == key_of(services, key)
+        else:
+            is_wanted = creator.subject == str(key)
+        if is_wanted:
+            return creator
+    if isinstance(key, int):
+        for _, _, name in await store.recall([topic("name", "person", key)]):
+            return _source(key, name.decode())
+    return None
 
 
 async def invited(services: Services, token: str) -> Credential:

@@ -20,7 +20,7 @@ from everbell.domain.run import Run
 from everbell.domain.times import HOUR_US
 from everbell.ports.clock import Clock
 from everbell.ports.store import Finish, OutputChunk
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.timeline import schedule_of

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from starlette.responses import Response
 
+from everbell.domain.errors import MadeKeysRemain
 from everbell.domain.records import SCOPES, Scope
 from everbell.domain.rights.creators import creator_text
-from everbell.usecases.rights import credentials, sessions
+from everbell.usecases.rights import credentials, removal, sessions
+from everbell.web.rights.made_keys import ask_about_keys
 from everbell.web.shared.lists import (
     GRACE,
     SHOWN,
@@ -132,12 +136,19 @@ async def rotate_credential(visit: Visit) -> Response:
 
 @Route("GET POST", "credentials/{id}/revoke", Needs("revoke API keys", "admin"))
 async def revoke_credential(visit: Visit) -> Response:
-    """Revoke an API key, after a confirmation."""
+    """Revoke an API key, after a confirmation. Then ask about the keys that it made."""
+    revoke_key = partial(removal.revoke_key, visit.services, visit.actor, visit.key)
+    question = await removal.question_about_key(visit.services, visit.actor, visit.key)
+    if question and (question.keys or visit.text("made_keys")):
+        return await ask_about_keys(visit, question, revoke_key, "credentials")
     credential = await credentials.get(visit.services, visit.actor, visit.key)
     name = credential.name or credential.api_key
 
     async def revoke() -> Response:
-        await credentials.revoke(visit.services, visit.actor, credential.id)
+        try:
+            await revoke_key()
+        except MadeKeysRemain:
+            return visit.go(visit.url("credentials", credential.id, "revoke"), f"Revoked {name}")
         return visit.done(f"Revoked {name}", "credentials")
 
     text = "Programs that use it are refused, and its sessions end. This can't be undone."

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from starlette.responses import Response
 
-from everbell.usecases.rights import people
+from everbell.domain.errors import MadeKeysRemain
+from everbell.usecases.rights import people, removal
+from everbell.web.rights.made_keys import ask_about_keys
 from everbell.web.shared.lists import SHOWN, project_field, project_of, show_list, wanted
 from everbell.web.shared.render import bare
 from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
@@ -103,12 +107,22 @@ async def reset_person(visit: Visit) -> Response:
 
 @Route("GET POST", "people/{id}/remove", _MANAGE)
 async def remove_person(visit: Visit) -> Response:
-    """Remove a person, after a confirmation."""
+    """Remove a person, after a confirmation. Then ask about the API keys that they made."""
+    question = await removal.question_about_person(visit.services, visit.actor, visit.key)
+    if question and (question.keys or visit.text("made_keys")):
+        decide = partial(removal.remove_person, visit.services, visit.actor, visit.key)
+        return await ask_about_keys(visit, question, decide, "people")
     person = await people.get(visit.services, visit.actor, visit.key)
 
     async def remove() -> Response:
-        await people.remove(visit.services, visit.actor, person.id)
+        try:
+            await removal.remove_person(visit.services, visit.actor, person.id)
+        except MadeKeysRemain:
+            return visit.go(visit.url("people", person.id, "remove"), f"Removed {person.name}")
         return visit.done(f"Removed {person.name}", "people")
 
-    text = "Their sessions end. Jobs, API keys and invitations that they created stay."
+    text = (
+        "Their sessions end. Jobs and invitations that they created stay."
+        " If they created API keys, the next page asks about those."
+    )
     return await ask(visit, _sheet(visit, (f"Remove {person.name}?", text, "Remove")), remove)

@@ -45,5 +45,5 @@ async def linked_job_name(visit: Visit, project: str | None = None) -> str:
         return ""
     try:
         return (await jobs.get(visit.services, visit.actor, key, project)).name
-    except UserError:  # the list reports that, or reads the key as a part of a name
+    except UserError:  # the list reports that
         return key[:SEARCHED_LENGTH]

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from starlette.datastructures import MultiDict
 
 from everbell.domain.errors import ForbiddenError, LimitError, UserError
-from everbell.domain.form_text import TooManyFields, form_fields
+from everbell.domain.form_text import form_fields
 from everbell.serving.bodies import read_body
 from everbell.web.shared.visit import Route, Visit
 
@@ -46,7 +46,7 @@ def _decode(body: bytes, long_fields: Collection[str]) -> MultiDict:
         fields = form_fields(body, MAX_FIELDS)
     except UnicodeDecodeError:
         raise UserError("the form is not UTF-8") from None
-    except TooManyFields:
+    except ValueError:
         raise LimitError(f"the form has more than {MAX_FIELDS} fields") from None
     for name, value in fields:
         if len(value) > MAX_FIELD_CHARS and name not in long_fields:

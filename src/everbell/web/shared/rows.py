@@ -19,7 +19,7 @@ from everbell.domain.ledger.why import (
 )
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
-from everbell.domain.runs.awaited_pings import awaits_ping
+from everbell.domain.runs.run_rules import awaits_ping
 from everbell.usecases import views
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.shared.strips import WORDS

@@ -14,6 +14,7 @@ from everbell.api.app import create_app
 from everbell.config.schema import Database, Notifications, Smtp
 from everbell.domain.agents.agents import Token
 from everbell.domain.records import AGENT_ROLES
+from everbell.ports.store import JobFilter, Page
 from everbell.usecases import agents
 from everbell.web.app import routes
 from support.callers.visitor import Visitor
@@ -403,6 +404,22 @@ async def test_a_crontab_that_is_pasted_again_changes_only_what_differs(world, a
     assert "0 new jobs" in unchanged.text
     assert "changes schedule" in changed.text
     assert "Changed 1 job." in result.text
+
+
+async def test_a_second_paste_renames_a_job_that_was_named_after_a_password(world, admin):
+    line = "@daily mysqldump -pS3CRETa1 shop\n"
+    await preview_crontab(admin, line)
+    await admin.press("Create 1 job")
+    [job], _ = await world.store.list_jobs(JobFilter(), Page(limit=10))
+    old = replace(job.definition, name="mysqldump-pS3CRETa1-shop")
+    await world.store.change_job(replace(job, definition=old), job.version, job.updated_us)
+
+    await preview_crontab(admin, line)
+    await admin.press("Change 1 job")
+
+    [renamed], _ = await world.store.list_jobs(JobFilter(), Page(limit=10))
+    assert renamed.id == job.id
+    assert renamed.name == "mysqldump-p-shop"
 
 
 async def test_the_lines_of_a_crontab_may_end_with_a_carriage_return(admin):

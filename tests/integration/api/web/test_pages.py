@@ -454,12 +454,12 @@ async def test_runs_are_filtered_and_paged(world, admin):
     first_page = await admin.open("runs")
     second_page = await admin.click("Older runs")
     only_failed = await admin.open("runs?show=failed&job=nightly")
-    of_unknown_job = await admin.open("runs?job=nope")
+    of_unknown_job = await admin.open("runs?name=nope")
 
     assert "the first" not in first_page.text
     assert "the first" in second_page.text
     assert only_failed.html.count('<tr id="run-') == 1
-    assert of_unknown_job.invalid == ["job"]
+    assert of_unknown_job.invalid == ["name"]
 
 
 async def test_an_unknown_job_gets_similar_names(world, admin):

@@ -122,7 +122,7 @@ async def test_the_lists_of_jobs_show_deferred_runs_and_tags(world, admin):
 async def test_future_runs_are_filtered_by_a_part_of_the_jobs_name(world, admin):
     await add_three_jobs_with_a_deferred_run(world, admin)
 
-    page = await admin.open("runs?show=future&job=mind")
+    page = await admin.open("runs?show=future&name=mind")
 
     assert "remind-a" in page.text
     assert "remind-b" in page.text

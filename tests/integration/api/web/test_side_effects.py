@@ -17,7 +17,8 @@ import pytest
 
 from everbell.domain.jobs.tags import LOSSES
 from everbell.domain.ledger.decision import UnclaimedSlot
-from everbell.shapes.job import JobIn, as_body, to_draft
+from everbell.shapes.job import as_body, to_draft
+from everbell.shapes.job_forms import JobIn
 from everbell.usecases.machines import machines
 from everbell.web.jobs.job_fields import FIELDS, texts_of
 from support.callers.job_values import optional_settings, smallest_job

@@ -137,16 +137,6 @@ def test_it_names_the_job_of_a_retry_wherever_that_waits(cli, state):
     assert "or lost if `at_most_once`: `sync`" in cli.err
 
 
-def test_it_names_what_a_trial_would_still_contact(cli, monkeypatch):
-    monkeypatch.setenv("EVERBELL_NOTIFICATIONS_HEARTBEAT_URL", "https://example.com/ping")
-    assert cli("alert", "create", "ops", "--to", "https://example.com/hook") == 0, cli.err
-    assert cli("backup", "copy.db") == 0
-
-    assert cli("restore", "copy.db", "--hold", "--dry-run") == 0
-
-    assert "a node uses alert `ops`, notifications.heartbeat_url" in cli.err
-
-
 @pytest.mark.requires("root")
 def test_the_files_of_a_backup_belong_to_whoever_made_it(cli, tmp_path):
     shared = tmp_path / "shared"

@@ -9,8 +9,8 @@ import pytest
 import yaml
 
 from everbell.compat.crontab import Source, crontab_text, parse_crontab
-from everbell.config import limited_files
-from everbell.config.limited_files import CONFIGURATION, MAX_DEPTH
+from everbell.config.files import read_document
+from everbell.config.limited_files import MAX_DEPTH
 from everbell.domain.errors import ConfigError
 
 ALIASES = "a0: &a0 [x, x]\n" + "".join(
@@ -28,8 +28,8 @@ DEEP, MANY = "deeper than 100 levels", "more than 500000 values"
         ("a.yaml", LONG_ALIASES, "bytes with its aliases"),
         ("a.yaml", "data: &a [*a]", DEEP),
         ("a.yaml", "[" * 100_000, DEEP),
-        ("a.toml", "a." * 5000 + "a = 1", DEEP),
-        ("a.toml", "[" + '"a".' * 5000 + "a]", DEEP),
+        ("a.toml", "a." * 1000 + "a = 1", DEEP),
+        ("a.toml", "[" + '"a".' * 1000 + "a]", DEEP),
         ("a.toml", "a = " + "{a = " * 600, DEEP),
     ],
     ids=range(7),
@@ -43,8 +43,9 @@ def test_nesting_and_aliases_are_limited(bare_cli, tmp_path, command, name, text
 @pytest.mark.parametrize(
     "command", ["apply -f a.json", "job import a.json", "job create a --data @a.json -- true"]
 )
-def test_json_is_limited(cli, tmp_path, command):
-    (tmp_path / "a.json").write_text("[" * 600 + "]" * 600)
+@pytest.mark.parametrize("levels", [200, 100_000])
+def test_json_is_limited(cli, tmp_path, command, levels):
+    (tmp_path / "a.json").write_text("[" * levels + "]" * levels)
     assert cli(*command.split()) == 2
     assert DEEP in cli.err
 
@@ -74,28 +75,27 @@ def test_the_crontabs_of_a_directory_share_their_limit(bare_cli, tmp_path):
     assert "d/b takes the import past 10000 entries and variables" in bare_cli.err
 
 
-@pytest.mark.parametrize(
-    ("syntax", "nested"),
-    [
-        ("json", lambda levels: "[" * levels + '"[\\"["' + "]" * levels),
-        ("yaml", lambda levels: "- " * levels + "'[['"),
-        ("yaml", lambda levels: "- &a [[x]]\n" + "- " * (levels - 2) + "*a"),
-        ("toml", lambda levels: "a = " + "[" * levels + "1.5, '[', '''\n[''' # [\n" + "]" * levels),
-        ("toml", lambda levels: "[x.y]\nf = 1.5\n[a.b]\n" + "k." * (levels - 2) + 'k = """["""'),
-    ],
-)
-def test_the_limit_of_nesting_is_exact(syntax, nested):
-    CONFIGURATION.check(nested(MAX_DEPTH), syntax, "f")
+NESTED = [
+    ("a.yaml", lambda levels: "a:\n  " + "- " * (levels - 1) + "'[['"),
+    ("a.yaml", lambda levels: "a: &a [[x]]\nb:\n  " + "- " * (levels - 3) + "*a"),
+    ("a.toml", lambda levels: "a = " + "[" * (levels - 1) + "'['" + "]" * (levels - 1)),
+    ("a.toml", lambda levels: "[a.b]\n" + "k." * (levels - 3) + "k = 1"),
+]
+
+
+@pytest.mark.parametrize(("name", "nested"), NESTED)
+def test_nesting_up_to_the_limit_is_read(tmp_path, name, nested):
+    (tmp_path / name).write_text(nested(MAX_DEPTH))
+
+    assert "a" in read_document(tmp_path / name).tree
+
+
+@pytest.mark.parametrize(("name", "nested"), NESTED)
+def test_nesting_past_the_limit_is_refused(tmp_path, name, nested):
+    (tmp_path / name).write_text(nested(MAX_DEPTH + 1))
+
     with pytest.raises(ConfigError, match=DEEP):
-        CONFIGURATION.check(nested(MAX_DEPTH + 1), syntax, "f")
-
-
-@pytest.mark.parametrize("syntax", ["json", "yaml", "toml"])
-def test_values_are_counted(monkeypatch, syntax):
-    monkeypatch.setattr(limited_files, "MAX_VALUES", 10)
-    CONFIGURATION.check(json.dumps([1, "a, b", []] * 3), syntax, "f")
-    with pytest.raises(ConfigError, match="values"):
-        CONFIGURATION.check(json.dumps([1] * 10), syntax, "f")
+        read_document(tmp_path / name)
 
 
 def test_a_spreadsheet_evaluates_nothing(cli):

@@ -382,7 +382,7 @@ def test_a_fresh_store_gets_what_was_exported(bare_cli, here, tmp_path, monkeypa
         ("a.toml", "jobs = [", "not TOML"),
         ("a.yaml", "jobs: [\n - *x", "a.yaml, line 2: not YAML"),
         ("a.json", "{", "not JSON"),
-        ("a.txt", "x", "unknown format"),
+        ("a.txt", "x", "contains no jobs"),
         ("a.toml", "job = []", "did you mean `jobs`?"),
         ("a.yaml", "jobs: 3", "`jobs` must be a list"),
         ("a.yaml", "5", "contains no jobs"),
@@ -499,9 +499,22 @@ JSON = st.recursive(
 @given(
     st.dictionaries(st.text(st.characters(exclude_categories=["Cs"]), min_size=1), JSON, max_size=5)
 )
-def test_toml_that_is_written_reads_as_it_was(job):
+@example({"script": 'a\n"""\\\n\tb\n'})
+@example({"action": {"body": "a\r\nb"}})
+def test_toml_that_is_written_reads_as_it_was(fields):
+    job = {**fields, "name": "a"}
     text = jobs_file({"owner": "x"}, [job, job])
     assert tomllib.loads(text) == {"owner": "x", "jobs": [job, job]}
+
+
+def test_an_exported_script_keeps_its_lines(cli, tmp_path):
+    script = "set -eu\necho done\n"
+    (tmp_path / "a.sh").write_text(script)
+    assert cli("job", "create", "a", "--script", "a.sh") == 0
+
+    assert cli("export") == 0
+
+    assert script in cli.out
 
 
 def test_toml_has_no_null_and_says_which_job():

@@ -30,10 +30,9 @@ def read(tmp_path):
     [
         ("a.yaml", "jobs:\n- name: a\n  name: b\n"),
         ("a.yaml", "- data:\n    name: a\n    'name': b\n"),
-        ("a.toml", "jobs:\n- name: a\n  name: b\n"),
         ("a.json", '{"jobs": [\n{"name": "a",\n"n\\u0061me": "b"}]}'),
     ],
-    ids=["plain", "quoted in data", "YAML in a .toml file", "escaped in JSON"],
+    ids=["plain", "quoted in data", "escaped in JSON"],
 )
 def test_a_repeated_key_is_an_error(read, name, text):
     with pytest.raises(UsageError, match="line 3: `name` is already set in line 2"):
@@ -63,6 +62,14 @@ def test_a_refusal_names_the_cause(read, name, text, cause):
         read(name, text)
 
     assert cause in f"{caught.value.message} {caught.value.hint}"
+
+
+def test_json_with_a_comma_after_the_last_item_reads_like_clean_json(read):
+    clean = read("a.json", '[\n{"name": "a", "tags": ["x"]}\n]')
+
+    with_commas = read("a.json", '[\n{"name": "a", "tags": ["x",],},\n]')
+
+    assert with_commas.body == clean.body
 
 
 def test_text_fields_stay_as_typed(read):
@@ -307,6 +314,26 @@ def test_yaml_is_read_by_the_kind_in_the_defaults(read, kind, args):
     [job] = read("a.yaml", text).body["jobs"]
 
     assert job["action"]["args"] == args
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '# ours: all\nformat_version = 1\n[[jobs]]\nname = "a"',
+        '[[jobs]]\nname = "a"',
+        "# x = 1\njobs:\n- name: a",
+        "- name: a",
+        "[{name: a}]",
+        "{jobs: [{name: a}]}",
+        '{\n\t"jobs": [{"name": "a"}]\n}',
+    ],
+)
+def test_stdin_can_have_any_format(monkeypatch, text):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+
+    [job] = read_job_file("-").body["jobs"]
+
+    assert job["name"] == "a"
 
 
 def test_a_list_on_stdin_is_read_as_json(monkeypatch):

@@ -453,3 +453,31 @@ def test_a_moved_line_that_is_deployed_again_at_another_time_changes_its_job(run
     schedules = {name: job["schedule"] for name, job in running.jobs().items() if job["enabled"]}
     assert schedules["queue-worker"] == "*/5 * * * *"
     assert sorted(schedules.values()) == ["*/5 * * * *", "@daily"]
+
+
+@pytest.mark.parametrize("was_moved", [False, True])
+def test_a_move_renames_a_job_that_was_named_after_a_password(running, was_moved):
+    line = "@daily mysqldump -pS3CRETa1 shop\n"
+    running.write(f"{SPOOL}/root", line)
+    first_import = MOVE if was_moved else ("import", "machine")
+    running(*first_import)
+    [job] = running.jobs().values()
+    running("job", "edit", job["name"], "--name", "mysqldump-pS3CRETa1-shop")
+    running.write(f"{SPOOL}/root", line)
+
+    running(*MOVE)
+
+    [(name, renamed)] = running.jobs().items()
+    assert name == "mysqldump-p-shop"
+    assert renamed["id"] == job["id"]
+    assert renamed["enabled"]
+
+
+def test_the_description_of_a_timer_has_no_password(machine):
+    machine.timer("dump")
+    service = "[Unit]\nDescription=mysqldump -pS3CRETa1 shop\n[Service]\nExecStart=/bin/true\n"
+    machine.write(f"{UNITS}/dump.service", service)
+
+    machine("import", "machine")
+
+    assert machine.jobs()["dump"]["description"] == "mysqldump -p*** shop"

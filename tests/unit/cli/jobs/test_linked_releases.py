@@ -14,7 +14,7 @@ from everbell.config.loader import load_settings
 
 
 def complete_paths(body, stored_job=None):
-    use_full_paths(body, stored_job or {}, load_settings(None, os.environ))
+    use_full_paths(body, stored_job, load_settings(None, os.environ))
 
 
 @pytest.mark.parametrize("field", ["action", "check"])
@@ -106,7 +106,8 @@ def test_an_edit_keeps_a_link_only_if_the_jobs_user_can_follow_it(
     home.chmod(home_mode)
     action = {"cwd": "."}
 
-    complete_paths({"action": action}, stored_job={"action": {"kind": "command", "user": "nobody"}})
+    stored = {"name": "a", "project": "default", "check": None}
+    complete_paths({"action": action}, stored | {"action": {"kind": "command", "user": "nobody"}})
 
     assert action["cwd"] == str(tmp_path / expected)
 

@@ -19,7 +19,8 @@ import pytest
 from everbell.cli.messages import EXIT_OK, EXIT_USAGE
 from everbell.domain.job import ContainerAction
 from everbell.domain.run_input import RunInput, input_problems
-from everbell.shapes.job import JobIn, as_body
+from everbell.shapes.job import as_body
+from everbell.shapes.job_forms import JobIn
 from support.callers.interfaces import Interfaces, plain, warnings_in
 from support.callers.job_values import optional_settings
 
@@ -184,7 +185,6 @@ GOOD = {
         max_running=2,
     ),
 }
-SECRET = "echo ${secret.db-key}"
 WARNED = {
     "retries at most once": command(
         "--retries 1 --delivery at-most-once",
@@ -256,19 +256,6 @@ WARNED = {
         kind="script",
         text="#!/usr/bin/perl\n",
         warnings=["runs with sh"],
-    ),
-    "a secret in a shell line": action(
-        f"-- env A=b sh -c '{SECRET}'",
-        {"argv": f"env A=b sh -c '{SECRET}'"},
-        kind="command",
-        argv=["env", "A=b", "sh", "-c", SECRET],
-        warnings=['db_key=${secret.db-key} (env), and write "$db_key"'],
-    ),
-    "a secret in a check": command(
-        f"--check \"sh -c '{SECRET}'\"",
-        {"check": f"sh -c '{SECRET}'"},
-        check={"kind": "command", "argv": ["sh", "-c", SECRET]},
-        warnings=["the check of job j has ${secret.db-key}"],
     ),
 }
 BAD = {

@@ -29,10 +29,10 @@ def test_keys_show_their_creator_and_are_named_when_a_person_leaves(cli):
     assert shown[:3] == ["ann", f"key ci (id {ids['ci']})", "unknown"]
     assert shown[3].startswith("local")
 
-    assert cli("credential", "revoke", "ci", "--yes") == 0
+    assert cli("credential", "revoke", "ci", "--yes") == 6  # `deploy` needs a choice
     assert cli("sign-in", "revoke", "ann") != 0  # she has no session
     without_session = cli.err
-    assert cli("person", "remove", "ann", "--yes") == 0
+    assert cli("person", "remove", "ann", "--yes") == 6
     for text in (without_session, cli.err):
         assert "1 API key from ann still works" in text
         assert f"deploy (id {ids['deploy']})" in text

@@ -29,21 +29,22 @@ def run(number, state="queued", due_s=0.0, **more):
         "started_at": None, "finished_at": None, "duration_ms": None, "lateness_ms": None,
         "code": None, "error": "", "output_bytes": 0, "truncated": False, "until": None,
         "count": 1, "cancel_requested": False, "parent": None, "why": "", "attempts": [],
+        "memory_bytes": None, "waited_for": None,
     }  # fmt: skip
     return {**base, **more}
 
 
 class FakeApi:
-    """Answers from a list of runs like the API. By default, its status is that of 1.12."""
+    """Answers from a list of runs like the API. The job's status names no run with output."""
 
     def __init__(self, *runs, output=b"", events=()):
         self.runs, self.events, self._output = list(runs), events, output
         self.outputs = []
-        self.status = {}
+        self.status = {"output_run": ""}
 
     def call(self, operation, key=None, *, body=None, query=None):
         if operation == "jobs_list":
-            return {"data": [{"id": 1, "name": "x"}]}
+            return {"data": [{"id": 1, "name": "x", "project": "", "run_on": "", "last_run": None}]}
         if operation == "jobs_get":
             return {"data": {"status": self.status}}
         if operation == "runs_list" and query.get("future"):
@@ -85,7 +86,6 @@ def test_logs_of_a_job_are_those_of_the_latest_run_that_has_started(with_api):
 def test_logs_of_a_job_that_only_its_check_has_run_are_those_of_the_check(with_api):
     checked = run(2, "skipped", -60, started_at=at(-60))
     api = FakeApi(run(3, "claimed", 5), checked, output=b"nothing to do\n")
-    api.status = {"output_run": ""}
 
     assert with_api(api)("logs", "x") == 0
 

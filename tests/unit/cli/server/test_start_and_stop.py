@@ -3,6 +3,7 @@
 The tests of `stop` use a fake process, and only add up the time that the command would sleep.
 """
 
+import os
 import sys
 from pathlib import Path
 from unittest.mock import Mock
@@ -10,10 +11,12 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from everbell.cli.messages import EXIT_CONFLICT, EXIT_USAGE
+from everbell.cli.messages import EXIT_NOT_FOUND, EXIT_USAGE
 from everbell.cli.rights.sign_in import browser_address
 from everbell.cli.server import local_nodes, stop
+from everbell.compat import djinn, scheduler0
 from everbell.config.schema import Server
+from everbell.domain.machines.machines import directory_label
 
 NODE_EXITS_AFTER_S = 90
 
@@ -35,6 +38,24 @@ def test_init_takes_a_new_file_name_beside_an_existing_node_for_a_typo(bare_cli,
     assert not Path("my node/mistyped.toml").exists()
 
 
+@pytest.mark.parametrize("command", ["init", "config init"])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("everbell.conf", "server { port 9377 }"),
+        (djinn.CONFIG_FILE, "server { port 9377 }"),
+        (scheduler0.CONFIG_FILE, "Port: 9377"),
+    ],
+)
+def test_init_keeps_the_settings_that_exist(bare_cli, command, name, text):
+    Path(name).write_text(text)
+
+    assert bare_cli(*command.split()) == 0, bare_cli.err
+
+    assert bare_cli("config", "show") == 0
+    assert "server.port = 9377" in bare_cli.out
+
+
 def test_start_names_a_missing_module_of_a_package(bare_cli, monkeypatch):
     monkeypatch.setattr(sys, "path", list(sys.path))  # `--app` may extend it
 
@@ -48,16 +69,17 @@ def test_a_browser_gets_an_ipv6_address_in_brackets(host):
 
 
 @pytest.fixture
-def process(monkeypatch):
+def process(bare_cli, monkeypatch):
     """The process of a node that `everbell start` has started in the working directory."""
     process = Mock(pid=7)
     process.environ.return_value = {}
     process.cmdline.return_value = ["everbell", "start"]
-    process.cwd = lambda: str(Path.cwd())
     monkeypatch.setattr(psutil, "Process", lambda _: process)
 
-    # The database lists it on this host. As in an earlier release, no label gives its directory.
-    node = {"name": "n", "state": "up", "host": "here", "pid": 7, "roles": (), "labels": ()}
+    # The database lists it on this host, with the label of this directory.
+    labels = [directory_label(os.path.realpath(Path.cwd()))]
+    node = {"name": "n", "state": "up", "host": "here", "pid": 7, "roles": (), "labels": labels}
+    process.listed = node
     api = Mock(call=lambda _: {"data": [node]})
     monkeypatch.setenv("EVERBELL_NODE_HOST", "here")
     monkeypatch.setattr(local_nodes, "connect", lambda *_, **__: api)
@@ -77,16 +99,14 @@ def test_stop_waits_for_the_kill_grace_after_the_shutdown_grace(bare_cli, proces
     assert not process.is_running()
 
 
-@pytest.mark.parametrize("option", ["--config ", "--config=", "-config ", "-config=", "-c ", "-c"])
-def test_stop_leaves_a_node_with_the_configuration_of_another_directory(bare_cli, process, option):
-    process.cmdline.return_value = f"everbell start {option}/other/everbell.toml".split()
+def test_stop_leaves_a_program_with_an_embedded_node(bare_cli, process):
+    process.listed |= {"labels": [], "address": ""}  # such a node reports no directory
 
-    assert bare_cli("stop") == EXIT_CONFLICT, bare_cli.err
+    assert bare_cli("stop") == EXIT_NOT_FOUND, bare_cli.err
     process.terminate.assert_not_called()
 
 
 def test_stop_advises_sudo_if_it_may_not_inspect_the_process(bare_cli, process, monkeypatch):
-    monkeypatch.setattr(local_nodes, "_whereabouts", lambda *_: "here")  # the node is found
     process.environ.side_effect = psutil.AccessDenied
 
     assert bare_cli("stop") == EXIT_USAGE, bare_cli.err

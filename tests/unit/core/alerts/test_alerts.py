@@ -25,7 +25,7 @@ from everbell.domain.errors import LimitError, StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction, OnFailure
 from everbell.domain.jobs.action_rules import alert_problems
 from everbell.ports.store import JobFilter, Page
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts.alerts import (
     report_runs,
     starts_on_time,

@@ -22,7 +22,7 @@ from everbell.domain.job import US, Definition, HttpAction, Misfire, Retry, Then
 from everbell.domain.jobs.run_values import template_problems, with_run_values
 from everbell.domain.jobs.template_notes import template_notes
 from everbell.domain.times import DAY_US, iso
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import CommandAction
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import explain_run

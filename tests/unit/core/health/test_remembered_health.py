@@ -18,7 +18,7 @@ from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import NewRun, RetryDecision, RunKey
 from everbell.domain.runs.keys import later_key
 from everbell.ports.store import Finish, JobFilter, Page
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.alerts import health_alerts
 from everbell.usecases.alerts.alerts import report_runs

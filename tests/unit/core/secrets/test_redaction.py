@@ -1,5 +1,6 @@
 """No value of a secret is kept in what a run wrote."""
 
+import base64
 import html
 import json
 import time
@@ -37,6 +38,23 @@ def test_a_value_is_hidden_wherever_it_is_split():
     for at in range(len(text)):
         assert kept(["swordfish"], text[:at], text[at:]) == b"token=***; again ***\n***"
     assert kept(["swordfish"], *(bytes([one]) for one in text)) == b"token=***; again ***\n***"
+
+
+@pytest.mark.parametrize("user", [b"an:", b"ann:", b"anna:"])
+def test_a_value_is_hidden_in_base64_wherever_it_is_split(user):
+    encoded = base64.b64encode(user + b"swordfish>>??")
+    text = b"> Authorization: Basic " + encoded + b"\r\n"
+    for at in range(len(text)):
+        shown = kept(["swordfish>>??"], text[:at], text[at:])
+        before, _, after = shown.removeprefix(b"> Authorization: Basic ").partition(b"***")
+        assert len(before) <= len(user) * 4 // 3 + 1
+        assert len(after.rstrip(b"=\r\n")) <= 1
+
+
+def test_the_password_of_a_secret_url_is_hidden_in_base64():
+    shown = kept(["https://an:swordfish@example.com/"], base64.b64encode(b"an:swordfish"))
+
+    assert shown == base64.b64encode(b"an:") + b"***"
 
 
 def test_whole_lines_are_passed_on_at_once():

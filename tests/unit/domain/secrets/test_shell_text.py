@@ -1,11 +1,16 @@
 """Secrets in the text that a shell executes."""
 
 import shlex
+import subprocess
 
 import pytest
 
 from everbell.compat.crontab.jobs import WITH_INPUT
-from everbell.domain.secrets.shell_text import secrets_in_shell_text
+from everbell.domain.secrets.shell_text import (
+    interpreted_secret,
+    secrets_in_shell_text,
+    variable_hint,
+)
 
 
 def found(line):
@@ -48,3 +53,70 @@ def test_a_secret_in_the_text_of_any_shell_is_found(line):
 )
 def test_a_secret_that_no_shell_reads_as_its_program_is_fine(line):
     assert found(line) == []
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        ("printf %s SECRET", "aB3+/=_é"),
+        ("printf %s SECRET", "https://example.com/?a=b"),
+        ("printf %s 'SECRET'", 'a b;$(c) `d` "e" \\ {f,g} *'),
+        ('printf %s "SECRET"', "it's a; b & c"),
+        ("A='SECRET'; printf %s \"$A\"", "a b"),
+        ("printf %s \"$(printf %s 'SECRET')\"", "a) b"),
+        ("sh -c \"printf %s 'SECRET'\"", "a b"),
+    ],
+)
+def test_a_value_that_the_shell_takes_as_it_is_is_accepted(line, value):
+    argv = ["sh", "-c", line.replace("SECRET", "${secret.Q}")]
+    printed = subprocess.check_output(["sh", "-c", line.replace("SECRET", value)], text=True)
+
+    assert printed == value
+    assert interpreted_secret(argv, {"Q": value}) == ""
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        ("true SECRET", "a b"),
+        ("true SECRET", "a;b"),
+        ("true SECRET", "a>b"),
+        ("true SECRET", "*"),
+        ("true SECRET", "#a"),
+        ("true SECRET", "{a,b}"),
+        ("true 'SECRET'", "a'b"),
+        ("true 'SECRET'", "a'b'c"),
+        ('true "SECRET"', "a$b"),
+        ('true "SECRET"', "a`b`"),
+        ('true "SECRET"', "a\\"),
+        ("true # SECRET", "a\nb"),
+        ("sh -c 'true SECRET'", "a;b"),
+        ("eval true 'SECRET'", "a;b"),
+        ("ssh host 'true SECRET'", "a;b"),
+        ("cat <<END\nSECRET\nEND", "$(a)"),
+    ],
+)
+def test_a_value_that_the_shell_would_interpret_is_found(line, value):
+    argv = ["sh", "-c", line.replace("SECRET", "${secret.Q}")]
+
+    assert interpreted_secret(argv, {"Q": value}) == "Q"
+
+
+@pytest.mark.parametrize(
+    ("text", "found_name"), [("mysql -p${secret.Q}", "Q"), ("mysql -p'${secret.Q}'", "")]
+)
+def test_a_value_that_the_shell_behind_ssh_would_interpret_is_found(text, found_name):
+    assert interpreted_secret(["ssh", "db", text], {"Q": "a;b"}) == found_name
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("sudo sh -c X", "sudo needs `--preserve-env=Q`"),
+        ("su - app -c X", "su needs `-w Q`"),
+        ("docker exec db sh -c X", "docker needs `-e Q`"),
+        ("kubectl exec db -- sh -c X", "kubectl passes no variables on"),
+    ],
+)
+def test_the_advice_gets_the_value_past_a_program_that_drops_variables(line, advice):
+    assert advice in variable_hint("Q", line.split())

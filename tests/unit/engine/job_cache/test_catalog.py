@@ -28,7 +28,7 @@ def room_for_three(monkeypatch):
 async def catalog_of(count):
     store = MemoryStore()
     await add_jobs(store, *(new_job(f"job{number}", data=DATA) for number in range(count)))
-    return Catalog(store, lambda job: job, {}), store
+    return Catalog(store, {}), store
 
 
 def versions(*job_ids):
@@ -111,7 +111,7 @@ async def test_nothing_is_left_of_a_deleted_project(monkeypatch):
 
 async def test_a_second_project_is_noticed_after_the_first_has_left_the_cache():
     store = MemoryStore()
-    catalog = Catalog(store, lambda job: job, {})
+    catalog = Catalog(store, {})
     await add_job(store)
     second = await store.add_project(project("second"))
     await catalog.project(1)

@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.job import Definition
 from everbell.domain.run import FINAL
 from everbell.ports.store import RunFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.virtual.engine_bench import passes

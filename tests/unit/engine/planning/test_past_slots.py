@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import US, Misfire
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

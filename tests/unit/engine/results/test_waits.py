@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from everbell.config.schema import NodeSettings
 from everbell.domain.job import US, Needs
 from everbell.engine.results.waits import extend_after_outage
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs

@@ -34,7 +34,7 @@ def make_watcher(store, *, catalog=None, verify=None, unstarted_runs=()) -> Chan
     return ChangeWatcher(
         SimClock(BASE_US),
         store,
-        catalog=catalog or AsyncMock(spec=Catalog),
+        catalog=catalog or AsyncMock(spec=Catalog, allowed_hosts=AsyncMock()),
         claims=AsyncMock(has_unreturned=lambda: False, verify=verify or AsyncMock()),
         inflight=Mock(running={}, unstarted=lambda: len(unstarted_runs)),
         lingering=Mock(),
@@ -129,7 +129,7 @@ def test_a_poll_during_which_the_database_refuses_a_start_is_not_fresh_but_the_n
 async def test_the_next_poll_notices_the_new_name_of_a_project():
     store = MemoryStore()
     shop = await store.add_project(project("shop"))
-    catalog = Catalog(store, lambda job: job, {})
+    catalog = Catalog(store, {})
     await catalog.project(shop.id)  # caches the old name
     watcher = make_watcher(store, catalog=catalog)
     await watcher.step()

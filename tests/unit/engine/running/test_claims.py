@@ -20,7 +20,7 @@ from everbell.domain.job import US, Retry
 from everbell.engine.running.lost_claims import SEARCH_PAUSES_S
 from everbell.ports.observer import Change
 from everbell.ports.store import Decided
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run

@@ -12,7 +12,7 @@ from collections import Counter
 
 from everbell.domain.job import Definition, HttpAction
 from everbell.engine.running.inflight import InFlight
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why

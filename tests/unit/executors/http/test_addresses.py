@@ -4,16 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from everbell.domain.address_policy import AddressPolicy, Kind, embedded, kind_of
 from everbell.domain.errors import RefusedError
 from everbell.domain.jobs.action_rules import read_url
-from everbell.executors.http.addresses import (
-    AddressPolicy,
-    Kind,
-    check_literal,
-    embedded,
-    kind_of,
-    refuse_unless_allowed,
-)
+from everbell.executors.http.addresses import check_literal, refuse_unless_allowed
 
 TABLE = [
     # edge pairs around every IPv4 range

@@ -17,7 +17,7 @@ from everbell.config.schema import Notifications
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction
 from everbell.executors.notify import chat, mail
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import secrets
 from everbell.usecases.alerts import alerts, undelivered
 from everbell.usecases.context import LOCAL

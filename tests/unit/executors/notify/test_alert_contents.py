@@ -20,7 +20,7 @@ from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import CommandAction, Definition, Needs, NotifyAction, OnFailure, Then
 from everbell.domain.run import Outcome
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts import alerts, deliveries
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

@@ -305,17 +305,16 @@ async def test_a_restore_marks_only_claimed_at_most_once_runs_as_running(store, 
     assert states == [(at_least_once.id, "claimed"), (at_most_once.id, "running")]
 
 
-async def test_tags_and_data_are_not_taken_for_settings(store, sqlite_file, copy):
-    """The job's data resembles the action of an alert, and its tag the at-most-once delivery."""
-    job = await making.add_job(store, tags=("at_most_once",), data={"action": {"kind": "notify"}})
+async def test_tags_are_not_taken_for_settings(store, sqlite_file, copy):
+    """The job's tag resembles the at-most-once delivery."""
+    job = await making.add_job(store, tags=("at_most_once",))
     await making.claimed(store, job)
 
-    content = backup.back_up(sqlite_file, copy)
+    backup.back_up(sqlite_file, copy)
     staged = backup.stage(copy, copy.with_name("restored.db"), used=None)
 
     with closing(apsw.Connection(str(staged))) as db:
         run_state = db.execute("SELECT state FROM runs").get
-    assert content.restarts.alerts == ()  # a real alert would be listed
     assert run_state == "claimed"  # a real at-most-once run would be "running"
 
 

@@ -1,7 +1,7 @@
 """Alerts about a success that was far shorter than usual, on a whole node in virtual time."""
 
 from everbell.domain.job import Definition, NotifyAction
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from support.virtual.alert_receivers import A, B, Receivers

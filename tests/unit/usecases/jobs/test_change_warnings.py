@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US, Definition
 from everbell.domain.jobs.schedule_notes import schedule_notes
 from everbell.domain.times import parse_time
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs.skipping import SkipRequest, skip

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from everbell.config.schema import Api, Settings
 from everbell.domain.errors import LimitError
 from everbell.domain.job import CommandAction, Definition
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL, Services, VersionMismatch
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects

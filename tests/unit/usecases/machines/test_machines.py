@@ -9,7 +9,7 @@ from everbell.domain.job import Definition, HttpAction
 from everbell.domain.machines.machines import label_wanted, labels_of, matches
 from everbell.domain.records import Hold
 from everbell.ports.store import JobFilter, Page
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import batches, jobs

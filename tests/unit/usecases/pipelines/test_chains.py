@@ -12,7 +12,7 @@ from everbell.domain.job import Definition, HttpAction, PythonAction, Then
 from everbell.integrations.sync import StoredJobs
 from everbell.ports.output import OutputChunk
 from everbell.ports.store import NewJob
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs

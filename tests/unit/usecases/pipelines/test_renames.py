@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import NotifyAction, Then
 from everbell.engine.job_cache.catalog_cleanup import CatalogCleanup
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects

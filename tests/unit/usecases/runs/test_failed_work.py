@@ -23,6 +23,7 @@ from everbell.domain.times import iso
 from everbell.engine.upkeep import retention
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
+from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
@@ -93,6 +94,22 @@ async def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is
     small.cluster.lives[0].engine.retention.wake()
     await passes(1)
     assert await small.store.settled_work(limit=10) == {}
+
+
+@on_small_cluster()
+async def test_after_the_upgrade_the_work_of_a_successful_retry_of_1_2_is_not_repeated(small):
+    job = await small.job("remind")
+    small.script["remind", "work"] = [(0, FAILED), (0, DONE)]
+    first = await runs.trigger(small.services, job, given=RunInput(data=1))
+    await small.ended(job)
+    await runs.retry(small.services, LOCAL, first.id)
+    await small.ended(job, count=2)
+    drop_links_like_release_1_2(small)
+
+    await upgrade_earlier_rows(small.store, small.clock, [b"k" * 32], small.services.entropy)
+
+    assert await retry_all(small) == 0
+    assert len(small.calls) == 2
 
 
 @on_small_cluster()

@@ -13,7 +13,7 @@ from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.job import US, CommandAction, Definition, HttpAction, NotifyAction
 from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.ports.store import RunFilter
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.alerts.alerts import report_runs
 from everbell.usecases.context import LOCAL, Actor

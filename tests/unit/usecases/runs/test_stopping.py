@@ -2,7 +2,7 @@
 
 from everbell.domain.job import Definition, HttpAction
 from everbell.domain.runs.run_rules import kill_scope
-from everbell.shapes.job import Draft
+from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.machines.machines import update_copies

@@ -51,7 +51,8 @@ class Drift(NamedTuple):
 
     def name(self, stored: Stored) -> str:
         """Return the latest known name of the job."""
-        return str((stored.get(self.job.uuid) or {}).get("name", self.job.name))
+        job = stored.get(self.job.uuid)
+        return job["name"] if job else self.job.name
 
     def is_resolved(self, stored: Stored) -> bool:
         """Return whether a person has accepted the change, or has dealt with the job."""

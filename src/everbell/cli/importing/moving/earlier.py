@@ -67,7 +67,8 @@ class Earlier:
 
     def name(self, job: MovedJob) -> str:
         """Return the name that a job has now; "" if it is gone."""
-        return str(self._stored.get(job.uuid, {}).get("name", ""))
+        stored = self._stored.get(job.uuid)
+        return stored["name"] if stored else ""
 
     def taken_over(self, jobs: Iterable[MovedJob], owner: str) -> str:
         """Return why an original can't be moved again, if one of its jobs has another owner.
@@ -127,7 +128,8 @@ class Earlier:
         accepted the removal with ``everbell import machine --accept NAME``.
         """
         for job in jobs:
-            if self._stored.get(job.uuid, {}).get("enabled") and "gone" not in job.accepted:
+            stored = self._stored.get(job.uuid)
+            if stored and stored["enabled"] and "gone" not in job.accepted:
                 say(f"warning: `{plain(self.name(job))}` {lack} any more, but still runs")
 
     def moving(self, body: dict[str, Any], line: str = "") -> MovedJob:
@@ -137,7 +139,9 @@ class Earlier:
         changes ``body`` in place, to keep what the user has chosen since.
         """
         name = body["name"]
-        stored = self._named.get(name, {"uuid": "", "enabled": True})
+        stored = self._named.get(body.get("renamed_from", name))
+        if stored is None:
+            return MovedJob(name=name, line=line)
         before = self._moved.get(stored["uuid"])
 
         # A job that wasn't moved before is moved normally, and ends up enabled. So is a disabled

@@ -74,8 +74,13 @@ def loose_timers(api: Api) -> list[Original]:
         for timer in timers
         if not originals.jobs_on(timer)
         and (not originals.is_blocked(timer) or originals.is_active(timer))
-        and any((stored_job(api, job.uuid) or {}).get("enabled") for job in timer.jobs)
+        and any(_is_enabled(api, job.uuid) for job in timer.jobs)
     ]
+
+
+def _is_enabled(api: Api, uuid: str) -> bool:
+    stored = stored_job(api, uuid)
+    return stored is not None and stored["enabled"]
 
 
 def keep_copies(contents: Mapping[Path, bytes]) -> None:

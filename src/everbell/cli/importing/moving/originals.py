@@ -26,7 +26,7 @@ from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import LineLocation
 from everbell.compat.systemd.accounts import account_of, acting_as
 from everbell.compat.systemd.units import MOVED_DROP_IN, Directories
-from everbell.config.durable_files import create_directory, sync_directory, write_public
+from everbell.config.durable_files import create_directory, sync_directory, write_public, writing
 from everbell.telemetry.clock import SystemClock
 
 QUIET_S = (5, 50)
@@ -232,19 +232,12 @@ def _replace(link: Path, data: bytes) -> None:
     """Replace a crontab at once, and keep its owner, mode and security label."""
     path = link.resolve()
     status = path.stat()
-    temporary = path.with_name(f".{path.name}.everbell")  # cron ignores such names
-    temporary.unlink(missing_ok=True)
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(data)
-        file.flush()
+    with writing(path, data) as file:
         opened = f"/dev/fd/{file.fileno()}"  # others may be able to replace the name
         os.fchown(file.fileno(), status.st_uid, status.st_gid)
         shutil.copystat(path, opened)
         os.utime(file.fileno())
-        os.fsync(file.fileno())
-    temporary.replace(path)
     os.utime(link.parent)  # cron looks at the directory first
-    sync_directory(path.parent)
 
 
 def _as_owner(original: Original) -> contextlib.AbstractContextManager[None]:

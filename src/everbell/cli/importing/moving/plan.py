@@ -33,6 +33,7 @@ from everbell.cli.importing.moving.record import Original
 from everbell.cli.importing.moving.sources import Sources, Table
 from everbell.compat.crontab import Choices, Owner, files, moved
 from everbell.compat.crontab.daemons import dialect_of
+from everbell.compat.crontab.reimport import follow_renames, renames_of
 from everbell.compat.systemd.jobs import Imported
 from everbell.domain.jobs.notes import joined_notes, note_fields, read_notes
 from everbell.domain.projects.hints import project_flag
@@ -159,6 +160,11 @@ class Planner:
 
     def result(self) -> MovePlan:
         """Return the finished plan."""
+        # A job may refer to one that another batch renames.
+        bodies = [body for batch in self.batches for body in batch.bodies]
+        new_names = renames_of(bodies)
+        for body in bodies:
+            follow_renames(body, new_names)
         return MovePlan(
             host=self._host,
             project=self._project,
@@ -173,9 +179,12 @@ class Planner:
 
     def _add(self, batch: Batch) -> None:
         """Add a batch to the plan, and reserve the names of its jobs."""
-        is_renamed = any(body["name"] in self._renamed for body in batch.bodies)
+        is_renamed = any(
+            body.get("renamed_from", body["name"]) in self._renamed for body in batch.bodies
+        )
         self.batches.append(batch._replace(take_over=batch.take_over or is_renamed))
         for body in batch.bodies:
+            self._jobs.pop(body.get("renamed_from", ""), None)
             self._jobs[body["name"]] = {"enabled": True, "tags": [], **body, "owner": batch.owner}
 
     def _elsewhere(self, owner: str, key: Literal["name", "uuid"] = "name") -> dict[str, str]:

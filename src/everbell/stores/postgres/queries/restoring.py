@@ -9,15 +9,23 @@ _SKIP_AUDIT_IDS = "SELECT setval('audit_id_seq', nextval('audit_id_seq') + $1)"
 _COMMAND = r"\bpg_(dump|dumpall|basebackup)\b"
 
 
+async def location(sql: PostgresSql) -> str:
+    """Return a text that is the same for all addresses of this database, and for no other.
+
+    A point-in-time recovery keeps the server's identifier, but not the time of its start.
+    """
+    started = "extract(epoch FROM pg_postmaster_start_time())"
+    return str(await sql.value(f"SELECT {started}::text || ' ' || current_database()"))
+
+
 async def restarts(sql: PostgresSql, now_us: int) -> restoring.Restarts:
     """Return the jobs that a node would start."""
     late = await sql.rows(restoring.LATE_JOBS.format(now_us))
     active = await sql.rows(restoring.ACTIVE_JOBS)
-    alerts = await sql.rows(restoring.ALERTS)
     # The dump of an early release has no copies.
     has_copies = await sql.value("SELECT to_regclass('everbell.jobs_copies') IS NOT NULL")
     copies = await sql.rows(restoring.COPIES) if has_copies else []
-    return restoring.restarts(active, late, alerts, _COMMAND, copies=copies)
+    return restoring.restarts(active, late, _COMMAND, copies=copies)
 
 
 async def recover(sql: PostgresSql) -> None:

@@ -22,7 +22,8 @@ from everbell.domain.job import (
     Retry,
     Tls,
 )
-from everbell.shapes.job import Fallbacks, JobIn, as_body, patched, to_draft
+from everbell.shapes.job import Fallbacks, as_body, patched, to_draft
+from everbell.shapes.job_forms import JobIn
 from everbell.web.jobs.job_fields import FIELDS, patch_of, texts_of
 from support.schedules.month_days import FIRST_RUNS, START
 from support.schedules.schedule_texts import ADDED

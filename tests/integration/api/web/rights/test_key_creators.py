@@ -95,10 +95,10 @@ async def test_every_change_that_ends_a_persons_sessions_names_their_keys(world,
         assert "1 API key from ann still works" in answer.text
     await admin.open("people/ann/reset")
     assert "1 API key from ann still works" in (await admin.press("Create link")).text
-    assert "ci (id" in note_of(await world.local.delete("/people/ann"))
+    assert "ci (id" in (await world.local.delete("/people/ann")).text
 
     await administrator(world, site, "ann")  # another person with the same name
-    assert note_of(await world.local.delete("/people/ann")) == ""
+    assert (await world.local.delete("/people/ann")).status == 204
 
 
 async def test_removing_a_person_names_their_open_invitations(world, site):
@@ -116,7 +116,7 @@ async def test_removing_a_person_names_their_open_invitations(world, site):
     await world.local.delete("/people/removed")
     await world.local.post("/people/replaced/reset")
 
-    note = note_of(await world.local.delete("/people/ann"))
+    note = note_of(await world.local.delete("/people/ann?made_keys=keep"))
 
     assert "3 invitations from ann still work" in note
     assert note.endswith(": bob, eve, joe")

@@ -8,6 +8,7 @@ import pytest
 
 from everbell.domain.run import NewRun
 from everbell.domain.runs.keys import retry_key
+from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.runs import failed_work
 from everbell.web.runs import failed_work as pages
 from support.databases.failing import end_queued
@@ -226,6 +227,7 @@ async def test_work_that_an_earlier_release_has_repaired_is_shown_as_done(world,
 async def test_listed_work_that_an_earlier_release_has_repaired_is_not_sent_again(world):
     repaired, undone = await fail_runs(world, "remind", count=2, at="10s")
     await repair_as_release_1_2(world, repaired)
+    await upgrade_earlier_rows(world.store, world.clock, [b"k" * 32], world.services.entropy)
 
     retried = await handled(world.local, RETRY)
 
