@@ -1,12 +1,13 @@
 """Callbacks with OAuth, on a whole node in virtual time. The provider's tokens last 100 seconds."""
 
 import logging
+from urllib.parse import unquote_plus
 
 import pytest
 from aiohttp import web
 
 from everbell.domain.errors import SecretRefused, ValidationError
-from everbell.domain.job import Expect, Retry
+from everbell.domain.job import Retry
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from support.eventually import eventually
@@ -24,14 +25,6 @@ NO_TOKEN = f"no OAuth token: 127.0.0.1:{PROVIDER}"
 
 def unavailable(count):
     return [web.Response(status=503) for _ in range(count)]
-
-
-async def revoked_job(site, action=None, **fields):
-    """Return a job whose node has a token that is no longer valid."""
-    job = await site.job(action, **fields)
-    await site.run(job)
-    site.revoke()
-    return job
 
 
 @with_oauth_site
@@ -61,20 +54,6 @@ async def test_the_provider_gets_the_optional_fields(site):
     assert site.token_requests == [{"grant_type": "client_credentials", **optional}]
 
 
-@pytest.mark.parametrize(("expires_in", "tokens"), [(100, 4), ("100", 4), (None, 2)])
-@with_oauth_site
-async def test_no_call_has_an_expired_token(site, expires_in, tokens):
-    site.expires_in = expires_in
-    job = await site.job()
-
-    for _ in range(31):
-        assert (await site.run(job)).state == "succeeded"
-        await site.world.clock.sleep(10)
-
-    assert site.refusals == 0
-    assert len(site.issued) == tokens
-
-
 @pytest.mark.parametrize(("age_s", "state"), [(85, "succeeded"), (96, "failed")])
 @with_oauth_site
 async def test_an_old_token_serves_while_the_provider_is_down(site, age_s, state):
@@ -87,66 +66,6 @@ async def test_an_old_token_serves_while_the_provider_is_down(site, age_s, state
 
     assert run.state == state
     assert len(site.token_requests) == 2
-
-
-@with_oauth_site
-async def test_a_receiver_that_always_refuses_costs_four_tokens_in_a_minute(site):
-    refused = await site.job(protected("refuses"))
-    accepted = await site.job(name="accepted")
-    until_s = site.world.clock.monotonic() + 60
-
-    while site.world.clock.monotonic() < until_s:
-        assert (await site.run(refused)).code == 401
-        assert (await site.run(accepted)).state == "succeeded"
-        await site.world.clock.sleep(1)
-
-    assert len(site.issued) == 4
-
-
-@with_oauth_site
-async def test_a_token_that_helps_ends_the_pause(site):
-    job = await revoked_job(site)
-    await site.run(job)
-    site.revoke()
-
-    run = await site.run(job)
-
-    assert run.state == "succeeded"
-
-
-@with_oauth_site
-async def test_only_the_response_of_the_repeated_call_counts(site):
-    job = await revoked_job(site, expect=Expect(no_text=("ERROR",)))
-
-    run = await site.run(job)
-
-    assert run.state == "succeeded"
-    assert run.attempt == 1
-    assert await site.output(run) == "HTTP 200 OK\ndone"
-
-
-@pytest.mark.parametrize(("status", "delivery"), [(403, "at_least_once"), (401, "at_most_once")])
-@with_oauth_site
-async def test_a_call_that_is_not_repeated_still_discards_the_token(site, status, delivery):
-    site.refusal_status = status
-    job = await revoked_job(site, delivery=delivery)
-
-    refused = await site.run(job)
-    following = await site.run(job)
-
-    assert refused.code == status
-    assert following.state == "succeeded"
-    assert len(site.calls) == 3
-
-
-@with_oauth_site
-async def test_a_401_that_counts_as_success_keeps_the_token(site):
-    job = await site.job(protected("refuses", success=("401",)))
-
-    await site.run(job)
-    await site.run(job)
-
-    assert len(site.issued) == 1
 
 
 @with_oauth_site
@@ -172,9 +91,87 @@ async def test_other_runs_obey_the_providers_retry_after(site):
 
 
 @with_oauth_site
+async def test_an_outage_of_keycloak_costs_one_retry(site):
+    description = "Unexpected error when authenticating client: no database"
+    outage = {"error": "unauthorized_client", "error_description": description}
+    site.troubles = [web.json_response(outage, status=400)]
+
+    run = await site.run(await site.job(retry=Retry(max=1)))
+
+    assert run.state == "succeeded"
+    assert run.attempt == 2
+    assert ["client_secret" in form for form in site.token_requests] == [False, False]
+
+
+@with_oauth_site
+async def test_oktas_explanation_is_shown(site):
+    refusal = {"errorCode": "invalid_client", "errorSummary": "Invalid value for 'client_id'."}
+    site.troubles = [web.json_response(refusal, status=400) for _ in range(3)]
+
+    run = await site.run(await site.job())
+
+    assert run.error.endswith("400 Bad Request (invalid_client: Invalid value for 'client_id'.)")
+
+
+@pytest.mark.parametrize(("status", "waits"), [(429, True), (503, False)])
+@with_oauth_site
+async def test_oktas_rate_limit_ends_by_oktas_clock(site, status, waits):
+    headers = {"Date": "Thu, 01 Jan 2015 00:00:00 GMT", "X-Rate-Limit-Reset": "1420070440"}
+    site.troubles = [web.Response(status=status, headers=headers)]
+    started_s = site.world.clock.monotonic()
+
+    run = await site.run(await site.job(retry=Retry(max=1)))
+
+    assert run.state == "succeeded"
+    assert (site.world.clock.monotonic() - started_s >= 40) == waits
+
+
+@with_oauth_site
+async def test_a_provider_that_wants_an_unencoded_login_gets_it_from_then_on(site):
+    site.login_methods = {"basic"}
+    site.decode_login = str
+    job = await site.revoked_job()
+
+    run = await site.run(job)
+
+    assert run.state == "succeeded"
+    assert len(site.token_requests) == 4
+
+
+@with_oauth_site
+async def test_a_login_that_needs_no_encoding_is_not_sent_a_third_time(site):
+    await site.set_secret("wrong-secret")
+
+    await site.run(await site.job())
+
+    assert len(site.token_requests) == 2
+
+
+@with_oauth_site
+async def test_a_provider_that_garbles_the_unencoded_login_is_not_quoted(site):
+    site.secret = "another"
+    site.decode_login = unquote_plus
+
+    run = await site.run(await site.job())
+
+    assert run.error == f"{NO_TOKEN} returned 401 Unauthorized (invalid_client: *** has expired)"
+
+
+@with_oauth_site
+async def test_a_wrong_scope_is_named_after_an_unencoded_login(site):
+    refusal = {"error": "invalid_scope", "error_description": "a part of the secret"}
+    site.troubles = [web.Response(status=401), web.Response(status=401)]
+    site.troubles.append(web.json_response(refusal, status=400))
+
+    run = await site.run(await site.job())
+
+    assert run.error.endswith("returned 400 Bad Request (invalid_scope)")
+
+
+@with_oauth_site
 async def test_a_provider_that_wants_the_body_is_asked_that_way_from_then_on(site):
     site.login_methods = {"body"}
-    job = await revoked_job(site)
+    job = await site.revoked_job()
 
     run = await site.run(job)
 
@@ -193,7 +190,7 @@ async def test_a_refused_login_is_final_and_explained_without_the_secret(site):
     assert run.error == f"{NO_TOKEN} returned 401 Unauthorized (invalid_client: *** has expired)"
     assert run.code is None
     assert run.attempt == 1
-    assert len(site.token_requests) == 2  # one for each login method
+    assert len(site.token_requests) == 3  # one for each login method
     assert site.calls == []
 
 
@@ -288,7 +285,7 @@ async def test_only_runs_with_the_same_oauth_share_a_batch(site, settings):
 
 @with_oauth_site
 async def test_a_batch_is_repeated_after_a_revocation(site):
-    job = await revoked_job(site, protected(batch=True))
+    job = await site.revoked_job(protected(batch=True))
 
     run = await site.run(job)
 

@@ -35,13 +35,18 @@ class OAuthSite:
     """The receiver accepts valid tokens, and refuses the others with ``refusal_status``.
 
     The path `refuses` accepts none, `quotes` repeats the token, and `open` needs none.
+    A job whose name begins with `banned` is refused on every path.
     """
 
     def __init__(self, world):
         self.world = world
         self.secret = SECRET
         self.login_methods = {"basic", "body"}
+        self.decode_login = unquote
+        """How the provider reads the secret in a Basic login."""
         self.expires_in = 100
+        self.round_life = None
+        """If set, the provider repeats a valid token, and rounds its remaining life with this."""
         self.troubles = []
         """Responses that the provider sends first, one for each request."""
         self.delay_s = 0
@@ -50,6 +55,10 @@ class OAuthSite:
         self.issued = []
         self.end_s_by_token = {}
         self.refusal_status = 401
+        self.refusal_text = "ERROR: {token} is invalid"
+        self.refusal_headers = {}
+        self.responses = []
+        """Handlers that the receiver uses first, one for each request."""
         self.calls = []
         """The headers of each request that the receiver has received."""
         self.refusals = 0
@@ -70,27 +79,40 @@ class OAuthSite:
         secret = form.get("client_secret")
         if basic := request.headers.get("authorization"):
             method = "basic"
-            secret = unquote(base64.b64decode(basic.split()[1]).decode().split(":")[1])
+            login = base64.b64decode(basic.split()[1]).decode()
+            secret = self.decode_login(login.partition(":")[2])
         if method not in self.login_methods or secret != self.secret:
             error = {"error": "invalid_client", "error_description": f"{secret} has expired\nid 7"}
             return web.json_response(error, status=401)
+        return web.json_response({"token_type": "BearerToken"} | self._grant())
+
+    def _grant(self):
+        now_s = self.world.clock.monotonic()
+        if self.round_life and self.issued:
+            left_s = self.end_s_by_token.get(self.issued[-1], 0) - now_s
+            if left_s > 0:
+                return {"access_token": self.issued[-1], "expires_in": self.round_life(left_s)}
         token = f"token{len(self.issued)}-Zk3x9Qw7"
         self.issued.append(token)
-        self.end_s_by_token[token] = self.world.clock.monotonic() + float(self.expires_in or 300)
+        life_s = float(self.expires_in or 0)
+        self.end_s_by_token[token] = now_s + (life_s if life_s > 0 else 300)
         life = {} if self.expires_in is None else {"expires_in": self.expires_in}
-        return web.json_response({"access_token": token, "token_type": "BearerToken"} | life)
+        return {"access_token": token} | life
 
     async def receive(self, request):
         self.calls.append(request.headers)
         body = await request.json()
+        if self.responses:
+            return await self.responses.pop(0)(request)
+        elements = body if isinstance(body, list) else [body]
+        is_banned = any(sent["job"]["name"].startswith("banned") for sent in elements)
         token = request.headers.get("authorization", "").removeprefix("Bearer ")
         is_valid = self.world.clock.monotonic() < self.end_s_by_token.get(token, 0)
-        if request.path != "/open" and (request.path == "/refuses" or not is_valid):
+        if request.path != "/open" and (request.path == "/refuses" or is_banned or not is_valid):
             self.refusals += 1
-            return web.Response(status=self.refusal_status, text=f"ERROR: {token} is invalid")
-        self.accepted[token] += [
-            sent["run"]["id"] for sent in (body if isinstance(body, list) else [body])
-        ]
+            text = self.refusal_text.replace("{token}", token)
+            return web.Response(status=self.refusal_status, text=text, headers=self.refusal_headers)
+        self.accepted[token] += [sent["run"]["id"] for sent in elements]
         return web.Response(text=f"got {token}" if request.path == "/quotes" else "done")
 
     async def set_secret(self, value, hosts=None):
@@ -100,6 +122,13 @@ class OAuthSite:
     async def job(self, action=None, name="job", **fields):
         """Create a job, by default with ``protected()``."""
         return await self.world.job(name, action or protected(), **fields)
+
+    async def revoked_job(self, action=None, **fields):
+        """Return a job that has run once, and whose node has a token that is no longer valid."""
+        job = await self.job(action, **fields)
+        await self.run(job)
+        self.revoke()
+        return job
 
     async def run_all(self, jobs):
         """Request a run of each job at once, and return the runs when they have ended."""
