@@ -6,7 +6,7 @@ import asyncio
 import base64
 import hashlib
 from typing import Any, TypeVar
-from urllib.parse import quote_plus, urlencode
+from urllib.parse import urlencode
 
 import aiohttp
 import msgspec
@@ -18,7 +18,7 @@ from joserfc.jws import JWSRegistry
 from everbell.config.schema import Oidc
 from everbell.config.sign_in import is_protected
 from everbell.core.libraries import untraced
-from everbell.domain.basic_login import basic_login
+from everbell.domain.client_login import ClientLogin, client_logins, is_provider_outage
 from everbell.domain.errors import AuthenticationError
 from everbell.domain.job import US
 from everbell.domain.rights.claims import Identity, identity_of
@@ -56,6 +56,13 @@ class _Tokens(msgspec.Struct):
     access_token: str = ""
     error: str = ""
     error_description: str | None = None
+    okta_code: str | None = msgspec.field(name="errorCode", default=None)
+    okta_summary: str | None = msgspec.field(name="errorSummary", default=None)
+
+    def __post_init__(self) -> None:
+        # Okta uses its own fields for some errors, such as an unknown client.
+        self.error = self.error or self.okta_code or ""
+        self.error_description = self.error_description or self.okta_summary
 
 
 def _with_query(url: str, query: dict[str, str]) -> str:
@@ -141,21 +148,22 @@ class OidcProvider:
         )
 
     async def _exchange(self, discovery: _Discovery, flow: Flow, code: str) -> _Tokens:
-        client = self._settings.client_id
-        secret = self._settings.client_secret
         form = {"grant_type": "authorization_code", "code": code, "code_verifier": flow.verifier}
         form["redirect_uri"] = self._redirect_url
-        methods = discovery.token_endpoint_auth_methods_supported
-        tokens = None
-        if secret and "client_secret_basic" in methods:
-            headers = {"authorization": basic_login(quote_plus(client), quote_plus(secret))}
-            tokens = await self._request(discovery.token_endpoint, _Tokens, headers, form)
-        # The provider's list doesn't say which of its methods this client is registered for.
-        if tokens is None or (tokens.error in _WRONG_CLIENT and "client_secret_post" in methods):
-            form["client_id"] = client
-            if secret:
-                form["client_secret"] = secret
-            tokens = await self._request(discovery.token_endpoint, _Tokens, {}, form)
+        tokens = _Tokens()
+        for login in self._logins(discovery):
+            endpoint = discovery.token_endpoint
+            response = await self._request(endpoint, _Tokens, login.headers, form | login.form)
+            is_refused = response.error in _WRONG_CLIENT
+            if not login.may_quote_provider:
+                if is_refused:  # the previous refusal has an explanation that we may show
+                    break
+                response.error_description = None
+            tokens = response
+            if is_provider_outage(tokens.error_description):
+                raise self._unavailable("it failed while it checked the client's login")
+            if not is_refused:
+                break
         if tokens.error or not tokens.id_token:
             is_ours = tokens.error in _WRONG_CLIENT
             detail = f" ({tokens.error_description[:300]!r})" if tokens.error_description else ""
@@ -164,6 +172,20 @@ class OidcProvider:
                 hint="check sign_in.oidc.client_id and client_secret" if is_ours else "try again",
             )
         return tokens
+
+    def _logins(self, discovery: _Discovery) -> list[ClientLogin]:
+        """Return the logins to try. The provider doesn't say which one this client must use."""
+        client = self._settings.client_id
+        secret = self._settings.client_secret
+        if not secret:
+            return [ClientLogin("body", {}, {"client_id": client})]
+        offered = discovery.token_endpoint_auth_methods_supported
+        methods = set()
+        if "client_secret_basic" in offered:
+            methods |= {"basic", "unencoded"}
+        if "client_secret_post" in offered or not methods:
+            methods.add("body")
+        return [login for login in client_logins(client, secret) if login.method in methods]
 
     async def _verified(self, discovery: _Discovery, token: str, nonce: str) -> dict[str, Any]:
         """Return the claims of an ID token that is meant for this attempt."""

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from everbell.api.app import create_app
 from everbell.bootstrap.identity import identity_provider
 from everbell.config.schema import Oidc, Server, SignIn, SignInProxy
+from everbell.domain.basic_login import basic_login
 from everbell.domain.rights.access import ROLES
 from everbell.web.app import routes
 from support.callers.visitor import Visitor
@@ -235,6 +236,8 @@ class Provider:
         self.claims = {}  # changes to the ID token; None removes a claim
         self.userinfo = {}
         self.needs_secret_in_body = False
+        self.login = None  # the only Basic login that it accepts; None = any
+        self.refusals = []  # what the token endpoint returns first, each with the status 400
         self.published_key = ECKey.generate_key("P-256", {"kid": "1"})
         self.signing_key = self.published_key
         self.key_reads = 0
@@ -253,6 +256,10 @@ class Provider:
         return web.json_response({"issuer": self.url, **urls, **self.document})
 
     async def exchange_code(self, request):
+        if self.refusals:
+            return web.json_response(self.refusals.pop(0), status=400)
+        if self.login not in (None, request.headers.get("authorization")):
+            return web.json_response({"error": "invalid_client"}, status=401)
         if self.needs_secret_in_body and "client_secret" not in await request.post():
             return web.json_response({"error": "invalid_client"}, status=401)
         if self.nonce is None:
@@ -454,6 +461,46 @@ async def test_a_person_without_a_verified_email_appears_under_their_name(world,
 
     assert "ann (…IkzqFVr0)" in page.text
     assert await latest_author(world) == "ann (…IkzqFVr0)"
+
+
+ODD_SECRET = "k9+Zq/77x$w=="
+
+
+async def test_a_provider_that_wants_an_unencoded_login_signs_people_in(world, provider):
+    provider.site = site_of(world, oidc=Oidc(provider.url, "everbell", ODD_SECRET))
+    provider.login = basic_login("everbell", ODD_SECRET)
+
+    assert (await provider.sign_in()).url == "/ui/"
+
+
+async def test_the_providers_words_about_an_unencoded_login_are_not_shown(world, provider):
+    provider.site = site_of(world, oidc=Oidc(provider.url, "everbell", ODD_SECRET))
+    provider.refusals = [
+        {"error": "invalid_client", "error_description": "unknown client"},
+        {"error": "invalid_client", "error_description": "k9 Zq is wrong"},
+    ]
+
+    page = await provider.sign_in()
+
+    assert "unknown client" in page.text
+    assert "k9 Zq" not in page.text
+
+
+async def test_oktas_explanation_is_shown(provider):
+    provider.refusals = [{"errorCode": "invalid_client", "errorSummary": "No such client."}]
+
+    page = await provider.sign_in()
+
+    assert "No such client." in page.text
+
+
+async def test_an_outage_of_keycloak_is_not_blamed_on_the_client(provider):
+    description = "Unexpected error when authenticating client"
+    provider.refusals = [{"error": "unauthorized_client", "error_description": description}]
+
+    page = await provider.sign_in()
+
+    assert f"{provider.url} is unavailable" in page.text
 
 
 # --- signing out of the provider too --------------------------------------------------------------
