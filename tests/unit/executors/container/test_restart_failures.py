@@ -1,73 +1,41 @@
 """Restarts in situations that a real engine doesn't produce on request, or only after minutes."""
 
-import asyncio
-
 import pytest
 
-from everbell.config.schema import Containers, Settings
-from everbell.domain.job import ContainerAction
+from everbell.domain.job import YEAR_S
 from everbell.domain.jobs.kinds import action_problems
 from everbell.domain.machines.containers import EngineError
-from everbell.executors.container.api import EngineApi
-from everbell.executors.container.executor import ContainerExecutor
-from support.contracts.executor_contract import ListSink, assignment
-
-RESTART = ContainerAction(container="app", restart=True)
-
-
-class InstantClock:
-    now_s = 0.0
-
-    def monotonic(self):
-        return self.now_s
-
-    async def sleep(self, seconds):
-        self.now_s += seconds
-        await asyncio.sleep(0)
-
-
-class FakeEngine:
-    """Has the running container "app". ``sent_stop_times`` has the `t` of each restart."""
-
-    def __init__(self):
-        self.state = {"Status": "running", "StartedAt": "2020-01-01T00:00:00.123456789Z"}
-        self.config = {}
-        self.after_restart = {"StartedAt": "2020-01-02T00:00:00.123456789Z"}
-        self.error = None
-        self.sent_stop_times = []
-
-    async def call(self, _method, path, **_query):
-        if path == "/containers/json":
-            return [{"Id": "c0ffee", "Names": ["/app"], "State": "running"}]
-        return {"State": self.state, "Config": self.config, "HostConfig": {}}
-
-    async def post_slowly(self, _path, _extra_s, t):
-        self.sent_stop_times.append(t)
-        self.state |= self.after_restart
-        if self.error:
-            raise self.error
+from support.contracts.executor_contract import ListSink
+from support.servers.fake_container_engine import DAEMON_STOP_S, RESTART, FakeEngine, restart
 
 
 @pytest.fixture
 def engine(monkeypatch):
-    fake = FakeEngine()
-    monkeypatch.setattr(EngineApi, "call", fake.call)
-    monkeypatch.setattr(EngineApi, "post_slowly", fake.post_slowly)
-    return fake
+    return FakeEngine(monkeypatch)
 
 
-async def restart(sink=None):
-    executor = ContainerExecutor(Settings(containers=Containers(socket="/unused")), InstantClock())
-    return await executor.run(assignment(RESTART, attempt=1), asyncio.Event(), sink or ListSink())
-
-
-@pytest.mark.parametrize(("own", "sent"), [(None, "10"), (0, "0"), (90, "90"), (-1, "-1")])
-async def test_the_request_always_has_a_time_to_stop(engine, own, sent):
-    engine.config["StopTimeout"] = own
+@pytest.mark.parametrize("stop_s", [0, 90])
+async def test_a_container_gets_its_own_stop_time(engine, stop_s):
+    engine.config["StopTimeout"] = stop_s
 
     await restart()
 
-    assert engine.sent_stop_times == [sent]
+    assert engine.given_stop_times == [stop_s]
+
+
+async def test_a_container_without_a_stop_time_gets_that_of_the_daemon(engine):
+    await restart()
+
+    assert engine.given_stop_times == [DAEMON_STOP_S]
+
+
+async def test_podman_restarts_a_container_that_must_never_be_killed(engine):
+    engine.config["StopTimeout"] = -1
+
+    outcome = await restart()
+
+    assert outcome.state == "succeeded"
+    assert engine.given_stop_times[0] > YEAR_S
 
 
 async def test_after_a_lost_reply_the_new_start_counts(engine):
@@ -76,7 +44,7 @@ async def test_after_a_lost_reply_the_new_start_counts(engine):
     outcome = await restart()
 
     assert outcome.state == "succeeded"
-    assert len(engine.sent_stop_times) == 1
+    assert len(engine.given_stop_times) == 1
 
 
 async def test_a_lost_reply_without_a_new_start_fails(engine):
