@@ -159,8 +159,9 @@ _POLICIES = (
         "--misfire",
         type=field_type(Misfire, "policy"),
         help="Runs missed while no node was up: run none, the latest, or all"
-        f" {default_help(Misfire, 'policy')}. Choose all if each run covers its own period, such"
-        " as one day's export: a later success then doesn't make up for a failed run.",
+        f" {default_help(Misfire, 'policy')}. With --restart and no --misfire-window, the default"
+        " is skip. Choose all if each run covers its own period, such as one day's export: a later"
+        " success then doesn't make up for a failed run.",
     ),
     click.option(
         "--misfire-window",
