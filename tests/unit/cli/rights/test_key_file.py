@@ -54,6 +54,19 @@ def test_another_key_is_refused_with_the_name_of_the_variable(cli, key_file):
 
     assert cli("secret", "list") == EXIT_USAGE
     assert "than the one in EVERBELL_SECRET_KEY_FILE" in cli.err
+    assert "line end" not in cli.err
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+def test_doctor_explains_a_key_that_has_lost_its_line_end(bare_cli, key_file, line_end):
+    with pytest.MonkeyPatch.context() as earlier:
+        earlier.delenv("EVERBELL_SECRET_KEY_FILE")
+        earlier.setenv("EVERBELL_SECRET_KEY", KEY + line_end)
+        assert bare_cli("init") == EXIT_OK
+
+    bare_cli("doctor")
+
+    assert "line end" in bare_cli.out
 
 
 def test_a_backup_is_restored(cli):
