@@ -2,6 +2,7 @@
 
     python scripts/current_versions.py python      # `make test`, with the newest dependencies
     python scripts/current_versions.py postgres    # the stores' tests
+    python scripts/current_versions.py pgbouncer   # the tests with a pooler
 
 Further arguments go to pytest. A path among them replaces the usual tests.
 """
@@ -70,10 +71,21 @@ def run_on_postgres(words: list[str]) -> int:
         return subprocess.call(command, env=environment)
 
 
+def run_on_pgbouncer(words: list[str]) -> int:
+    """Run the tests that use PgBouncer; return the exit code."""
+    print("testing on the current PgBouncer", flush=True)
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)  # it runs as the server's user
+        programs = conda_forge.install("pgbouncer", Path(directory, "pgbouncer"))
+        environment = os.environ | {"TEST_PGBOUNCER": str(programs / "pgbouncer")}
+        command = [sys.executable, RUN_TESTS, "--requiring=pgbouncer", *words]
+        return subprocess.call(command, env=environment)
+
+
 def main() -> int:
     """Run the tests for one program; return the exit code."""
     os.chdir(ROOT)
-    runners = {"python": run_on_python, "postgres": run_on_postgres}
+    runners = {"python": run_on_python, "postgres": run_on_postgres, "pgbouncer": run_on_pgbouncer}
     parser = argparse.ArgumentParser(usage=__doc__, allow_abbrev=False)
     parser.add_argument("program", choices=runners)
     options, words = parser.parse_known_args()

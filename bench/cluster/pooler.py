@@ -1,7 +1,7 @@
 """What a pooler costs one node whose PostgreSQL is 2 ms away: round trips, and lost callbacks.
 
-Each load is measured on a direct connection, and through PgBouncer in session mode and in
-transaction mode. The delay lies between the node and the pooler, as with a hosted database.
+Each load is measured on a direct connection, and through PgBouncer in transaction mode. The
+delay is between the node and the pooler, as with a hosted database.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from support.processes.nodes import NodeProcess
 from support.servers.pgbouncer import pgbouncer
 from support.servers.postgres_server import PostgresServer
 
-MODES = ("direct", "session", "transaction")
+MODES = ("direct", "transaction")
 LOADS = (0, 1, 1000)
 """Callbacks per second."""
 BATCH = 100

@@ -16,12 +16,12 @@ def doctor(directory, url):
 @pytest.mark.parametrize(
     ("mode", "finding"),
     [
-        ("session", "session mode, which works like a direct connection"),
-        ("transaction", "transaction mode: a dead node's runs move only after its lease"),
+        ("session", "a dead node's runs move only after its lease of 30 s"),
+        ("transaction", "a dead node's runs move only after its lease of 30 s"),
         ("statement", "a pooler in statement mode, but Everbell needs transactions"),
     ],
 )
-def test_doctor_names_the_mode_and_its_effect(postgres_server, tmp_path, mode, finding):
+def test_doctor_names_the_effect_of_a_pooler(postgres_server, tmp_path, mode, finding):
     database = postgres_server.migrated_database()
 
     with pgbouncer(postgres_server, f"pool_mode = {mode}", database=database) as url:
@@ -30,7 +30,7 @@ def test_doctor_names_the_mode_and_its_effect(postgres_server, tmp_path, mode, f
     assert finding in report
 
 
-def test_doctor_names_no_mode_for_a_direct_address(postgres_server, tmp_path):
+def test_doctor_names_no_pooler_for_a_direct_address(postgres_server, tmp_path):
     database = postgres_server.migrated_database()
 
     report = doctor(tmp_path, postgres_server.url(database))

@@ -1,4 +1,4 @@
-"""A store behind PgBouncer in transaction mode: TLS, changed tables, and cancelled calls."""
+"""A store behind PgBouncer: TLS, changed tables, cancelled calls, other programs."""
 
 from __future__ import annotations
 
@@ -76,10 +76,10 @@ async def test_a_store_works_through_a_pooler_that_requires_tls(tls_url, certifi
         await store.close()
 
 
-async def test_the_mode_is_found_through_tls(tls_url, certificates):
+async def test_the_pooler_is_found_through_tls(tls_url, certificates):
     checkup = await check_up(tls_url, client_files(certificates, ca="ca.pem"), SystemClock())
 
-    assert checkup.pooler_mode == "transaction"
+    assert checkup.is_pooled
 
 
 async def test_a_pooler_with_a_certificate_of_another_authority_is_refused(tls_url, certificates):
@@ -124,18 +124,6 @@ async def test_a_statement_that_times_out_releases_its_locks(postgres_server, ur
 
         await con.execute("SET lock_timeout = '10s'")
         assert await con.execute("SELECT pg_advisory_xact_lock(900)") == "SELECT 1"
-
-
-async def test_session_mode_is_found_for_a_role_that_acts_as_another(postgres_server):
-    database = postgres_server.migrated_database()
-    postgres_server.sql(f"CREATE ROLE {database}_owner")
-    postgres_server.sql(f"ALTER ROLE postgres IN DATABASE {database} SET role = {database}_owner")
-
-    with pgbouncer(postgres_server, "pool_mode = session", database=database) as url:
-        own = await connect(Target(url))
-        own.terminate()
-
-    assert not own.is_shared
 
 
 async def test_an_import_leaves_no_statement_in_a_shared_session(postgres_server):

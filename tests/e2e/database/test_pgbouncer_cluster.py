@@ -168,30 +168,13 @@ def test_other_nodes_take_over_from_a_killed_and_from_a_paused_node(cluster, que
     cluster.judge(settle_s=0)
 
 
-def test_the_nodes_survive_restarts_of_the_pooler_into_each_mode(cluster, pooler, query):
+def test_the_nodes_survive_restarts_of_the_pooler_into_each_mode(cluster, pooler):
     def restart_pooler(mode: str) -> None:
         with cluster.fault(f"a restart into {mode} mode", HEALS_S):
             pooler.restart(f"pool_mode = {mode}")
             wait_for_pooled_nodes(cluster)
 
-    def nodes_with_session() -> set[str]:
-        rows = query("SELECT name FROM everbell.nodes WHERE state = 'up' AND presence IS NOT NULL")
-        return {row["name"] for row in rows}
-
-    # The pooler keeps its mode, and then changes to session mode.
-    restart_pooler("transaction")
-    restart_pooler("session")
-
-    # Only a new process uses its session, so the two pooled nodes work in different ways.
-    with cluster.fault("kill -9", HEALS_S):
-        cluster.members[1].kill()
-        cluster.members[1].launch()
-        wait_for_pooled_nodes(cluster)
-    until(lambda: nodes_with_session() == {"m1", "m2"}, 10, "m2 has its own session")
-
-    # That node loses its session twice, the second time for good.
-    restart_pooler("session")
-    restart_pooler("transaction")
-    until(lambda: nodes_with_session() == {"m1"}, 10, "m2 relies on its lease")
+    for mode in ("transaction", "session", "transaction"):
+        restart_pooler(mode)
 
     cluster.judge(settle_s=0)

@@ -17,6 +17,7 @@ import asyncpg
 import pytest
 
 from everbell.domain.job import US
+from everbell.stores.postgres import connection
 from support.processes.nodes import STEADY_NODE, NodeProcess, until
 from support.proof import record
 from support.servers.pgbouncer import PgBouncer
@@ -35,8 +36,8 @@ TRACES = """
     WHERE locktype = 'advisory' AND pid = pg_backend_pid()
     UNION ALL SELECT 'LISTEN ' || pg_listening_channels()
     UNION ALL SELECT 'statement ' || name FROM pg_prepared_statements
+    WHERE name NOT LIKE 'PGBOUNCER%' -- newer versions manage these themselves
 """
-REMEDY = "run RECONNECT in PgBouncer's console"
 POOLER_IS_DOWN = (OSError, asyncpg.ConnectionDoesNotExistError, asyncpg.InterfaceError)
 
 
@@ -109,6 +110,11 @@ def traces(pooler: PgBouncer) -> set[str]:
     return asyncio.run(_traces(pooler))
 
 
+async def log_in(url: str) -> None:
+    con = await connection.connect(connection.Target(url))
+    await con.close()
+
+
 def start_ticking(node: NodeProcess) -> None:
     """Start a node, and create a job that logs a start every second."""
     node.start()
@@ -159,23 +165,29 @@ def test_a_restart_into_transaction_mode_does_not_disturb_the_application(pooler
     assert traces(pooler) == set()
 
 
-@pytest.mark.parametrize("waits_for_advice", [True, False], ids=["after the advice", "at once"])
-def test_reconnect_after_a_reload_into_transaction_mode_cleans_the_pool(
-    pooler, node, waits_for_advice
-):
+def test_a_reload_into_transaction_mode_does_not_disturb_the_application(pooler, node):
     start_ticking(node)
 
     pooler.reload(*TRANSACTION_MODE)
-    if waits_for_advice:
-        until(lambda: REMEDY in node.log(), 10, "the node logs the remedy")
-    pooler.console("RECONNECT")
     with application(pooler) as results:
         wait_for_new_run(node)
 
     assert results == {OWN_JOB}
     assert traces(pooler) == set()
-    assert REMEDY in node.log()
-    assert node.stop() == 0
+
+
+def test_two_poolers_at_one_address_keep_no_trace_of_a_login(postgres_server, pooler):
+    settings = (*TRANSACTION_MODE, "so_reuseport = 1")
+    pooler.restart(*settings)
+    with contextlib.closing(PgBouncer(postgres_server, *settings, beside=pooler)):
+        # Each login reaches either pooler, so try many.
+        for number in range(20):
+            # A process remembers what it has found at a URL, so each login gets another one.
+            asyncio.run(log_in(f"{pooler.url}?connect_timeout={30 + number}"))
+
+        found = traces(pooler) | traces(pooler)
+
+    assert found == set()
 
 
 def test_a_move_to_the_shared_database_and_back_leaves_no_trace(pooler, new_node):

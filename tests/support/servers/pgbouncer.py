@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import socket
 import subprocess
@@ -17,18 +18,25 @@ from support.servers.postgres_server import PostgresServer, programs, server_use
 class PgBouncer:
     """A running pooler for one database, by default a new one. It listens on ``host``.
 
-    ``settings`` are lines of its configuration, such as ``pool_mode = session``.
+    ``settings`` are lines of its configuration, such as ``pool_mode = session``. With ``beside``,
+    it shares the port of another pooler; both need ``so_reuseport = 1``. The variable
+    ``TEST_PGBOUNCER`` names another program than the system's.
     """
 
     def __init__(
-        self, server: PostgresServer, *settings: str, database: str = "", host: str = "127.0.0.1"
+        self,
+        server: PostgresServer,
+        *settings: str,
+        database: str = "",
+        host: str = "127.0.0.1",
+        beside: PgBouncer | None = None,
     ) -> None:
         require("pgbouncer")
         self._server = server
         self._host = host
-        self._port = free_port()
-        self._database = database or server.new_database()
-        self._config = server.directory / f"pgbouncer-{self._port}.ini"
+        self._port = beside._port if beside else free_port()
+        self._database = beside._database if beside else database or server.new_database()
+        self._config = server.directory / f"pgbouncer-{self._port}{'-beside' if beside else ''}.ini"
         self.url = f"postgresql://postgres@{host}:{self._port}/{self._database}"
         self._start(*settings)
 
@@ -42,6 +50,11 @@ class PgBouncer:
         self._write_config(*settings)
         self.console("RELOAD")
 
+    def redirect(self, server: PostgresServer, *settings: str) -> None:
+        """Lead to another server, without closing a client's connection."""
+        self._server = server
+        self.reload(*settings)
+
     def console(self, command: str) -> None:
         """Run a command in the pooler's console. Raises CalledProcessError."""
         url = f"postgresql://postgres@{self._host}:{self._port}/pgbouncer"
@@ -54,7 +67,7 @@ class PgBouncer:
 
     def _start(self, *settings: str) -> None:
         self._write_config(*settings)
-        program = shutil.which("pgbouncer", path=PROGRAM_PATH)
+        program = os.environ.get("TEST_PGBOUNCER") or shutil.which("pgbouncer", path=PROGRAM_PATH)
         self._process = subprocess.Popen([program, "-q", self._config], user=server_user(), cwd="/")
         try:
             address = (self._host, self._port)
