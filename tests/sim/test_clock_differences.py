@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import dataclasses
 import math
-from typing import NamedTuple
 
 import pytest
 from msgspec.structs import replace
@@ -23,63 +22,15 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.explain_run import why
 from support.sim.agent_site import with_agent
 from support.sim.cluster import SPLIT
+from support.virtual.clock_story import JITTER_S, Story
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import DONE, on_small_cluster
 
 HOUR_S = 3600
 YEAR_S = 365 * 86_400
 IN_1970_S = -BASE_US // US
-JITTER_S = 0.05
-"""The simulated network delays a start, and blurs the database's time, by less than this."""
 TAKEOVER_S = 1.1
 """Within this time, a node starts a slot that its owner, whose clock is behind, has left."""
-
-
-class Start(NamedTuple):
-    """The start of an action."""
-
-    slot_s: float
-    late_s: float
-
-
-class Story:
-    """A cluster whose database has a clock, and the job `tick`."""
-
-    def __init__(self, small, *, database_off_s=0, max_offset_s=0.1):
-        self.small = small
-        self.database = SimClock(BASE_US, round(database_off_s * US))
-        cluster = small.cluster
-        cluster.shared.clock_us = self.database.now_us
-        cluster.faults.latency_s = 0.004
-        node = replace(cluster.settings.node, max_clock_offset=max_offset_s)
-        cluster.settings = replace(cluster.settings, node=node)
-
-    def boot(self, position=0, *, off_s=0, has_ntp=False):
-        self.small.cluster.skews[position] = round(off_s * US)
-        self.small.cluster.hosts[position] = f"m{position}"
-        node = self.small.boot(position)
-        node.clock.is_synchronized = lambda: has_ntp
-        return node
-
-    async def add_job(self, **fields):
-        self.job = await self.small.job("tick", schedule="*/10 * * * * *", **fields)
-
-    def starts(self):
-        starts = []
-        for (_, begun_s), work in zip(self.small.begun, self.small.given, strict=True):
-            slot_s = (work.run.key.slot_us - BASE_US) / US
-            starts.append(Start(slot_s, late_s=begun_s - slot_s))
-        return starts
-
-    def assert_each_slot_ran_once(self, *, until_s, late_by_s=0.0):
-        """Check that exactly the slots up to `until_s` have run, none early or too late."""
-        starts = self.starts()
-        assert sorted(start.slot_s for start in starts) == list(range(10, until_s + 1, 10))
-        assert min(start.late_s for start in starts) >= -JITTER_S
-        assert max(start.late_s for start in starts) <= late_by_s + JITTER_S
-
-    async def assert_no_node_died(self):
-        assert {node.state for node in await self.small.store.list_nodes()} == {"up"}
 
 
 # --- clocks that differ from the start ------------------------------------------------------------

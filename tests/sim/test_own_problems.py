@@ -603,3 +603,38 @@ async def test_a_crash_of_the_check_repeats_no_message_and_loses_none(world):
     assert len(titles) == 2
     assert "running out of disk space" in titles[0]
     assert "has enough disk space again" in titles[1]
+
+
+STARTS_NONE = "Everbell node db1 starts none of its due runs"
+STARTS_AGAIN = "Everbell node db1 starts runs again"
+
+
+@with_receivers()
+async def test_a_node_that_writes_but_starts_no_run_reports_that_and_its_end(world):
+    await add_alert(world, "ops", "alert")
+    await world.job("tick", call(HEALTHY, "tick"), schedule="@every 10s")
+
+    async with watched(world):
+        # Without its polls for changes, a node starts nothing, although every write succeeds.
+        await world.node.watcher.stop()
+        await world.clock.sleep(60)
+        assert heard(world, "alert") == []
+
+        await world.clock.sleep(50)
+        assert heard(world, "alert") == [STARTS_NONE]
+
+        world.node.watcher.start(world.node.on_failure)
+        await world.clock.sleep(45)
+        assert heard(world, "alert") == [STARTS_NONE, STARTS_AGAIN]
+
+
+@with_receivers()
+async def test_an_outage_with_due_runs_is_reported_only_as_an_outage(world):
+    await add_alert(world, "ops", "alert")
+    await world.job("tick", call(HEALTHY, "tick"), schedule="@every 1s")
+
+    async with watched(world):
+        await outage(world, 200)
+        await world.clock.sleep(60)
+
+    assert heard(world, "alert") == [DOWN, BACK]

@@ -42,6 +42,8 @@ async def run_many(call: Call) -> Response:
 async def change_many(call: Call) -> Response:
     """Hold, enable or disable many jobs."""
     body = await call.body(ChangeManyIn)
+    if body.until is not None:
+        await call.use_run_time()
     end = call.hold_end(body.until, body.then)
     if end is not None and body.action != "hold":
         raise ValidationError.of(FieldProblem("/until", "is only for holds", hint="leave it out"))

@@ -8,6 +8,9 @@ uses the database's time too (see ``engine/base/node_clock.py``).
 Nodes don't always do that: NTP may confirm their clocks, or a tunnel may make the database seem
 local. By the database's time, a new job would then begin in their past, and run at once. So the
 heartbeats of live nodes decide. Without any, a command does what a node on its machine would do.
+
+On a machine that is behind the nodes, a new job would begin in their past too. So there, a command
+uses their time.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from collections.abc import Iterable
 
 from everbell.config.schema import NodeSettings
 from everbell.domain.agents.agents import is_online
+from everbell.domain.cluster.run_time import node_times, shift_to_run_time_us
 from everbell.domain.job import US
 from everbell.domain.records import Node
 from everbell.ports.store import Store
@@ -23,8 +27,7 @@ from everbell.ports.store_clock import HasClock
 from everbell.telemetry.clock import SystemClock
 
 HARMLESS_S = 2.0
-"""A smaller difference makes no lease look expired. Times that a person types are read by the
-machine's clock, so the command keeps that clock as long as it can."""
+"""A smaller difference makes no lease look expired."""
 
 
 class _ShiftedClock(SystemClock):
@@ -72,12 +75,17 @@ async def read_clock(store: Store, settings: NodeSettings) -> SystemClock:
     machine = SystemClock()
     if not isinstance(store, HasClock):
         return machine
-    # Read before the request, so that a slow reply can't make the machine seem ahead.
-    machine_us = machine.now_us()
+    # Read around the request, so that a slow reply can't make the machine seem ahead or behind.
+    before_us = machine.now_us()
     database = await store.read_clock()
-    offset_s = (database.now_us - machine_us) / US
-    # A machine that is behind keeps its clock, or a typed `--until 1m` could be in the past.
-    if offset_s >= -_limit_s(settings):
-        return machine
-    nodes = await store.current_nodes()
-    return clock_for_offset(offset_s, nodes, settings, is_elsewhere=database.is_elsewhere)
+    offset_s = (database.now_us - before_us) / US
+    behind_s = (database.now_us - machine.now_us()) / US
+    if offset_s < -_limit_s(settings):
+        nodes = await store.current_nodes()
+        return clock_for_offset(offset_s, nodes, settings, is_elsewhere=database.is_elsewhere)
+    if behind_s > _limit_s(settings):
+        # Catch up only as far as the nodes have. They may be right, and the database ahead.
+        times = node_times(await store.current_nodes(), database.now_us, has_clock=True)
+        shift_s = shift_to_run_time_us(times, "", own_ahead_us=round(-behind_s * US)) / US
+        return _ShiftedClock(max(shift_s, 0.0))
+    return machine

@@ -19,6 +19,7 @@ from everbell.config.limited_files import FileKind
 from everbell.core.importing import local_zone
 from everbell.domain.fields import Count
 from everbell.domain.times import (
+    counts_from_now,
     counts_from_start,
     duration_text,
     is_recurring,
@@ -118,6 +119,20 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
             self.fail(f"`{value}` {error}", param, ctx)
 
 
+class LaterTime(Time):
+    """A time at which something begins or ends, for a field of the API that reads ``5m`` too."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return ISO 8601 in UTC, or a distance from now as it was typed."""
+        at = super().convert(value, param, ctx)
+        return for_server(str(value), at)
+
+
+def for_server(typed: str, at: str) -> str:
+    """Return the time to send. The server counts ``5m`` itself, because our clock may be wrong."""
+    return typed.strip() if counts_from_now(typed) else at
+
+
 _TYPED_START = "everbell.period_start"
 """The key in click's context for the start of a period, as it was typed."""
 
@@ -135,7 +150,7 @@ class PeriodStart(Time):
         return super().convert(value, param, ctx)
 
 
-class PlannedEnd(Time):
+class PlannedEnd(LaterTime):
     """The end of a period that may start later, such as ``--until`` of a hold.
 
     With ``--from "friday 22:00" --until 2h``, the two hours count from Friday at 22:00. The option
@@ -143,14 +158,15 @@ class PlannedEnd(Time):
     """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Return ISO 8601 in UTC; a duration or a time of day counts from the start."""
+        """Return the time to send; a duration or a time of day counts from the start."""
         start = None if ctx is None else ctx.params.get("from_")
         if not isinstance(start, str) or not counts_from_start(str(value)):
             return super().convert(value, param, ctx)
         try:
-            return _read(str(value), local_zone(), past=False, after=start)
+            at = _read(str(value), local_zone(), past=False, after=start)
         except ValueError as error:
             self.fail(f"`{value}` {error}", param, ctx)
+        return for_server(str(value), at)
 
 
 class PeriodEnd(Time):
@@ -183,7 +199,7 @@ class Cutoff(Time):
 
 
 DURATION = Duration()
-TIME = Time()
+TIME = LaterTime()
 PAST = Time(past=True)
 PERIOD_START = PeriodStart(past=True)
 PERIOD_END = PeriodEnd(past=True)
@@ -200,18 +216,25 @@ def note_if_yesterday(end: str, zone: str) -> None:
 
 
 def time_in(
-    text: str, zone: str, option: str, *, past: bool = False, after: str | None = None
+    text: str,
+    zone: str,
+    option: str,
+    *,
+    past: bool = False,
+    after: str | None = None,
+    now: str | None = None,
 ) -> str:
     """Return a time as ISO 8601 in UTC, read in a job's zone unless it names another.
 
     ``past``: a time of day alone is the last one that passed. ``after``: it is the first one after
-    this time, as the end of a period is. Raises UsageError, and ScheduleError for an unknown zone.
+    this time, as the end of a period is. ``now``: the present, from which ``5m`` counts; None =
+    this machine's. Raises UsageError, and ScheduleError for an unknown zone.
     """
     from everbell.domain.schedule.zones import get_zone  # loads the parser of schedules
 
     get_zone(zone, zone, 0)  # only to raise a helpful error for an unknown zone
     try:
-        return _read(text, zone, past=past, after=after if is_recurring(text) else None)
+        return _read(text, zone, past=past, after=after if after and is_recurring(text) else now)
     except ValueError as error:
         hint = f"more examples: {'2h' if past else 'now + 5 minutes'}, noon, friday 18:00"
         raise UsageError(f"{option}: `{text}` {error}", hint=hint) from None
@@ -237,7 +260,7 @@ def _read(
     now_us = SystemClock().now_us()
     here = local_zone()
     if after is not None:
-        now_us = parse_time(after, None)
+        now_us = parse_time(after, now_us)
 
     def read_in(name: str) -> int:
         if period_start is not None:

@@ -169,6 +169,12 @@ def parse_period_end(text: str, now_us: int, zone: tzinfo, start: str = "") -> i
     return last_us
 
 
+def counts_from_now(text: str) -> bool:
+    """Return whether a time is only a distance from now, as ``5m``, ``in 2h`` and ``now`` are."""
+    text = text.strip().lower()
+    return len(text) <= MAX_LENGTH and (text == "now" or _span_us(text) is not None)
+
+
 def is_time_of_day(text: str) -> bool:
     """Return whether a time names no day, as ``04:00`` and ``noon`` do."""
     return _CLOCK.fullmatch(text.strip().lower()) is not None

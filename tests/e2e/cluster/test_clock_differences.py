@@ -137,6 +137,34 @@ def test_a_machine_that_is_behind_accepts_a_relative_time(new_node, url, tmp_pat
     assert "moving" in node.cli("hold", "list")
 
 
+@pytest.mark.parametrize("ahead_s", [HOUR_S, -HOUR_S], ids=["ahead", "behind"])
+@pytest.mark.parametrize("way", ["database", "server"])
+def test_relative_times_count_from_the_nodes_time(new_node, url, tmp_path, ahead_s, way):
+    node = new_node(config=f'{STEADY_NODE}[database]\nurl = "{url}"\n')
+    node.start()
+    node.cli("job", "create", "backup", "--", "true")
+    variables = shifted_variables(tmp_path, ahead_s=ahead_s)
+    if way == "server":
+        variables |= {
+            "EVERBELL_SERVER": f"http://127.0.0.1:{node.port}",
+            "EVERBELL_API_KEY": node.headers["x-api-key"],
+            "EVERBELL_API_SECRET": node.headers["x-secret-key"],
+        }
+    typed = partial(type_with, variables, node)
+    before_s = time.time()
+
+    typed("job", "run", "backup", "--at", "30m")
+    typed("hold", "job", "backup", "--until", "30m")
+    typed("job", "create", "once", "--at", "30m", "--", "true")
+
+    [run] = json.loads(node.cli("run", "list", "--future", "--json"))["data"]
+    [hold] = json.loads(node.cli("hold", "list", "--json"))["data"]
+    once = json.loads(node.cli("job", "get", "once", "--json"))["data"]
+    for at in (run["slot"], hold["until"], once["next_run_at"]):
+        counted_from_s = datetime.fromisoformat(at).timestamp() - 30 * 60
+        assert before_s - 3 <= counted_from_s <= time.time() + 1
+
+
 @pytest.mark.parametrize("ahead_s", [HOUR_S, -HOUR_S])
 def test_a_wrong_clock_beside_the_previous_release_repeats_no_run(url, tmp_path, ahead_s):
     with closing(ReleasedNode(PREVIOUS, tmp_path / "cluster", url)) as old:

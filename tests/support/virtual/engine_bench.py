@@ -210,6 +210,7 @@ def make_heartbeat(store: Any, clock: Any, identity: Identity) -> Heartbeat:
         inflight=Mock(running={}, unstarted=lambda: 0),
         wake_loop=Mock(),
         start_ready=Mock(),
+        distrust_claims=Mock(),
         abandon_runs=Mock(),
         placement=Mock(),
     )
@@ -259,6 +260,7 @@ class Bench:
         }
         self.parts = RunParts(
             self.clock,
+            shift_to_run_time=lambda _: 0,
             on_due=lambda due: self.run_loop.on_due(due),
             on_capacity=lambda: self.run_loop.on_capacity(),
             wake_loop=lambda: self.run_loop.wake(),

@@ -10,7 +10,7 @@ from everbell.cli.jobs.one_time_notes import daily_schedule
 from everbell.cli.messages import UsageError, say
 from everbell.cli.values import DURATION, read_data, time_in
 from everbell.domain.job import ThenOn
-from everbell.domain.times import duration_text, parse_duration
+from everbell.domain.times import counts_from_now, duration_text, parse_duration
 
 _FIELDS = {
     "tz": "timezone",
@@ -181,4 +181,7 @@ def _time(text: str, options: dict[str, Any], option: str) -> str:
     from everbell.domain.schedule.parse import zone_of_start  # --help can do without schedules
 
     schedule_zone = zone_of_start(options.get("schedule") or "")
-    return time_in(text, schedule_zone or options.get("tz") or options["zone"](), option)
+    zone = schedule_zone or options.get("tz") or options["zone"]()
+    # This machine's clock may be wrong, so `5m` counts from the server's time.
+    now = options["now"]() if counts_from_now(text) else None
+    return time_in(text, zone, option, now=now)

@@ -24,7 +24,7 @@ from everbell.domain.agents.clones import Refusal
 from everbell.domain.errors import ConflictError, StoreConflict, StoreError, StoreUnavailable
 from everbell.domain.health.crashed_tasks import crashes_text
 from everbell.domain.job import US
-from everbell.domain.records import AGENT_ROLES, LIVING, Node, name_scope
+from everbell.domain.records import AGENT_ROLES, Node, name_scope
 from everbell.domain.remembered import topic
 from everbell.engine.cluster.heartbeat import Heartbeat
 from everbell.ports.agents import Sync
@@ -54,9 +54,6 @@ class AgentSessions:
         self._lease_us = int(settings.agents.lease * US)
         self._needs_project_users = bool(settings.execution.project_uids)
         self._on_taking = on_taking
-        self._max_offset_s = settings.node.max_clock_offset
-        self.has_punctual_node = False
-        """Whether an agent may also reach a live node whose clock isn't behind the database's."""
         self._sessions: dict[str, dict[str, Node]] = {}
         """The known sessions, by the name of the agent and then by their id."""
         self._refusals: dict[int, Refusal] = {}
@@ -80,10 +77,6 @@ class AgentSessions:
                 if node.state == "up" and is_in_contact and not node.drained:
                     taking.append(node)
         self._on_taking(taking)
-
-        live = (node for node in nodes if not node.is_agent and node.state in LIVING)
-        offsets_s = (node.clock_offset_s for node in live if node.clock_offset_s is not None)
-        self.has_punctual_node = any(offset_s <= self._max_offset_s for offset_s in offsets_s)
 
     def with_format(self, agent: Agent) -> Agent:
         """Return an agent with the format of its latest session, for requests that lack it.

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -33,7 +33,7 @@ from everbell.core.health.brief import brief_facts
 from everbell.core.health.durations import ShortRuns, Success
 from everbell.core.health.ends import Ends
 from everbell.core.health.records import read_record
-from everbell.core.pipelines.chains import followers
+from everbell.core.pipelines.chains import followers, same_time
 from everbell.domain.alerts.alerts import AlertEvent, has_event, is_late, output_event, reports
 from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import AlertOn, Job, Record
@@ -92,8 +92,11 @@ class Successors(Service):
 
     name = "alerts"
 
-    def __init__(self, clock: Clock, store: Store) -> None:
+    def __init__(
+        self, clock: Clock, store: Store, shift_to_run_time: Callable[[str], int] = same_time
+    ) -> None:
         super().__init__(clock)
+        self._shift_to_run_time = shift_to_run_time
         self._store = batching(store)
         self._health = Ends(self._store)
         self._short_runs = ShortRuns(self._store)
@@ -150,7 +153,9 @@ class Successors(Service):
         state = retry_decision.state
         then: tuple[NewRun, ...] = ()
         if job.definition.then:
-            then = await followers(self._store, run, job, state, now_us)
+            then = await followers(
+                self._store, run, job, state, now_us, shift_to_run_time=self._shift_to_run_time
+            )
         if kind_of(job.definition.action).sends_messages:
             return then  # the end of a message causes no further message here
 

@@ -155,6 +155,8 @@ class InFlight:
         self.running: dict[RunKey, Attempt] = {}
         self.ready = WorkerQueue(clock, admission, on_capacity)
         self.waiting_retries = 0
+        self.starts = 0
+        """How many attempts have got as far as their executors."""
         self._polled = Moment(0, 0)
         # Runs by their due time, and a heap of these times: thousands of runs can have the same.
         # Runs that were dropped or replaced stay in these lists, and are ignored.
@@ -200,6 +202,11 @@ class InFlight:
         return [
             attempt.run for attempt in self.running.values() if self._is_preparing(attempt.local)
         ]
+
+    def has_startable(self) -> bool:
+        """Return whether a run is due and hasn't started, although no limit keeps it waiting."""
+        is_unverified = any(local.phase == "waiting" for local in self._unverified)
+        return is_unverified or bool(self.preparing()) or self.ready.has_unblocked()
 
     def _is_preparing(self, local: LocalRun) -> bool:
         """Return whether a run is admitted, but can still be dropped before its action starts."""

@@ -63,6 +63,7 @@ class Recovery(Service):
         heartbeat: Heartbeat,
         agents: SilentAgents,
         defaults: Defaults,
+        shift_to_run_time: Callable[[str], int],
         on_death: Callable[[], None],
         on_recovered: Callable[[], None],
         period_s: float,
@@ -70,7 +71,7 @@ class Recovery(Service):
     ) -> None:
         super().__init__(clock)
         self._store = store
-        self._successors = Successors(clock, store)
+        self._successors = Successors(clock, store, shift_to_run_time)
         self._heartbeat = heartbeat
         self._agents = agents
         self._defaults = defaults

@@ -76,6 +76,7 @@ def make_recovery(store, clock, *, on_event=ignore, on_stored_time=ignore) -> Re
         ),
         agents=agents,
         defaults=Defaults(http_timeout_s=1.0, process_timeout_s=1.0, retry=Retry(), max_crashes=3),
+        shift_to_run_time=lambda _: 0,
         on_death=lambda: on_event("died"),
         on_recovered=lambda: on_event("recovered"),
         period_s=PERIOD_S,
