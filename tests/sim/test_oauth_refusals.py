@@ -7,6 +7,7 @@ import pytest
 from aiohttp import web
 
 from everbell.domain.job import Expect
+from everbell.domain.reasons import NEW_TOKEN_NOTE
 from support.eventually import eventually
 from support.virtual.oauth_site import protected, with_oauth_site
 
@@ -139,7 +140,7 @@ async def test_a_200_that_names_the_token_costs_no_run(site, expect):
 
     assert run.state == "succeeded"
     assert run.attempt == 1
-    assert await site.output(run) == "HTTP 200 OK\ndone"
+    assert await site.output(run) == f"{NEW_TOKEN_NOTE.decode()}HTTP 200 OK\ndone"
 
 
 @with_oauth_site

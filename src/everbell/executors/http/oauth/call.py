@@ -8,6 +8,7 @@ from http import HTTPStatus
 from typing import NamedTuple
 
 from everbell.core.secrets.redaction import RedactedWriter
+from everbell.domain.reasons import NEW_TOKEN_NOTE
 from everbell.domain.run import Outcome
 from everbell.executors.http.connections import TokenExpired
 from everbell.executors.http.exchange import Exchange, Request
@@ -34,7 +35,7 @@ class Callback(NamedTuple):
 
 
 class Call:
-    """One try of a callback. After ``send``, release or drop its ``output``.
+    """One try of a callback. After ``send``, release its ``output``, or discard the response.
 
     ``is_token_new``: the token was fetched during this attempt, so it is unlikely to be revoked.
     """
@@ -56,6 +57,7 @@ class Call:
         self._body_limit = asyncio.timeout(None)
         self._release_timer: asyncio.TimerHandle | None = None
         self._asks_for_login = False
+        self._has_broken_expect = False
         self.output = HeldOutput(callback.sink)
         self.should_repeat = False
         """Whether the receiver has refused the token without doing work, and another may help."""
@@ -84,14 +86,20 @@ class Call:
             self._apply_expect(self._callback.breaks_expect, outcome)
         return outcome
 
+    def discard_response(self) -> None:
+        """Forget the response, because the request is sent again."""
+        self.output.drop()
+        if self._has_broken_expect:  # only its words have said that it did no work
+            self._callback.sink.write("err", NEW_TOKEN_NOTE)
+
     def _on_response(self, status: int, headers: Mapping[str, str]) -> None:
+        self._asks_for_login = "www-authenticate" in headers
         if not self._callback.request.is_success(status):
             if status in _REFUSALS:
                 self._on_refusal(status)
         elif self._callback.breaks_expect is None:
             self._shared.on_accepted(self._callback.callers)
         elif self._may_repeat and not self._is_token_new:
-            self._asks_for_login = "www-authenticate" in headers
             self.output.hold()
             # A slow body shows that the receiver is working, and people may follow its output.
             loop = asyncio.get_running_loop()
@@ -111,7 +119,12 @@ class Call:
         if not breaks_expect(outcome, self.output.pieces):
             self._shared.on_accepted(callers)
             return
-        is_replaced = self._shared.on_refused(self._token, callers, keep=self._is_token_new)
-        if is_replaced and self.output.is_held:
+        self._has_broken_expect = True
+        if self._is_token_new:
+            return
+        if self._asks_for_login or is_login_error(self.output.body()):
+            is_replaced = self._shared.on_refused(self._token, callers)
+            self.should_repeat = is_replaced and self.output.is_held
+        else:
             # Any other response, such as "3 invoices sent, 1 ERROR", may have done work.
-            self.should_repeat = self._asks_for_login or is_login_error(self.output.body())
+            self._shared.on_doubted(self._token)

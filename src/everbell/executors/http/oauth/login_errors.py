@@ -11,9 +11,14 @@ _LOGIN_ERROR = re.compile(
     r"\b(?:"
     r"(?:token|session|jwt) (?:is |has |was |has been )?(?:expired|invalid|revoked)"
     r"|(?:expired|invalid|revoked) (?:access |auth |bearer |oauth )?(?:token|session|jwt)"
-    r"|invalid auth|not authed|not authenticated|unauthenticated|unauthori[sz]ed"
+    r"|invalid auth|not authed"
     r")\b"
-    r'(?!" ?: ?(?:0|false|null))'  # a field of a report, such as `"unauthorized": 0`
+    r'(?!" ?: ?(?:0|false|null))'  # a field of a report, such as `"token_expired": false`
+)
+# A report about work may quote these words from another service, so they must be a whole message.
+_LOGIN_ERROR_ALONE = re.compile(
+    r'(?:^|")(?:error: )?(?:401 )?(?:not authenticated|unauthenticated|unauthori[sz]ed)\.?'
+    r'(?:$|"(?! ?:))'
 )
 
 
@@ -23,4 +28,4 @@ def is_login_error(body: bytes) -> bool:
         return False
     text = body.decode(errors="replace")
     words = _WORD_BREAK.sub(" ", text).lower()
-    return _LOGIN_ERROR.search(words) is not None
+    return bool(_LOGIN_ERROR.search(words) or _LOGIN_ERROR_ALONE.search(words.strip()))

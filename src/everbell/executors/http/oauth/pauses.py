@@ -37,15 +37,31 @@ class _Refusal(NamedTuple):
     pause_s: float
 
 
+class DoublingPause:
+    """A pause that is twice as long each time, and starts over after a long time without one."""
+
+    def __init__(self) -> None:
+        self.until_s = -math.inf
+        self._length_s = FIRST_PAUSE_S
+
+    def begin(self, now_s: float) -> bool:
+        """Begin the next pause; return False instead if the last one hasn't ended."""
+        if now_s < self.until_s:
+            return False
+        starts_over = now_s - self.until_s > LONGEST_PAUSE_S
+        self._length_s = FIRST_PAUSE_S if starts_over else _doubled(self._length_s)
+        self.until_s = now_s + self._length_s
+        return True
+
+
 class Pauses:
     """The pauses of one login. A call has one caller, or several if it is a batch."""
 
     def __init__(self) -> None:
         self._accepted: OrderedDict[Caller, None] = OrderedDict()
         self._refused: OrderedDict[Caller, _Refusal] = OrderedDict()
-        self.shared_until_s = -math.inf
-        """When the pause of the callers without a history ends."""
-        self._shared_pause_s = FIRST_PAUSE_S
+        self.shared = DoublingPause()
+        """The pause of the callers without a history."""
         self._shared_begun_by: frozenset[Caller] = frozenset()
 
     def allow_replacement(
@@ -64,9 +80,9 @@ class Pauses:
                 new_callers.append(caller)
             elif now_s - token_received_s >= max(refusal.pause_s, FIRST_PAUSE_S):
                 return True
-        if not new_callers or now_s < self.shared_until_s:
+        if not new_callers or not self.shared.begin(now_s):
             return False
-        self._begin_shared_pause(new_callers, now_s)
+        self._shared_begun_by = frozenset(new_callers)
         return True
 
     def on_refused(self, callers: Collection[Caller], token_received_s: float) -> None:
@@ -88,17 +104,7 @@ class Pauses:
             _remember(self._accepted, caller, None)
             if caller in self._shared_begun_by:
                 self._shared_begun_by = frozenset()
-                self.shared_until_s = -math.inf
-
-    def _begin_shared_pause(self, callers: Collection[Caller], now_s: float) -> None:
-        # A one-time job may never call again to show that its replacement has helped. So the
-        # doubling also starts over after a long time without such a refusal.
-        if now_s - self.shared_until_s > LONGEST_PAUSE_S:
-            self._shared_pause_s = FIRST_PAUSE_S
-        else:
-            self._shared_pause_s = _doubled(self._shared_pause_s)
-        self.shared_until_s = now_s + self._shared_pause_s
-        self._shared_begun_by = frozenset(callers)
+                self.shared = DoublingPause()
 
 
 def _doubled(pause_s: float) -> float:
