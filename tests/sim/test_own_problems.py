@@ -638,3 +638,45 @@ async def test_an_outage_with_due_runs_is_reported_only_as_an_outage(world):
         await world.clock.sleep(60)
 
     assert heard(world, "alert") == [DOWN, BACK]
+
+
+def slow_down(world, wait_s):
+    """Let the calls that a start depends on take this long."""
+    store = world.node.dependencies.store
+
+    async def slowly(call_store, *arguments):
+        await world.clock.sleep(wait_s)
+        return await call_store(*arguments)
+
+    for name in ("heartbeat", "change_counter", "still_claimed"):
+        setattr(store, name, partial(slowly, getattr(store, name)))
+
+
+@pytest.mark.parametrize(
+    ("wait_s", "title"), [(3.3, STARTS_NONE), (3.5, STARTS_NONE), (4, STARTS_NONE), (5, DOWN)]
+)
+@with_receivers()
+async def test_a_database_that_is_too_slow_for_the_lease_is_reported_once(world, wait_s, title):
+    await add_alert(world, "ops", "alert")
+    await world.job("tick", call(HEALTHY, "tick"), schedule="@every 10s")
+
+    async with watched(world):
+        await world.clock.sleep(29.8)
+        slow_down(world, wait_s)
+        await world.clock.sleep(600)
+
+    assert heard(world, "alert") == [title]
+
+
+@with_receivers()
+async def test_an_outage_does_not_end_the_report_of_a_node_that_starts_nothing(world):
+    await add_alert(world, "ops", "alert")
+    await world.job("tick", call(HEALTHY, "tick"), schedule="@every 10s")
+
+    async with watched(world):
+        await world.node.watcher.stop()
+        await world.clock.sleep(120)
+        world.database.is_down = True
+        await world.clock.sleep(120)
+
+    assert heard(world, "alert") == [STARTS_NONE, DOWN]

@@ -36,6 +36,7 @@ class Lease:
         self._ages_from_s = clock.monotonic()
         self._ages_from_us = 0
         """Only used to find gaps. 0 = no heartbeat is stored yet, which counts as a gap."""
+        self._usable_ages_from_s = clock.monotonic()
 
     def on_requested(self, sent_s: float, extra_s: float) -> None:
         """Note that a heartbeat is sent, which requests the usual lease plus ``extra_s``."""
@@ -49,6 +50,8 @@ class Lease:
         """Rely on the lease of a heartbeat that the database has stored."""
         self._ages_from_s = sent_s + extra_s
         self._ages_from_us = sent_us + int(extra_s * US)
+        if self.is_usable():
+            self._usable_ages_from_s = self._ages_from_s
 
     def expire(self) -> None:
         """Treat the lease as expired, until the next one is confirmed."""
@@ -57,6 +60,10 @@ class Lease:
     def age_s(self) -> float:
         """Return the age of the confirmed lease."""
         return max(self._clock.monotonic() - self._ages_from_s, 0.0)
+
+    def usable_age_s(self) -> float:
+        """Return the age of the last lease that was still usable when it was confirmed."""
+        return max(self._clock.monotonic() - self._usable_ages_from_s, self.age_s())
 
     def is_usable(self) -> bool:
         """Return whether the confirmed lease has more than ``margin_s`` left."""

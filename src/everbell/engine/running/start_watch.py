@@ -15,8 +15,7 @@ from everbell.ports.clock import Clock
 log = logging.getLogger(__name__)
 
 CHECK_S = 5.0
-STUCK_CHECKS = 12
-"""They take a minute. Unlike that time, they don't pass while the process is suspended."""
+STUCK_S = 60.0
 
 
 class StartWatch(Service):
@@ -30,12 +29,14 @@ class StartWatch(Service):
         self._is_idle = True
         self._starts = 0
         """The value of ``InFlight.starts`` at the last check."""
-        self._checks_without_start = 0
-        """How many checks in a row have found due runs, and no new start."""
+        self._has_lease_gap = False
+        """Whether the lease has had a gap since the last check."""
+        self._stuck_s = 0.0
+        """Counted in checks, so that it doesn't grow while the process is suspended."""
 
-    def is_stuck(self) -> bool:
-        """Return whether runs have been due for a minute, and none has started in that time."""
-        return self._checks_without_start >= STUCK_CHECKS and self._starts == self._inflight.starts
+    def stuck_s(self) -> float:
+        """Return for how long runs have been due while none has started."""
+        return self._stuck_s if self._starts == self._inflight.starts else 0.0
 
     def on_claimed(self) -> None:
         """Resume the checks."""
@@ -43,16 +44,23 @@ class StartWatch(Service):
             self._is_idle = False
             self.wake()
 
+    def on_lease_gap(self) -> None:
+        """Note a gap in the lease. With constant gaps, a node can't even claim its due runs."""
+        self._has_lease_gap = True
+        self.on_claimed()
+
     async def step(self) -> float:
         """Check once; return the seconds until the next check."""
         inflight = self._inflight
         has_started_runs = inflight.starts != self._starts
+        is_hindered = self._has_lease_gap or inflight.has_startable()
         self._starts = inflight.starts
-        if has_started_runs or not inflight.has_startable():
-            self._checks_without_start = 0
+        self._has_lease_gap = False
+        if is_hindered and not has_started_runs:
+            self._stuck_s += CHECK_S
         else:
-            self._checks_without_start += 1
-        if self._checks_without_start == STUCK_CHECKS:
+            self._stuck_s = 0.0
+        if self._stuck_s == STUCK_S:
             log.warning("no due run has started for a minute")
-        self._is_idle = inflight.is_empty()
+        self._is_idle = inflight.is_empty() and not self._stuck_s
         return IDLE_S if self._is_idle else CHECK_S

@@ -244,7 +244,7 @@ def host_labels(monkeypatch):
     """Each node has the label `host=` with its name."""
 
     def with_host_label(**fields):
-        return Identity(**fields, labels=(f"host={fields['name']}",))
+        return Identity(**fields | {"labels": (f"host={fields['name']}",)})
 
     monkeypatch.setattr("support.sim.cluster.Identity", with_host_label)
 
