@@ -72,12 +72,17 @@ def run_on_postgres(words: list[str]) -> int:
 
 
 def run_on_pgbouncer(words: list[str]) -> int:
-    """Run the tests that use PgBouncer; return the exit code."""
+    """Run the tests that use PgBouncer; return the exit code.
+
+    The variable TEST_PGBOUNCER names a program to use instead of conda-forge's.
+    """
     print("testing on the current PgBouncer", flush=True)
     with tempfile.TemporaryDirectory() as directory:
         Path(directory).chmod(0o755)  # it runs as the server's user
-        programs = conda_forge.install("pgbouncer", Path(directory, "pgbouncer"))
-        environment = os.environ | {"TEST_PGBOUNCER": str(programs / "pgbouncer")}
+        environment = dict(os.environ)
+        if "TEST_PGBOUNCER" not in environment:
+            programs = conda_forge.install("pgbouncer", Path(directory, "pgbouncer"))
+            environment["TEST_PGBOUNCER"] = str(programs / "pgbouncer")
         command = [sys.executable, RUN_TESTS, "--requiring=pgbouncer", *words]
         return subprocess.call(command, env=environment)
 
