@@ -160,7 +160,7 @@ def test_relative_times_count_from_the_nodes_time(new_node, url, tmp_path, ahead
     [run] = json.loads(node.cli("run", "list", "--future", "--json"))["data"]
     [hold] = json.loads(node.cli("hold", "list", "--json"))["data"]
     once = json.loads(node.cli("job", "get", "once", "--json"))["data"]
-    for at in (run["slot"], hold["until"], once["next_run_at"]):
+    for at in (run["slot"], hold["until"], once["next_run"]):
         counted_from_s = datetime.fromisoformat(at).timestamp() - 30 * 60
         assert before_s - 3 <= counted_from_s <= time.time() + 1
 
