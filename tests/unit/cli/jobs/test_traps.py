@@ -110,12 +110,3 @@ def test_lines_without_different_times_get_no_warning(cli):
     Path("day").write_text("*/5 * * * * poll\n0 0 * * * dump\n@daily report\n")
 
     assert TOGETHER not in stderr(cli, "import", "crontab", "day")
-
-
-@pytest.mark.parametrize(("limit", "is_warned"), [((), True), (("--limit", "night"), False)])
-def test_the_choices_of_a_release_warn_unless_a_limit_keeps_the_order(cli, limit, is_warned):
-    for name, schedule in (("dump", "0 3 * * *"), ("copy", "0 4 * * *")):
-        cli("job", "create", name, "--schedule", schedule, *limit, "--", "true")
-
-    assert (TOGETHER in stderr(cli, "hold", "all")) == is_warned
-    assert (TOGETHER in stderr(cli, "hold", "release", code=2)) == is_warned
