@@ -236,24 +236,23 @@ def test_why_does_not_advise_to_run_a_due_slot_that_has_moved():
 
 
 @pytest.mark.parametrize(
-    ("options", "bound"),
+    ("options", "day"),
     [
-        ({"on_day_off": "previous", "start_us": us("2026-12-25T00:00Z")}, "before the job's start"),
-        ({"on_day_off": "next", "end_us": us("2026-12-26T00:00Z")}, "after the job's end"),
+        ({"on_day_off": "previous", "start_us": us("2026-12-25T00:00Z")}, "Thu 24 Dec"),
+        ({"on_day_off": "next", "end_us": us("2026-12-26T00:00Z")}, "Mon 28 Dec"),
     ],
 )
-def test_a_slot_that_moves_out_of_the_jobs_period_warns(options, bound):
+def test_a_slot_can_move_out_of_the_jobs_period(options, day):
     app = program("0 9 21,25 * *", **PAYDAY)
     with freeze(app, "2026-12-20T00:00:00Z") as time:
         edit(time, app, **options)
         job = stored_pay(time, app)
 
-        [warning] = time.perform(job_warnings.of_jobs(time.services, LOCAL, [job]))
+        warnings = time.perform(job_warnings.of_jobs(time.services, LOCAL, [job]))
         answer = why(time, job, "2026-12-25T09:00Z")
 
-    assert "the run of Fri 25 Dec 2026 is dropped" in warning
-    assert bound in warning
-    assert "outside the job's start and end" in answer.verdict.detail
+    assert warnings == []
+    assert answer.verdict.text.endswith(f"its run moves to {day}")
 
 
 def test_a_change_that_is_undone_does_not_ask_for_another_run():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 from everbell.domain.budget import check_budget
@@ -151,22 +151,37 @@ def aware(at_us: int, zone: ZoneInfo) -> datetime:
     return (EPOCH + timedelta(microseconds=at_us)).astimezone(zone)
 
 
+class Limits(NamedTuple):
+    """The earliest and the latest time (us) of a slot, both inclusive; None = there is no limit."""
+
+    first_us: int | None
+    last_us: int | None
+
+
 class BoundedSchedule(Schedule):
     """A schedule that is shifted by jitter and limited to ``[start_us, end_us]``, both inclusive.
 
-    Slots include the shift, and the bounds apply to the shifted time.
+    Slots include the shift, and the bounds apply to the shifted time. If slots move across the
+    bounds, ``limits`` applies instead, and the bounds only describe the schedule.
     """
 
-    __slots__ = ("_end", "_inner", "_shift", "_start")
+    __slots__ = ("_end", "_inner", "_shift", "_start", "limits")
 
     def __init__(
-        self, inner: Schedule, *, start_us: int | None, end_us: int | None, shift_us: int
+        self,
+        inner: Schedule,
+        *,
+        start_us: int | None,
+        end_us: int | None,
+        shift_us: int,
+        limits: Limits | None = None,
     ) -> None:
         super().__init__(inner.text, inner.tz, (*inner.key, start_us, end_us, shift_us))
         self._inner = inner
         self._start = start_us
         self._end = end_us
         self._shift = shift_us
+        self.limits = limits or Limits(start_us, end_us)
 
     def core(self) -> tuple[Schedule, int]:
         """Return the schedule without the bounds, and how far its slots are shifted (us)."""
@@ -174,23 +189,25 @@ class BoundedSchedule(Schedule):
 
     def next_us(self, after_us: int) -> int | None:
         """Return the first slot after a point in time, or None if there is none."""
-        if self._start is not None and after_us < self._start:
-            after_us = self._start - 1
+        first_us, last_us = self.limits
+        if first_us is not None and after_us < first_us:
+            after_us = first_us - 1
         at = self._inner.next_us(after_us - self._shift)
         if at is None:
             return None
         at += self._shift
-        return at if self._end is None or at <= self._end else None
+        return at if last_us is None or at <= last_us else None
 
     def previous_us(self, before_us: int) -> int | None:
         """Return the last slot before a point in time, or None if there was none."""
-        if self._end is not None and before_us > self._end:
-            before_us = self._end + 1
+        first_us, last_us = self.limits
+        if last_us is not None and before_us > last_us:
+            before_us = last_us + 1
         at = self._inner.previous_us(before_us - self._shift)
         if at is None:
             return None
         at += self._shift
-        return at if self._start is None or at >= self._start else None
+        return at if first_us is None or at >= first_us else None
 
     def describe(self) -> str:
         """Return the schedule in words."""

@@ -3,9 +3,8 @@
 With ``--on-day-off next``, a slot on a Saturday moves to Monday, and gets a note such as "moved
 from Sat 25 Jul, which is on a weekend". Such a schedule has ``MovedDays`` as its table of days.
 
-``schedule.core()`` returns the schedule without start, end, exclusions and jitter, and the *shift*:
-the fixed delay that jitter adds to each slot. Days are chosen before that delay, so we subtract it
-to find a slot's day. A ``day`` is a local date, as the number of days since 1970.
+Days are chosen before jitter delays a slot, so its day is that of its written time.
+A ``day`` is a local date, as the number of days since 1970.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, SECOND_US, Sched
 from everbell.domain.schedule.days import DayTable
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.fields import MONTHS
+from everbell.domain.schedule.jittered import JitteredSchedule, written_time_us
 from everbell.domain.schedule.pinned import PinnedSchedule
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import join_words
@@ -43,8 +43,7 @@ def moved_note(schedule: Schedule, slot_us: int) -> str:
     days = _days(schedule)
     if not isinstance(days, MovedDays):
         return ""
-    _, shift_us = schedule.core()
-    day = _day(schedule, slot_us - shift_us)
+    day = _day(schedule, written_time_us(schedule, slot_us))
     origins = days.origins(day)
     moved = [origin for origin in origins if origin != day]
     if not moved:
@@ -77,10 +76,8 @@ def no_slot_note(schedule: Schedule, at_us: int) -> str:
         if target != day and _has_slot_on(schedule, target):
             return f"{off}, so its run moves to {_day_text(target)}"
         if target != day:
-            return (
-                f"{off}, and its new time on {_day_text(target)} is outside the job's start and"
-                " end, or excluded"
-            )
+            moved = f"{off}, and its run doesn't move to {_day_text(target)}"
+            return f"{moved}: it is outside the job's start and end, or its new time is excluded"
     entry = schedule.calendar.entry_at(at_us) if isinstance(schedule, ExcludingSchedule) else ""
     return f"it is excluded by `{entry}`" if entry else ""
 
@@ -96,41 +93,6 @@ def too_far_warning(schedule: Schedule, after_us: int) -> str:
         return ""
     why = f"no working day is within {MOVE_MAX} days"
     return f"the run of {_day_text(day, year=True)} is dropped: {why}"
-
-
-def cut_off_warning(
-    schedule: Schedule, after_us: int, start_us: int | None, end_us: int | None
-) -> str:
-    """Return a warning if a coming slot moves across the job's start or end; "" = none does.
-
-    For example, a job ends on a Sunday, and its slot of Saturday moves to Monday.
-    """
-    days = _days(schedule)
-    core, shift_us = schedule.core()
-    if not isinstance(days, MovedDays):
-        return ""
-
-    # Take the nearest slot beyond each bound, after its move. These times are without the shift.
-    outside: list[tuple[int | None, str]] = []
-    if start_us is not None:
-        outside.append((core.previous_us(start_us - shift_us), "before the job's start"))
-    if end_us is not None:
-        outside.append((core.next_us(end_us - shift_us), "after the job's end"))
-
-    # Such a slot is a loss if, before its move, it was in the future and within the bounds.
-    first_us = after_us if start_us is None else max(after_us, start_us)
-    for at, where in outside:
-        if at is None:
-            continue
-        day = _day(schedule, at)
-        for origin in days.origins(day):
-            planned_us = at + shift_us + (origin - day) * DAY_US  # the time before the move
-            if origin != day and first_us <= planned_us <= (end_us or planned_us):
-                return (
-                    f"the run of {_day_text(origin, year=True)} is dropped: it moves to"
-                    f" {_day_text(day)}, {where}"
-                )
-    return ""
 
 
 def excluded_warning(schedule: Schedule, after_us: int) -> str:
@@ -160,12 +122,16 @@ def _first_dropped(days: MovedDays, today: int) -> int | None:
 
 def _has_slot_on(schedule: Schedule, day: int) -> bool:
     _, shift_us = schedule.core()
-    # No zone is a whole day ahead of UTC.
-    at = schedule.next_us((day - 1) * DAY_US + shift_us)
-    while at is not None and _day(schedule, at - shift_us) < day:
-        # A day can have 86,400 slots, so skip the rest of it in one step.
-        at = schedule.next_us(_day_end_us(schedule, at - shift_us) + shift_us - 1)
-    return at is not None and _day(schedule, at - shift_us) == day
+    at = schedule.next_us((day - 1) * DAY_US)  # no zone is a whole day ahead of UTC
+    while at is not None:
+        written_us = written_time_us(schedule, at)
+        if _day(schedule, written_us) >= day:
+            return _day(schedule, written_us) == day
+        # A day can have 86,400 slots, so skip the rest of it in one step. The next day's slots
+        # begin at midnight if they can be without their delay.
+        delay_us = 0 if isinstance(schedule, JitteredSchedule) else shift_us
+        at = schedule.next_us(max(at, _day_end_us(schedule, written_us) + delay_us - 1))
+    return False
 
 
 def _day_end_us(schedule: Schedule, at_us: int) -> int:

@@ -19,6 +19,7 @@ from everbell.domain.schedule.base import DAY_S, SECOND_US, Schedule
 from everbell.domain.schedule.days_off import moved_note, too_far_warning
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.intervals import EverySchedule
+from everbell.domain.schedule.jittered import written_time_us
 from everbell.domain.schedule.joined import wall_parts
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import clock_words, duration_words
@@ -89,15 +90,16 @@ def explain(schedule: Schedule, after_us: int, count: int) -> Explanation:
 def mark_slots(schedule: Schedule, slots: list[int]) -> tuple[Slot, ...]:
     """Return consecutive slots with notes about days off and clock changes."""
     zone = get_zone(schedule.tz, schedule.text, 0)
-    core, shift = schedule.core()
+    core, _ = schedule.core()
     before = schedule.previous_us(slots[0]) if slots else None
     marked = []
     for at in slots:
         check_budget()
-        mark, note = _mark(core, zone, (at - shift) // SECOND_US)
+        written_us = written_time_us(schedule, at)
+        mark, note = _mark(core, zone, written_us // SECOND_US)
         notes = [text for text in (moved_note(schedule, at), note) if text]
         if before is not None:
-            notes += _elapsed(core, zone, before - shift, at - shift)
+            notes += _elapsed(core, zone, written_time_us(schedule, before), written_us)
         marked.append(Slot(at_us=at, mark=mark, note="; ".join(notes)))
         before = at
     return tuple(marked)

@@ -4,7 +4,7 @@ The schedule is due every second, and the questions are about Saturday, 3 April 
 `on_day_off="previous"`, the runs of that day move to Friday. A "step" is a search for one slot.
 """
 
-from datetime import datetime, timedelta
+from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -72,7 +72,7 @@ def test_questions_about_a_day_take_few_steps(
     schedule = apply_pins(parse_schedule(EVERY_SECOND, zone, **options), noon_us)
     days_off.no_slot_note(schedule, noon_us)
     days_off.excluded_warning(schedule, noon_us)
-    days_off.cut_off_warning(schedule, noon_us, start_us=noon_us, end_us=next_week_us)
+    parse_schedule(EVERY_SECOND, zone, start_us=noon_us, end_us=next_week_us, **options)
     diff.moves(schedule, schedule, noon_us, next_week_us, most=10)
     preview = explain(schedule, noon_us, 3)
 
@@ -81,13 +81,6 @@ def test_questions_about_a_day_take_few_steps(
 
 def moved_to_friday(zone, jitter_s, **options):
     return parse_schedule(EVERY_SECOND, zone, on_day_off="previous", jitter_s=jitter_s, **options)
-
-
-def last_friday_slot_us(zone, jitter_s):
-    """Return Friday at 23:59:59, plus the fixed delay that the jitter gives to all slots."""
-    _without_jitter, delay_us = moved_to_friday(zone, jitter_s).core()
-    midnight = SATURDAY.replace(hour=0, tzinfo=ZoneInfo(zone))
-    return to_us(midnight - timedelta(seconds=1)) + delay_us
 
 
 def note_about_saturday(zone, jitter_s, *, start_us):
@@ -103,15 +96,15 @@ def test_a_run_moves_to_friday_if_the_job_started_long_ago(zone, jitter_s):
 
 @each_zone
 @each_jitter
-def test_a_run_moves_to_friday_if_the_job_starts_at_fridays_last_slot(zone, jitter_s):
-    note = note_about_saturday(zone, jitter_s, start_us=last_friday_slot_us(zone, jitter_s))
+def test_a_run_moves_to_friday_if_the_job_starts_on_saturday(zone, jitter_s):
+    note = note_about_saturday(zone, jitter_s, start_us=saturday_noon_us(zone))
 
     assert "its run moves to Fri 2 Apr" in note
 
 
 @each_zone
 @each_jitter
-def test_no_run_moves_to_friday_if_the_job_starts_after_fridays_last_slot(zone, jitter_s):
-    note = note_about_saturday(zone, jitter_s, start_us=last_friday_slot_us(zone, jitter_s) + 1)
+def test_no_run_moves_to_friday_if_the_job_starts_after_the_weekend(zone, jitter_s):
+    note = note_about_saturday(zone, jitter_s, start_us=saturday_noon_us(zone) + 2 * DAY_US)
 
     assert "its run moves to Fri 2 Apr" not in note

@@ -76,8 +76,9 @@ def test_jitter_and_bounds_hold_with_exclusions():
         start_us=1_767_225_600 * US, end_us=(1_767_225_600 + 5 * 86_400) * US,
     )  # fmt: skip
     days = [one.day for one in schedule.slots(datetime(2025, 1, 1, tzinfo=UTC), 9)]
-    assert days == [1, 4, 5]
-    assert [one.day for one in schedule.previous(datetime(2030, 1, 1, tzinfo=UTC), 9)] == [5, 4, 1]
+    assert days == [1, 4, 5, 6]
+    backwards = schedule.previous(datetime(2030, 1, 1, tzinfo=UTC), 9)
+    assert [one.day for one in backwards] == [6, 5, 4, 1]
 
 
 @pytest.mark.parametrize(
