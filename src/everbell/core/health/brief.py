@@ -116,11 +116,11 @@ def _are_enough(facts: Facts) -> bool:
 
     # We read only the runs with the latest slots, but an older slot may have ended after them. The
     # job's health record would know, so it must have nothing to add: no run that was about to end
-    # (`noted`), and none that did other work in place of a slot (`with_input`). Each run that it
-    # keeps must be harmless: missed, ended by the last success, or skipped for other active runs.
+    # (`noted`). Each run that it keeps must be harmless: missed, ended by the last success, or
+    # skipped for other active runs.
     record = facts.record
     success_us = max((run.finished_us or 0 for run in facts.results), default=0)
-    return not (record.noted or record.with_input) and all(
+    return not record.noted and all(
         run.state == "missed" or (run.finished_us or 0) <= success_us or is_crowded_out(run)
         for run in record.runs
     )

@@ -19,7 +19,7 @@ from everbell.domain.reasons import NEEDS
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.repair_advice import Origin, advise
-from everbell.domain.runs.work import gave_way, is_skipped_for_others
+from everbell.domain.runs.work import gave_way
 
 INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "rescheduled")
 """Reasons of slots that a person's change, the job's check or a needed job skipped."""
@@ -130,27 +130,6 @@ def abandoned_slot(facts: Facts, replaced: Collection[RunKey], now_us: int) -> S
     if slot is None or run_end_us(slot) <= last_done_us(others, replaced, now_us):
         return None
     return SkippedSlot(slot=slot, behind=manual)
-
-
-def displaced_slot(facts: Facts, replaced: Collection[RunKey], now_us: int) -> SkippedSlot | None:
-    """Return the first slot that gave way to a run with input, if its work is still not done."""
-    if not facts.with_input or not expects_slots(facts.job):
-        return None
-    without_input = replace(
-        facts,
-        results=[run for run in facts.results if run.key not in facts.with_input],
-        passed=[run for run in facts.passed if run.key not in facts.with_input],
-    )
-    done_us = last_done_us(without_input, replaced, now_us)
-    skipped = [
-        run for run in facts.passed if is_skipped_for_others(run) and run_end_us(run) > done_us
-    ]
-    others = [run for run in (*facts.results, *facts.passed) if run.key in facts.with_input]
-    for slot in sorted(skipped, key=run_end_us):
-        for other in others:
-            if other.key.slot_us <= slot.key.slot_us <= run_end_us(other):
-                return SkippedSlot(slot=slot, behind=other)
-    return None
 
 
 def repeat_hint(facts: Facts, run: Run) -> str:

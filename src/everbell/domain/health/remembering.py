@@ -13,7 +13,6 @@ from everbell.domain.health.failure import find_failure
 from everbell.domain.health.finished_work import (
     SkippedSlot,
     abandoned_slot,
-    displaced_slot,
     dropped_runs,
     expects_slots,
     failed_runs,
@@ -45,8 +44,6 @@ class _Evidence(Record, frozen=True):
     """The dropped runs since work was last done, the oldest first."""
     abandoned: SkippedSlot | None
     """A slot that was skipped for a manual run, which a person then cancelled."""
-    displaced: SkippedSlot | None
-    """A slot that was skipped for a run with other input, which did other work."""
 
 
 def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord | None:
@@ -69,7 +66,6 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
         runs=tuple(snapshots.values()),
         gone_us=record.gone_us if _may_be_container_gone(facts, now_us) else 0,
         has_unreported=record.has_unreported and bool(evidence.dropped),
-        with_input=tuple(key for key in snapshots if key in facts.with_input),
     )
 
 
@@ -84,7 +80,6 @@ def _evidence(facts: Facts, now_us: int) -> _Evidence:
         failed=failed_runs(job, results, facts.record.resolved_us),
         dropped=dropped,
         abandoned=abandoned_slot(facts, replaced, now_us) if dropped else None,
-        displaced=displaced_slot(facts, replaced, now_us),
     )
 
 
@@ -99,9 +94,8 @@ def _runs_to_keep(evidence: _Evidence) -> list[Run]:
     runs = [*failed[:1], *failed[-1:], *uncounted, *dropped[:2], *dropped[-1:]]
     if evidence.success is not None:
         runs.append(evidence.success)
-    for skipped in (evidence.abandoned, evidence.displaced):
-        if skipped is not None:
-            runs += [skipped.slot, skipped.behind]
+    if evidence.abandoned is not None:
+        runs += [evidence.abandoned.slot, evidence.abandoned.behind]
     return runs
 
 
@@ -110,7 +104,7 @@ def _needs_record(facts: Facts, evidence: _Evidence, now_us: int) -> bool:
     record = facts.record
     if evidence.failed:
         return True  # even while the job is disabled: they count again when it is enabled
-    if evidence.displaced or (evidence.dropped and record.runs):
+    if evidence.dropped and record.runs:
         return True  # this work may become overdue
     if record.noted:
         return True  # these runs have yet to end, and may fail

@@ -17,6 +17,7 @@ from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.records import ReleaseChoice
 from everbell.domain.run import Run, RunKey, Trigger
 from everbell.domain.runs.keys import work_in_key
+from everbell.domain.runs.waiting import Wait
 
 EarlierSlots = Literal["policy", "missed", "choice"]
 """What happens to the slots that were still undecided when a hold began: the job's misfire policy
@@ -78,9 +79,9 @@ class DueJob(Record, frozen=True, gc=False):
     """Whether the next slot is the first after a hold, and the held slots haven't all finished."""
     reported_us: tuple[int, ...] = ()
     """For an external job, the passed slots for which pings have arrived."""
-    waits_for_repair: bool = False
-    """Whether earlier slots are being retried or backfilled, and new slots should wait for them
-    instead of being skipped. ``ledger.repairs`` has the conditions."""
+    waits_behind: Wait | None = None
+    """Why a new slot waits for the job's other runs, although its overlap policy is ``skip``; None
+    = it doesn't. ``ledger.other_work`` has the rule."""
 
 
 def with_releases(jobs: Iterable[DueJob], release_rows: Iterable[tuple[Any, ...]]) -> list[DueJob]:

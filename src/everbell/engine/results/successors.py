@@ -41,6 +41,7 @@ from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import PLANNED, NewRun, RetryDecision, Run, RunKey, State
+from everbell.domain.runs.owed import as_planned
 from everbell.domain.runs.work import may_be_other_work
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.ports.clock import Clock
@@ -414,7 +415,7 @@ def _slot_behind(run: Run, job: Job, now_us: int) -> RunKey | None:
 
     None = there is none, the job doesn't skip overlaps, or the run is a follower or that of a slot.
     """
-    if not may_be_other_work(run) or job.definition.overlap != "skip":
+    if not may_be_other_work(run) or as_planned(job.definition).overlap != "skip":
         return None
     schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
     slot_us = None if schedule is None else schedule.previous_us(now_us)

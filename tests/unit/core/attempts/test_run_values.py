@@ -294,8 +294,6 @@ async def test_a_template_that_can_not_be_filled_is_refused(small, changes, sche
     [
         ({"action": HttpAction(url=URL)}, "as plain text"),
         ({"jitter_s": 5.0}, "has jitter"),
-        ({"overlap": "skip"}, "--misfire all --overlap queue"),
-        ({"schedule": "@hourly"}, "leave a gap"),
     ],
 )
 def test_a_note_comes_only_with_the_change_that_causes_it(changes, expected):

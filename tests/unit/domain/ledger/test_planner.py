@@ -421,7 +421,7 @@ def test_a_busy_job_is_not_decided_before_the_slots_time():
 
 
 def test_catch_up_runs_wait_in_the_queue_even_if_overlap_skips():
-    made = decide(5.9, definition(misfire=Misfire(policy="all")), active=1)
+    made = decide(5.9, definition(misfire=Misfire(policy="all", window_s=3600)), active=1)
 
     states = {slot: state for slot, state, _ in unclaimed(made)}
     assert states == {0: "queued", 1: "queued", 2: "queued", 3: "queued", 4: "queued", 5: "skipped"}

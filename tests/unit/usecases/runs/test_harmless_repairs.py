@@ -65,24 +65,13 @@ async def test_each_slot_succeeds_once_during_a_repair(small, repair, lasts_s, n
 
 @on_small_cluster()
 async def test_a_waiting_slot_names_the_repair(small):
-    job = await with_failed_slots(small, 2, misfire=EACH_SLOT)
+    # With a short window, the job doesn't queue all its slots anyway.
+    job = await with_failed_slots(small, 2, misfire=Misfire(policy="all", window_s=3600))
 
     await small.retry_failed()
     await passes(5)
 
     assert reason_text((await small.rows(job))[-1]) == Wait.REPAIR.waiting_text
-
-
-@pytest.mark.parametrize("lasts_s", [6, 12, 999])
-@on_small_cluster()
-async def test_a_slow_job_piles_up_nothing(small, lasts_s):
-    job = await with_failed_slots(small, lasts_s, misfire=EACH_SLOT)
-
-    await small.retry_failed()
-    await passes(200)
-
-    waited = [row for row in await small.rows(job) if row.waited_for == Wait.REPAIR.code]
-    assert len(waited) == 1  # before the first retry has shown how slow it is
 
 
 @on_small_cluster()
