@@ -347,6 +347,7 @@ async def test_a_run_that_waits_for_two_limits_in_turn_ends_with_the_latest_caus
 def test_every_cause_has_a_test():
     elsewhere = {Wait.RETRY_AFTER, Wait.REPAIR}  # test_same_policies.py, test_harmless_repairs.py
     elsewhere |= {Wait.OTHER_INPUT, Wait.DELAYED_RUN}  # test_other_work.py
+    elsewhere |= {Wait.START_ORDER}  # test_start_order.py
 
     assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT, *elsewhere} == set(Wait)
 

@@ -60,6 +60,21 @@ class WaitingStore(Protocol):
         """
         ...
 
+    async def command_line(self, now_us: int, limit: int) -> list[Run]:
+        """Return unfinished runs of slots up to now, of the jobs that need a worker, sorted by key.
+
+        That includes manual retries and backfills. A queued run of a slot that was planned on time
+        is left out until it has had an attempt.
+        """
+        ...
+
+    async def set_turns(self, due_times: Sequence[tuple[Run, int]]) -> None:
+        """Give each run a due time, and the cause ``start_order``. Skip locked rows.
+
+        A run is also skipped if it has started, or if its token or due time is no longer as given.
+        """
+        ...
+
     async def add_lingering(self, work: Lingering) -> None:
         """Store lingering work, unless its attempt is stored already."""
         ...

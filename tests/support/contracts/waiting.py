@@ -7,7 +7,7 @@ on a node after its attempt has ended or its job was deleted. All jobs belong to
 
 from msgspec.structs import replace
 
-from everbell.domain.job import HttpAction, NotifyAction
+from everbell.domain.job import CommandAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, ANY_PROJECT, Lane, lane_of
 from everbell.domain.runs.waiting import BlockedLane, Lingering, Wait
@@ -186,6 +186,39 @@ class WaitingContract:
         [run] = await store.take_queued("n1", NOW, 1)
         await store.finish([Finish(run, "succeeded", started_us=NOW, finished_us=NOW)], NOW)
         assert (await store.get_run(run.key)).waited_for == "rate"
+
+    async def test_the_line_has_the_late_and_the_active_slots_of_commands(self, store):
+        command = CommandAction(argv=("x",))
+        late, on_time, active = [await add_job(store, name, action=command) for name in "abc"]
+        callback = await add_job(store, "d", action=UP)
+        for job in (late, callback):
+            slot = replace(unclaimed(NOW, "queued"), trigger="catch_up")
+            await store.decide("n1", [decision(job, unclaimed_slots=(slot,))], NOW)
+        slot = unclaimed(NOW, "queued")
+        await store.decide("n1", [decision(on_time, unclaimed_slots=(slot,))], NOW)
+        await claimed(store, active)
+        await store.enqueue(new_run(on_time, "m1"), NOW)
+        await store.enqueue(new_run(on_time, "r1", trigger="retry"), NOW)
+
+        line = await store.command_line(NOW, 10)
+
+        expected = [(late.id, ""), (on_time.id, "r1"), (active.id, "")]
+        assert [(run.key.job_id, run.key.trigger_id) for run in line] == expected
+
+    async def test_a_run_is_claimed_when_its_turn_comes(self, store):
+        job = await add_job(store)
+        run = await claimed(store, job)
+        await store.set_turns([(run, NOW + 100)])
+        await store.hand_back([run], NOW)
+        waiting = await store.get_run(run.key)
+
+        await store.set_turns([(run, NOW + 1)])  # its due time has changed since it was read
+        too_early = await store.take_queued("n1", NOW + 5, 1)
+        await store.set_turns([(waiting, NOW + 5)])
+        [taken] = await store.take_queued("n1", NOW + 5, 1)
+
+        assert too_early == []
+        assert (taken.attempt, taken.waited_for) == (1, Wait.START_ORDER.code)
 
     async def test_a_postponed_claim_keeps_its_time_and_attempt_in_the_queue(self, store):
         job = await add_job(store)

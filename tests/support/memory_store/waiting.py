@@ -2,8 +2,10 @@
 
 from msgspec.structs import replace
 
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import ACTIVE
-from everbell.domain.runs.waiting import Lingering
+from everbell.domain.runs.keys import is_backfill, is_retry
+from everbell.domain.runs.waiting import Lingering, Wait
 from support.memory_store.audit import noted
 
 
@@ -33,6 +35,22 @@ class MemoryWaiting:
     async def postpone(self, claim, due_us):
         if stored := self._data.fenced(claim, ACTIVE):
             self._data.put(replace(stored, due_us=due_us))
+
+    async def command_line(self, now_us, limit):
+        def has_place(run):
+            is_on_time = run.state == "queued" and run.trigger == "schedule" and run.attempt == 1
+            is_of_slot = is_retry(run.key) or is_backfill(run.key) or not run.key.trigger_id
+            kind = kind_of(self._data.jobs[run.key.job_id].definition.action)
+            return is_of_slot and not is_on_time and run.key.slot_us <= now_us and kind.needs_worker
+
+        return sorted(filter(has_place, self._data.unfinished()), key=lambda run: run.key)[:limit]
+
+    async def set_turns(self, due_times):
+        for run, due_us in due_times:
+            stored = self._data.run(run.key)
+            is_unstarted = stored is not None and stored.state in {"queued", "claimed"}
+            if is_unstarted and (stored.token, stored.due_us) == (run.token, run.due_us):
+                self._data.put(replace(stored, due_us=due_us, waited_for=Wait.START_ORDER.code))
 
     async def add_lingering(self, work):
         _keep(self._data, work)

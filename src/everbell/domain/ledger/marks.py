@@ -7,6 +7,7 @@ from typing import Literal
 from everbell.domain.job import US, Record
 from everbell.domain.run import Run, State, Trigger
 from everbell.domain.runs.run_rules import is_between_attempts
+from everbell.domain.runs.waiting import Wait
 
 Mark = Literal[
     "ran",
@@ -74,9 +75,10 @@ class RunCount(Record, frozen=True, gc=False):
 def planned_us(run: Run) -> int:
     """Return the time of a run: its slot, unless it was due later.
 
-    That applies to later attempts, and to slots that wait for other jobs.
+    That applies to later attempts, and to slots that wait for other jobs or for their turn.
     """
-    is_later = run.attempt > 1 or (not run.key.trigger_id and run.due_us > run.key.slot_us)
+    may_be_postponed = not run.key.trigger_id or run.waited_for == Wait.START_ORDER.code
+    is_later = run.attempt > 1 or (may_be_postponed and run.due_us > run.key.slot_us)
     return run.due_us if is_later and run.due_us else run.key.slot_us
 
 

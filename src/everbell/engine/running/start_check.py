@@ -10,11 +10,15 @@ from enum import Enum, auto
 
 from everbell.domain.database.stored import is_readable
 from everbell.domain.job import Job
+from everbell.domain.runs.start_order import needs_turn
+from everbell.engine.base.service import until_available
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.job_cache.planned_holds import PlannedHolds
 from everbell.engine.running.attempt import AttemptRunner
 from everbell.engine.running.inflight import Attempt
 from everbell.engine.running.other_machines import OtherMachines
+from everbell.engine.running.start_order import StartOrder
+from everbell.ports.clock import Clock
 
 
 class Verdict(Enum):
@@ -28,15 +32,20 @@ class Verdict(Enum):
 
 
 class StartCheck:
-    """Checks due runs. The first attempt of a run on a single machine needs no query."""
+    """Checks due runs. On a single machine, a first attempt that is on time needs no query."""
 
     def __init__(
         self,
+        clock: Clock,
+        *,
         attempts: AttemptRunner,
         catalog: Catalog,
         other_machines: OtherMachines,
         planned_holds: PlannedHolds,
+        start_order: StartOrder,
     ) -> None:
+        self._clock = clock
+        self._start_order = start_order
         self._attempts = attempts
         self._catalog = catalog
         self._other_machines = other_machines
@@ -49,6 +58,9 @@ class StartCheck:
         must_wait = False
         if job is not None and (run.attempt > 1 or self._other_machines.exist):
             must_wait = await self._must_wait(attempt, job)
+        if run.trigger != "schedule" and not must_wait and needs_turn(run):
+            postpone = until_available(self._clock, run, self._start_order.postpone)
+            must_wait = bool(await postpone([run]))
 
         # This follows the queries above, because the run may have been stopped during them.
         may_continue = await self._attempts.may_continue(attempt)
