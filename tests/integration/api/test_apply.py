@@ -110,21 +110,12 @@ async def test_a_plan_shows_how_the_run_times_move(plan_of_edit):
     moves = step["moves"]
 
     assert moves["gone"] == ["2026-02-04T02:00:00Z", "2026-02-05T02:00:00Z"]
-    assert moves["new"] == ["2026-02-03T05:00:00Z", "2026-02-04T05:00:00Z"]
+    assert moves["new"] == ["2026-02-04T05:00:00Z"], "the job has run today at 02:00"
     assert moves["kept_count"] == 0
     assert moves["whole"] is True, "both days were compared"
 
-    # The job has run today at 02:00, so the run at 05:00 doubles it.
-    assert moves["edit"] == {
-        "kind": "doubled",
-        "last": "2026-02-03T02:00:00Z",
-        "next": "2026-02-03T05:00:00Z",
-        "slots": ["2026-02-03T05:00:00Z"],
-    }
-
-    # It stays a daily job, so the load is the same.
-    assert plan_of_edit["load_before"]["per_hour"] == plan_of_edit["load_after"]["per_hour"]
-    assert plan_of_edit["load_after"]["per_hour"] > 0
+    # The two days have two old slots, and one new slot.
+    assert plan_of_edit["load_before"]["per_hour"] == 2 * plan_of_edit["load_after"]["per_hour"] > 0
 
 
 async def test_a_planned_change_is_applied_once(world, plan_of_edit):
@@ -134,7 +125,7 @@ async def test_a_planned_change_is_applied_once(world, plan_of_edit):
 
     assert counts(first) == {"changed": 1}
     assert job["schedule"] == "0 5 * * *"
-    assert job["next_run"] == "2026-02-03T05:00:00Z"
+    assert job["next_run"] == "2026-02-04T05:00:00Z"
     assert counts(second) == {"unchanged": 1}
 
 

@@ -153,7 +153,7 @@ def _occurrence(old: Job, new: Job, slot_us: int, now_us: int) -> tuple[str, int
     if before is None or after is None or not (can_name(before) and can_name(after)):
         return "", None
     months = months_around([(slot_us, slot_us)])
-    names = [pin.name for pin in old.definition.pins if pin.name]
+    names = [pin.name for pin in old.definition.pins if pin.names_occurrence]
     if can_move(before) or can_move(after):
         names += [name for name, at_us in occurrences(before, months).items() if at_us == slot_us]
     return (names[0], occurrences(after, months).get(names[0])) if names else ("", None)

@@ -25,12 +25,14 @@ class Exchange(NamedTuple):
     # `calendar_us` stays a slot, because another run needs it, as when Saturday's and Sunday's runs
     # both move to Monday and only one is pinned.
     is_shared: bool
+    # It also replaces the slots of the calendar between the two times.
+    covers_between: bool = False
 
 
 class PinnedSchedule(Schedule):
     """The slots of ``calendar``, with the pins applied."""
 
-    __slots__ = ("_added", "_gone", "_pins", "calendar")
+    __slots__ = ("_added", "_covered", "_gone", "_pins", "calendar")
 
     def __init__(self, calendar: Schedule, pins: tuple[Exchange, ...]) -> None:
         super().__init__(calendar.text, calendar.tz, (*calendar.key, pins))
@@ -38,6 +40,12 @@ class PinnedSchedule(Schedule):
         self._pins = pins
         self._added = sorted({pin.at_us for pin in pins if pin.at_us is not None})
         self._gone = {pin.calendar_us for pin in pins if not pin.is_shared} - {None}
+        spans = (
+            range(pin.at_us + 1, pin.calendar_us + 1)
+            for pin in pins
+            if pin.covers_between and pin.at_us and pin.calendar_us
+        )
+        self._covered = next(spans, range(0))  # a job has at most one such pin
 
     def core(self) -> tuple[Schedule, int]:
         """Return the schedule without pins, bounds, exclusions and jitter, and that jitter (us)."""
@@ -46,8 +54,8 @@ class PinnedSchedule(Schedule):
     def next_us(self, after_us: int) -> int | None:
         """Return the first slot after a point in time, or None if there is none."""
         at = self.calendar.next_us(after_us)
-        while at is not None and at in self._gone:
-            at = self.calendar.next_us(at)
+        while at is not None and (at in self._gone or at in self._covered):
+            at = self.calendar.next_us(self._covered[-1] if at in self._covered else at)
         index = bisect_right(self._added, after_us)
         if index == len(self._added):
             return at
@@ -57,8 +65,8 @@ class PinnedSchedule(Schedule):
     def previous_us(self, before_us: int) -> int | None:
         """Return the last slot before a point in time, or None if there was none."""
         at = self.calendar.previous_us(before_us)
-        while at is not None and at in self._gone:
-            at = self.calendar.previous_us(at)
+        while at is not None and (at in self._gone or at in self._covered):
+            at = self.calendar.previous_us(self._covered[0] if at in self._covered else at)
         index = bisect_left(self._added, before_us)
         if index == 0:
             return at
@@ -86,7 +94,10 @@ class PinnedSchedule(Schedule):
         for pin in self._pins:
             if not pin.calendar_us:
                 continue
-            if any(first_us <= at < end_us for at in (pin.calendar_us, pin.at_us or 0)):
+            if pin.covers_between:
+                if first_us <= pin.calendar_us and end_us > (pin.at_us or 0):
+                    return "the job got this schedule later, and its next run covers this time"
+            elif any(first_us <= at < end_us for at in (pin.calendar_us, pin.at_us or 0)):
                 run = f"the run of {self._text_of(pin.calendar_us)}"
                 if pin.at_us is None:
                     return f"the time of {run} had passed when the job got this schedule"

@@ -1,16 +1,13 @@
-"""The command or button that a warning about a change suggests acts on exactly that run.
+"""Each interface keeps the day's run when a job's time changes, and its advice works.
 
 The weekday job `extract` is created at 04:00 on Friday 7 March 2031 in Berlin, and edited at 07:00.
-Moving it from 09:00 to 06:00 loses Friday's run. Moving it from 06:00 to 09:00 doubles that run.
 """
 
-import json
 import re
 import shlex
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from everbell.cli.messages import EXIT_OK
@@ -19,7 +16,6 @@ from everbell.ports.store import RunFilter
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import patches
-from everbell.web.shared import cookies
 from support.callers import job_values
 from support.callers.interfaces import Interfaces
 from support.contracts.making import decision
@@ -55,14 +51,12 @@ class Friday:
         claim = decision(self.job, next_us=slot_us + FRIDAY_TO_MONDAY_US)
         self.interfaces.run(self.interfaces.services.store.decide("n1", [claim], slot_us))
 
-    def move_to(self, hours):
-        """Edit the job's hours, and return the command that the warning suggests."""
+    def advice(self, purpose):
+        """Move the job to 06:00, and return the words of the command that the warning suggests."""
         cli = self.interfaces.cli
-        cron = f"0 {hours} * * 1-5"
-        assert cli("job", "edit", "extract", "--project=shop", f"--cron={cron}") == EXIT_OK
-        [command] = re.findall("(?:prevent that|run it now): `everbell (.*?)`", cli.err)
-        assert "warning: job `extract` " in cli.err
-        return command
+        assert cli("job", "edit", "extract", "--project=shop", "--cron=0 6 * * 1-5") == EXIT_OK
+        [command] = re.findall(f"{purpose}: `everbell (.*?)`", " ".join(cli.err.split()))
+        return shlex.split(command)
 
     def slots_us(self, **conditions):
         """Return the slots of the job's stored runs."""
@@ -83,99 +77,78 @@ def friday(cli, monkeypatch):
         yield Friday(interfaces, set_clock)
 
 
-@pytest.mark.parametrize("jitter", [0, 600])
-def test_the_backfill_runs_the_lost_slot(friday, cli, jitter):
-    friday.job_is_due_at("9", jitter=jitter)
-    command = friday.move_to("6")
-    assert command.startswith("backfill extract")
-
-    assert cli(*shlex.split(command), "--yes") == EXIT_OK
-
-    monday_slot_us = friday.job.next_slot_us  # 06:00, plus the job's jitter
-    lost_slot_us = monday_slot_us - FRIDAY_TO_MONDAY_US
-    assert friday.slots_us(triggers=("backfill",)) == [lost_slot_us]
+def at(text):
+    return parse_time(f"2031-03-{text}+01:00", None)
 
 
-def test_a_program_gets_the_warning_as_a_string_that_it_can_encode(friday):
-    friday.job_is_due_at("9")
+def by_command(friday, cron):
+    cli = friday.interfaces.cli
+    assert cli("job", "edit", "extract", "--project=shop", f"--cron={cron}") == EXIT_OK
+    return " ".join(cli.err.split())
+
+
+def by_api(friday, cron):
+    return friday.interfaces.api("PATCH", f"/jobs/{friday.job.id}", {"schedule": cron}).text
+
+
+def by_override(friday, cron):
+    return friday.interfaces.api("PATCH", f"/jobs/{friday.job.id}", {"override": cron}).text
+
+
+def by_file(friday, cron):
+    job = job_values.smallest_job("http", "extract")
+    job |= {"project": "shop", "schedule": cron, "timezone": "Europe/Berlin"}
+    return friday.interfaces.api("POST", "/apply", {"jobs": [job]}).text
+
+
+def by_form(friday, cron):
+    friday.interfaces.open(f"jobs/{friday.job.id}/edit")
+    return friday.interfaces.press("Save", when="cron", cron=cron).text
+
+
+def by_program(friday, cron):
     warnings = []
     services = replace(friday.interfaces.services, warn=warnings.append)
-
-    friday.interfaces.run(patches.change(services, LOCAL, friday.job, {"schedule": "0 6 * * 1-5"}))
-
-    assert b"loses a run" in msgspec.json.encode(warnings)
+    friday.interfaces.run(patches.change(services, LOCAL, friday.job, {"schedule": cron}))
+    return " ".join(warnings)
 
 
-def test_the_warning_about_a_file_has_its_code(friday):
-    friday.job_is_due_at("9")
-    job = job_values.smallest_job("http", "extract")
-    job |= {"project": "shop", "schedule": "0 6 * * 1-5", "timezone": "Europe/Berlin"}
-
-    answer = json.loads(friday.interfaces.api("POST", "/apply", {"jobs": [job]}).text)
-
-    position = answer["note_codes"].index("run_dropped")
-    assert "loses a run" in answer["notes"][position]
+WAYS = [by_command, by_api, by_override, by_file, by_form, by_program]
 
 
-def test_the_backfill_runs_several_lost_slots(friday, cli):
-    friday.job_is_due_at("9,10")
-    command = friday.move_to("5,6")
-
-    assert cli(*shlex.split(command), "--yes") == EXIT_OK
-
-    assert len(friday.slots_us(triggers=("backfill",))) == 2
-
-
-def test_a_slot_older_than_the_history_gets_a_manual_run(friday, cli):
-    # The history of 72 minutes doesn't reach back to 05:00.
-    Path("everbell.toml").write_text(job_values.SETTINGS + "[engine]\nhistory_days = 0.05\n")
-    friday.job_is_due_at("9")
-    command = friday.move_to("5")
-    assert command.startswith("job run extract")
-
-    assert cli(*shlex.split(command)) == EXIT_OK
-
-    assert len(friday.slots_us(triggers=("manual",))) == 1
-
-
-@pytest.mark.parametrize("jitter", [0, 600])
-def test_the_skip_prevents_only_the_second_run(friday, cli, jitter):
-    friday.job_has_run_at_6(jitter=jitter)
-    command = friday.move_to("9")
-    doubled_us = friday.job.next_slot_us
-    assert command.startswith("job skip-next extract")
-
-    assert cli(*shlex.split(command)) == EXIT_OK
-    friday.set_clock("10:00")
-    assert cli(*shlex.split(command)) != EXIT_OK, "a late repetition must not skip Monday's run"
-
-    assert friday.slots_us(states=("skipped",)) == [doubled_us]
-
-
-def test_the_jobs_that_a_skip_also_skips_are_named(friday, cli):
+@pytest.mark.parametrize("edit", WAYS)
+def test_a_later_time_begins_on_the_next_day(friday, edit):
     friday.job_has_run_at_6()
-    friday.create("report", "0 10 * * 1-5", needs={"jobs": ["extract"]})
-    friday.create("mail", "0 11 * * 1-5", needs={"jobs": ["report"]})
-    friday.create("on-tuesday", "0 10 * * 2", needs={"jobs": ["extract"]})
 
-    friday.move_to("9")
+    reply = edit(friday, "0 9 * * 1-5")
 
-    assert "also skips the jobs that need it: `report`, `mail`\n" in cli.err
+    assert friday.job.next_slot_us == at("10T09:00")
+    assert "the next is on 2031-03-10 09:00:00 CET" in reply
 
 
-def test_the_dashboard_uses_its_zone_and_a_button(friday):
-    friday.job_has_run_at_6()
-    interfaces = friday.interfaces
-    interfaces.person.cookies[cookies.ZONE] = "Asia/Tokyo"  # 09:00 in Berlin is 17:00 there
-    interfaces.open(f"jobs/{friday.job.id}/edit")
+@pytest.mark.parametrize("edit", WAYS)
+def test_a_time_that_has_passed_keeps_todays_run(friday, edit):
+    friday.job_is_due_at("9")
 
-    preview = interfaces.press("Preview", when="cron", cron="0 9 * * 1-5")
-    saved = interfaces.press("Save")
-    doubled_us = friday.job.next_slot_us
-    skipped = interfaces.press("Skip this run")
+    reply = edit(friday, "0 6 * * 1-5")
 
-    for page in (preview, saved):
-        assert "runs it again on Fri 7 Mar 17:00" in page.text
-        assert "skip-next" not in page.text
-    assert friday.slots_us(states=("skipped",)) == [doubled_us]
-    assert "Skip this run" not in skipped.text
+    assert friday.job.next_slot_us == at("07T09:00")
+    assert "stays on 2031-03-07 09:00:00 CET" in reply
+
+
+def test_the_advised_skip_leaves_out_only_the_run_that_has_kept_its_time(friday, cli):
+    friday.job_is_due_at("9")
+
+    assert cli(*friday.advice("to leave it out")) == EXIT_OK
+
+    assert friday.slots_us(states=("skipped",)) == [at("07T09:00")]
+    assert friday.job.next_slot_us == at("10T06:00")
+
+
+def test_the_advised_move_runs_the_kept_run_now(friday, cli):
+    friday.job_is_due_at("9")
+
+    assert cli(*friday.advice("to run it now")) == EXIT_OK
+
+    assert friday.slots_us(states=("queued",)) == [at("07T07:00")]
+    assert friday.job.next_slot_us == at("10T06:00")

@@ -250,9 +250,7 @@ def assert_page_warns(page, notes):
     shown = warnings_on(page)
     unexpected = set(shown)
     for note in notes:
-        # Pages have their own times and advice for these; see test_change_advice.py.
-        beginning = re.sub("(has run for|loses a run).*", r"\1", note)
-        matching = {warning for warning in shown if squeezed(beginning) in warning}
+        matching = {warning for warning in shown if squeezed(note) in warning}
         assert matching, (note, shown)
         unexpected -= matching
     assert unexpected == set()
@@ -386,9 +384,9 @@ def assert_others_reschedule_with_notes(interfaces, old, new, api_notes):
 @pytest.mark.parametrize(
     ("old", "new", "warning"),
     [
-        ("0 6 1 * *", "0 9 1 * *", "runs it again"),
-        ("0 9 1 * *", "0 6 1 * *", "loses a run"),
-        ("0 9 * * *", "* 9 * * *", "every minute"),
+        ("0 6 1 * *", "0 9 1 * *", "doesn't run on"),
+        ("0 9 1 * *", "0 6 1 * *", "stays on"),
+        ("0 9 * * *", "* 9-10 * * *", "every minute"),
     ],
 )
 def test_each_entrance_warns_of_the_same_schedule(at_seven, old, new, warning):
@@ -419,7 +417,8 @@ def test_each_entrance_names_a_dropped_exclusion(interfaces, cli):
     assert apply_file(interfaces, job | {"exclude": [kept]})
     assert_same_warnings(interfaces, "file", [note])
 
-    assert cli("job", "edit", "j", "--project=command", "-q", "--exclude", kept) == EXIT_OK
+    replacing = ("--no-exclude", "--exclude", kept)
+    assert cli("job", "edit", "j", "--project=command", "-q", *replacing) == EXIT_OK
     assert_same_warnings(interfaces, "command", [note])
 
     assert edit_by_form(interfaces, Change("exclude", [kept]), "http", is_valid=True)

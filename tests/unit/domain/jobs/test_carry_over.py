@@ -176,7 +176,8 @@ def test_a_run_that_has_happened_does_not_move_and_an_undo_removes_its_pin():
     [note] = model.change(exclude=("2027-03-24",))
     assert note == (
         "job `pay` doesn't run on 2027-03-25 09:00:00 UTC: that run was already decided on"
-        " 2027-03-24 09:00:00 UTC"
+        " 2027-03-24 09:00:00 UTC, so the next is on 2027-04-26 09:00:00 UTC; for another run:"
+        " `everbell job run pay`"
     )
 
     # An unrelated holiday doesn't repeat the note.
@@ -195,7 +196,8 @@ def test_a_run_stays_if_its_new_time_has_passed():
 
     assert note == (
         "the run of job `pay` stays on 2027-03-24 09:00:00 UTC, because 2027-03-23 09:00:00 UTC"
-        " has passed; to run it now: `everbell job run-instead pay --slot 2027-03-24T09:00:00Z`"
+        " has passed; to run it now: `everbell job run-instead pay --slot 2027-03-24T09:00:00Z`;"
+        " to leave it out: `everbell job skip-next pay --slot 2027-03-24T09:00:00Z`"
     )
     assert model.runs_until("2027-04-01T00:00") == ["03-24T09:00"]
 
@@ -350,22 +352,20 @@ def test_a_due_slot_that_the_new_schedule_has_stays_due(hourly, change, removed)
     assert "rescheduled" not in hourly.rows.values()
 
 
-@pytest.mark.parametrize(
-    ("text", "runs", "skipped", "removed"),
-    [
-        ("0 */2 * * *", ["01-10T02:00"], 2, []),
-        ("0,30 1,3 * * *", ["01-10T01:00", "01-10T03:00"], 1, ["01:30", "03:30"]),
-        ("30 * * * *", [], 3, []),
-        (None, [], 3, []),
-    ],
-)
-def test_a_due_slot_that_the_new_schedule_lacks_is_skipped(hourly, text, runs, skipped, removed):
-    [note] = hourly.change(schedule=text)
+@pytest.mark.parametrize("text", ["0 */2 * * *", "0,30 1,3 * * *", "30 * * * *", "0 0 1 * *"])
+def test_a_due_slot_that_the_new_schedule_lacks_stays_due(hourly, text):
+    hourly.change(schedule=text)
+
+    assert hourly.runs_until(hourly.now) == ["01-10T01:00", "01-10T02:00", "01-10T03:00"]
+    assert "rescheduled" not in hourly.rows.values()
+
+
+def test_removing_the_schedule_skips_the_due_slots(hourly):
+    [note] = hourly.change(schedule=None)
 
     assert " skips " in note
-    assert times_removed_by_pins(hourly) == removed
-    assert hourly.runs_until(hourly.now) == runs
-    assert list(hourly.rows.values()).count("rescheduled") == skipped
+    assert hourly.runs_until(hourly.now) == []
+    assert list(hourly.rows.values()).count("rescheduled") == 3
 
 
 EVERY_MINUTE = "* * * * *"

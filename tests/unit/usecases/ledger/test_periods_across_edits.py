@@ -72,7 +72,7 @@ async def test_retries_after_a_further_edit_send_the_same_periods(small, seed, c
 
     await export.edit(chance.choice(STEPS))
     for run in sent_runs:
-        await runs.retry(small.services, LOCAL, run.id)
+        await runs.retry(small.services, LOCAL, run.id, repeat=True)
     await passes(30)
 
     assert export.take_periods(last_due) == sent_periods
@@ -154,7 +154,7 @@ async def test_each_kind_of_retry_keeps_the_period_of_the_run_that_it_retries(sm
 
     # Two runs now have the slot 120. Retried by its id, each sends its own period.
     for run in (whole_minute, last_piece):
-        await runs.retry(small.services, LOCAL, run.id)
+        await runs.retry(small.services, LOCAL, run.id, repeat=True)
     await passes(5)
     assert export.take_periods(until=180) == [(60, 120), (110, 120)]
 
@@ -226,7 +226,7 @@ async def test_a_planned_period_that_repeats_earlier_pieces_is_named(small):
 # An export of every ten seconds is held from its start, and then edited to once a minute. The edit
 # skips the overdue slots 10, 20 and so on. Slot 60 *covers* them: its period is (0, 60).
 
-BEFORE_SLOT_60 = 45  # an edit at this time skips 10 to 40, and 60 is a slot of the new schedule
+BEFORE_SLOT_60 = 45  # an edit at this time skips 10 to 30, and 40 stays due and covers them
 AFTER_SLOT_60 = 65  # an edit at this time skips 10 to 50, and 60 stays due
 
 
@@ -246,33 +246,18 @@ async def catch_up_slot_60(export, outcome):
 
 
 @on_small_cluster()
-async def test_a_skipped_slot_that_is_retried_keeps_its_own_period(small):
+async def test_the_last_due_slot_covers_those_that_an_edit_skips(small):
     export = await with_skipped_slots(small, edit_at=BEFORE_SLOT_60)
+
     await export.release("each")
+    await export.wait_until(70)
 
-    for skipped in await small.rows(export.job):
-        await export.retry(skipped)
-
-    assert export.take_periods(until=40) == [(0, 10), (10, 20), (20, 30), (30, 40)]
+    assert export.take_periods(until=60) == [(0, 40), (40, 60)]
 
 
 @on_small_cluster()
-async def test_a_skipped_slot_that_is_backfilled_keeps_its_own_period(small):
-    export = await with_skipped_slots(small, edit_at=BEFORE_SLOT_60)
-    await export.release("each")
-
-    await export.edit(step=10)
-    await export.backfill(10, 40)
-
-    assert export.take_periods(until=40) == [(0, 10), (10, 20), (20, 30), (30, 40)]
-
-
-@pytest.mark.parametrize(
-    "edit_at", [BEFORE_SLOT_60, AFTER_SLOT_60], ids=["by a new slot", "by a slot that stayed due"]
-)
-@on_small_cluster()
-async def test_a_slot_that_a_caught_up_run_has_covered_is_refused(small, edit_at):
-    export = await with_skipped_slots(small, edit_at)
+async def test_a_slot_that_a_caught_up_run_has_covered_is_refused(small):
+    export = await with_skipped_slots(small, edit_at=AFTER_SLOT_60)
     await export.wait_until(70)
     await catch_up_slot_60(export, DONE)
     *skipped_slots, slot_60 = await small.rows(export.job)
