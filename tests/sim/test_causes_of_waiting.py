@@ -348,6 +348,7 @@ def test_every_cause_has_a_test():
     elsewhere = {Wait.RETRY_AFTER, Wait.REPAIR}  # test_same_policies.py, test_harmless_repairs.py
     elsewhere |= {Wait.OTHER_INPUT, Wait.DELAYED_RUN}  # test_other_work.py
     elsewhere |= {Wait.START_ORDER}  # test_start_order.py
+    elsewhere |= {Wait.REFUSED}  # test_waits_after_refusals.py
 
     assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT, *elsewhere} == set(Wait)
 

@@ -4,6 +4,7 @@ import math
 
 import pytest
 
+from everbell.domain.attempts import refusals
 from everbell.domain.job import US, NotifyAction, Retry, Rights
 from everbell.domain.runs.keys import later_key
 from everbell.domain.runs.retry_pacing import PATIENCE_S, URLS_MAX, RetryPacer
@@ -16,6 +17,12 @@ from support.virtual.rate_limits import AtATime, Bucket, Window
 from support.virtual.receivers import HEALTHY, SICK, call, with_receivers
 
 CALLS = 40
+
+
+@pytest.fixture
+def without_wait(monkeypatch):
+    """Let each refusal use a retry, as it does once the run has waited for an hour."""
+    monkeypatch.setattr(refusals, "WAIT_MAX_US", 0)
 
 
 async def remind(world, retries, count=CALLS, *, name="remind", project=None):
@@ -44,6 +51,7 @@ async def test_two_retries_are_enough_for_a_steady_rate(world, new_limit, sends_
     assert len(world.arrived["limited"]) <= 90
 
 
+@pytest.mark.usefixtures("without_wait")
 @with_receivers({"callbacks.adapt": False})
 async def test_without_pacing_most_calls_fail(world):
     world.limit = Bucket(2)
@@ -98,6 +106,7 @@ async def test_turns_survive_a_crash(world):
     assert await delivered(world, within_s=200) == CALLS
 
 
+@pytest.mark.usefixtures("without_wait")
 @with_receivers()
 async def test_a_receiver_that_refuses_everything_gets_exact_retries_and_causes_an_alert(world):
     world.limit = Window(0, 1)
@@ -150,6 +159,7 @@ async def test_jobs_with_the_default_overlap_take_turns_at_one_url(world):
 
 
 @pytest.mark.parametrize("overlap", ["skip", "allow"])
+@pytest.mark.usefixtures("without_wait")
 @with_receivers()
 async def test_a_turn_does_not_block_a_shared_limit(world, overlap):
     world.limit = Window(0, 1)
@@ -168,6 +178,7 @@ async def test_a_turn_does_not_block_a_shared_limit(world, overlap):
 
 
 @pytest.mark.parametrize("max_running", [1, 2])
+@pytest.mark.usefixtures("without_wait")
 @with_receivers()
 async def test_a_turn_does_not_block_a_due_run_of_the_same_job(world, max_running):
     world.limit = Window(0, 1)

@@ -42,11 +42,11 @@ async def test_a_waiting_retry_names_the_refusal_and_its_time(small, status):
 
 @pytest.mark.parametrize("status", [429, 503])
 @on_small_cluster()
-async def test_a_refused_run_that_has_failed_names_the_remedies(small, status):
+async def test_a_refused_run_that_has_failed_names_the_remedy(small, status, monkeypatch):
+    monkeypatch.setattr("everbell.domain.attempts.refusals.WAIT_MAX_US", 0)
     job = await call_once(small, status, retries=0)
 
     answer = await why(small.services, job)
 
     facts = " ".join(answer.facts)
-    assert ("--retries" in facts) == (status == 429)
     assert ("callbacks.rates" in facts) == (status == 429)

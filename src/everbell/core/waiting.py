@@ -19,6 +19,7 @@ from everbell.domain.job import Job
 from everbell.domain.records import Limit
 from everbell.domain.run import Run
 from everbell.domain.runs.lanes import lane_of
+from everbell.domain.runs.run_rules import is_refused
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import DefinitionStore, RunFilter, Store
 from everbell.ports.waiting import WaitingStore
@@ -57,7 +58,7 @@ async def has_full_shared_limit(store: DefinitionStore, job: Job, run: Run) -> b
     """Return whether a limit that a job shares with others has no capacity for a queued run."""
     limits = await _shared_limits(store, job)
     # A run that waits for its retry keeps its permit, so the limit counts it already.
-    own_permits = 1 if run.attempt > 1 else 0
+    own_permits = 1 if run.attempt > 1 and not is_refused(run) else 0
     return any(limit.active - own_permits >= limit.most for limit in limits)
 
 

@@ -25,12 +25,15 @@ from collections.abc import Iterable
 from copy import copy
 from typing import NamedTuple
 
+from everbell.domain.runs.waiting import Wait
 from everbell.stores import conditions, rows, waiting
 from everbell.stores.dialect import Dialect
 
 _IS_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 IS_QUEUED_RETRY = "state = 'queued' AND attempt > 1"
 """The condition of the index ``runs_retrying``."""
+IS_REFUSED = f"coalesce(waited_for, '') = '{Wait.REFUSED.code}'"
+"""Whether a run waits after the status 429. In the queue, it has no permit of a shared limit."""
 SOON_US = 1_000_000
 """A claimed retry that is due within this time counts as executing. Its node may be checking its
 permit just now, by a clock that is a little ahead."""
@@ -91,9 +94,10 @@ MAXIMUM = """coalesce(
 """How many runs the limit allows at once; 1 if no maximum was set."""
 # Whether the run `own` is a queued retry that keeps its permit of a shared limit. It does so only
 # while a node may claim it (TAKEABLE). Otherwise, a hold that pauses the retries of one job would
-# also stop the other jobs of the limit.
+# also stop the other jobs of the limit. So would a receiver that refuses the calls of one job.
 _KEEPS_LIMIT = f"""
-    {IS_QUEUED_RETRY} AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = own.job_id)
+    {IS_QUEUED_RETRY} AND NOT {IS_REFUSED}
+    AND (SELECT {conditions.TAKEABLE} FROM jobs WHERE jobs.id = own.job_id)
 """
 # For EXISTS or min(), PostgreSQL may read the whole queue instead of the index of retries.
 # Every id is positive: that condition only turns SQLite's scan of this index into a search.
@@ -202,6 +206,10 @@ class PermitCounts:
     def take(self, job_id: int, limits: Iterable[LimitName]) -> None:
         """Count a selected run."""
         self.selected_of_job[job_id] = self.selected_of_job.get(job_id, 0) + 1
+        self.take_limits(limits)
+
+    def take_limits(self, limits: Iterable[LimitName]) -> None:
+        """Count a selected run that has its job's permit already."""
         for limit in limits:
             self.selected_of_limit[limit] = self.selected_of_limit.get(limit, 0) + 1
 

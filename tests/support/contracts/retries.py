@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.records import Limit
+from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import RunFilter, Verdict
 from support.contracts.making import (
     NOW,
@@ -45,6 +46,13 @@ async def waiting_retry(store, job, where, due_us=DUE):
     elif where == RECOVERED:
         assert await store.recover([Verdict.of_waiting_retry(answer.run)], NOW) == 1
     return await store.get_run(run.key)
+
+
+async def refused_run(store, job):
+    """Let the job's next slot get the status 429, and return its run to the queue."""
+    run = replace(await claimed(store, job), waited_for=Wait.REFUSED.code)
+    [answer] = await store.finish([end(run, state="failed", code=429, next_due_us=DUE)], NOW)
+    await store.hand_back([answer.run], NOW)
 
 
 async def take(store, now_us=NOW):
@@ -162,6 +170,28 @@ class RetriesContract:
 
         assert ended.state == "cancelled"
         assert ended.reason == "replaced"
+
+    async def test_a_refused_run_leaves_its_shared_limit_to_other_jobs(self, store):
+        job, other_job = [await add_job(store, name, **LIMITED) for name in "ab"]
+        await refused_run(store, job)
+        await store.enqueue(new_run(other_job, "m1"), NOW)
+
+        assert names(await take(store)) == ["m1"]
+        assert await take(store, DUE) == []
+
+    async def test_a_refused_run_takes_its_shared_limit_again_for_its_next_call(self, store):
+        job, other_job = [await add_job(store, name, **LIMITED) for name in "ab"]
+        await refused_run(store, job)
+        await store.enqueue(new_run(other_job, "m1", due=DUE + 1), NOW)
+
+        assert names(await take(store, DUE + 1)) == ["retry"]
+
+    async def test_a_refused_run_keeps_the_permit_of_its_job(self, store):
+        job = await add_job(store, limits=("db",))
+        await refused_run(store, job)
+        await store.enqueue(new_run(job, "m1"), NOW)
+
+        assert await take(store) == []
 
     async def test_a_paused_retry_leaves_its_shared_limit_to_other_jobs(self, store):
         job, other_job = [await add_job(store, name, **LIMITED) for name in "ab"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.records import Limit
+from everbell.domain.runs.run_rules import is_refused
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 
@@ -66,7 +67,7 @@ def sharing(data: Data, project_id: int, name: str) -> list[Job]:
 def _used(data: Data, project_id: int, name: str, retry_at_us: int | None = None) -> int:
     lingering = (work for work, limits in data.live_lingering() if name in limits)
     active = sum(
-        run.state != "queued" or data.may_start(run)
+        run.state != "queued" or (data.may_start(run) and not is_refused(run))
         for job in sharing(data, project_id, name)
         for run in data.with_permit(job.id, retry_at_us)
     )

@@ -14,6 +14,7 @@ from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import ACTIVE, Run, RunKey
 from everbell.domain.runs.keys import has_chosen_time
+from everbell.domain.runs.waiting import Wait
 
 # A claim belongs to its node: no other process can know whether the run has started. Changing,
 # disabling or holding a job leaves its claims alone, and cancelling only asks the node to end one.
@@ -61,6 +62,14 @@ def retries(run: Run) -> bool:
 def awaits_retry(run: Run, now_us: int) -> bool:
     """Return whether a run waits for the time of its next attempt, on a node or in the queue."""
     return is_between_attempts(run) and run.due_us > now_us
+
+
+def is_refused(run: Run) -> bool:
+    """Return whether a run's attempt follows a refusal with the status 429, and uses no retry.
+
+    While such a run is queued, it leaves its shared limits to other jobs.
+    """
+    return run.waited_for == Wait.REFUSED.code
 
 
 def is_between_attempts(run: Run) -> bool:

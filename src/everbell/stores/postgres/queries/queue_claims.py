@@ -64,7 +64,8 @@ _FIRST_PAGES = f"""
     FROM (SELECT project FROM with_queued_runs UNION SELECT project_id FROM first_due) projects
     CROSS JOIN LATERAL (
         SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
-            jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt
+            jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt,
+            {permits.IS_REFUSED}
         FROM runs r
         {lookups.JOB_OF_RUN}
         WHERE state = 'queued' AND r.project_id = projects.project AND due_us <= :now
@@ -78,7 +79,8 @@ _FIRST_PAGES = f"""
 
 _WITH_KEYS = f"""
     SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
-        jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt
+        jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt,
+        {permits.IS_REFUSED}
     FROM unnest(:slots::bigint[], :jobs::bigint[], :triggers::text[]) AS a (slot, job, trigger)
     {lookups.GIVEN_RUN}
     {lookups.JOB_OF_RUN}
@@ -97,7 +99,7 @@ _QUEUED_RETRIES = permits.queued_retries_of_job(POSTGRES, "jobs.id")
 _UNBLOCKED = f"""
     SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
         jobs.lane_hash * {LINE_RANGE} + jobs.line AS lane_of_job,
-        {MAX_ACTIVE} AS max_active, limited, attempt,
+        {MAX_ACTIVE} AS max_active, limited, attempt, {permits.IS_REFUSED} AS is_refused,
         r.lane_hash * {LINE_RANGE} + r.line AS lane_of_run  -- as in the index runs_in_lane
     FROM runs r
     {lookups.JOB_OF_RUN}
@@ -135,7 +137,7 @@ _UNBLOCKED = f"""
 
 _PAGE_OF_QUEUE = f"""
     SELECT due_us, slot_us, job_id, trigger_id, project_id, needs_worker,
-        lane_of_job, max_active, limited, attempt
+        lane_of_job, max_active, limited, attempt, is_refused
     FROM ({_UNBLOCKED}) unblocked
     WHERE lane_of_run NOT IN (SELECT unnest(:full_lanes::bigint[]))
     ORDER BY due_us, slot_us, job_id, trigger_id LIMIT :page
@@ -162,7 +164,7 @@ _PAGE_OF_LANES = f"""
     SELECT page.* FROM lanes
     CROSS JOIN LATERAL (
         SELECT due_us, slot_us, job_id, trigger_id, project_id, needs_worker,
-            lane_of_job, max_active, limited, attempt
+            lane_of_job, max_active, limited, attempt, is_refused
         FROM ({_UNBLOCKED}) unblocked
         -- With a range and this order, only the index of lanes can serve the query. With an
         -- equality, the plan may read the project's whole queue to find the runs of one lane.

@@ -128,7 +128,7 @@ def _candidates_query(keys: str, condition: str = "true") -> str:
     """Return the query for ``Candidate``; the query ``keys`` returns slot, job and trigger_name."""
     return f"""
         SELECT {ORDER}, jobs.project_id, needs_worker, {_LANE_OF_JOB},
-            {conditions.MAX_ACTIVE}, limited, attempt, {_IS_TAKEABLE}
+            {conditions.MAX_ACTIVE}, limited, attempt, {permits.IS_REFUSED}, {_IS_TAKEABLE}
         FROM ({keys})
         CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = trigger_name
         CROSS JOIN jobs ON id = job_id
