@@ -24,6 +24,7 @@ from everbell.domain.times import (
     duration_text,
     is_recurring,
     is_time_of_day,
+    is_whole_day,
     parse_duration,
     parse_period_end,
     parse_time,
@@ -108,13 +109,16 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
 
     name = "time"
 
-    def __init__(self, *, past: bool = False) -> None:
+    def __init__(self, *, past: bool = False, is_end: bool = False) -> None:
         self._past = past
+        self._is_end = is_end
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return ISO 8601 in UTC."""
         try:
-            return _read(str(value), local_zone(), past=self._past, usual="UTC")
+            return _read(
+                str(value), local_zone(), past=self._past, usual="UTC", is_end=self._is_end
+            )
         except ValueError as error:
             self.fail(f"`{value}` {error}", param, ctx)
 
@@ -203,7 +207,9 @@ TIME = LaterTime()
 PAST = Time(past=True)
 PERIOD_START = PeriodStart(past=True)
 PERIOD_END = PeriodEnd(past=True)
-CUTOFF = Cutoff(past=True)
+CUTOFF = Cutoff(past=True, is_end=True)
+BEFORE = Cutoff(past=True)
+"""For an option that is named ``--before``, and so leaves out a day that is given."""
 
 
 def note_if_yesterday(end: str, zone: str) -> None:
@@ -223,21 +229,33 @@ def time_in(
     past: bool = False,
     after: str | None = None,
     now: str | None = None,
+    is_end: bool = False,
 ) -> str:
     """Return a time as ISO 8601 in UTC, read in a job's zone unless it names another.
 
     ``past``: a time of day alone is the last one that passed. ``after``: it is the first one after
     this time, as the end of a period is. ``now``: the present, from which ``5m`` counts; None =
-    this machine's. Raises UsageError, and ScheduleError for an unknown zone.
+    this machine's. ``is_end``: a day without a time is included.
+
+    Raises UsageError, and ScheduleError for an unknown zone.
     """
     from everbell.domain.schedule.zones import get_zone  # loads the parser of schedules
 
     get_zone(zone, zone, 0)  # only to raise a helpful error for an unknown zone
     try:
-        return _read(text, zone, past=past, after=after if after and is_recurring(text) else now)
+        start = after if after and is_recurring(text) else now
+        return _read(text, zone, past=past, after=start, is_end=is_end)
     except ValueError as error:
         hint = f"more examples: {'2h' if past else 'now + 5 minutes'}, noon, friday 18:00"
         raise UsageError(f"{option}: `{text}` {error}", hint=hint) from None
+
+
+def job_end_in(text: str, zone: str, option: str, *, now: str | None = None) -> str:
+    """Return a job's end as ``time_in`` does. A day without a time ends at 23:59:59."""
+    end = time_in(text, zone, option, now=now, is_end=True)
+    if is_whole_day(text):
+        return datetime.fromisoformat(end).replace(microsecond=0).isoformat()
+    return end
 
 
 def _read(
@@ -248,6 +266,7 @@ def _read(
     usual: str = "",
     after: str | None = None,
     period_start: str | None = None,
+    is_end: bool = False,
 ) -> str:
     """Return a time as ISO 8601 in UTC, and say which zone was used if that may surprise.
 
@@ -256,6 +275,7 @@ def _read(
     ``after``: the time from which the text counts; None = now.
     ``period_start``: the text ends a period that looks back, and this is its start as typed, or ""
     if it has none. None = the text is an ordinary time.
+    ``is_end``: a day without a time is its last moment.
     """
     now_us = SystemClock().now_us()
     here = local_zone()
@@ -265,7 +285,7 @@ def _read(
     def read_in(name: str) -> int:
         if period_start is not None:
             return parse_period_end(text, now_us, ZoneInfo(name), period_start)
-        return parse_time(text, now_us, ZoneInfo(name), past=past)
+        return parse_time(text, now_us, ZoneInfo(name), past=past, is_end=is_end)
 
     at_us = read_in(zone)
 

@@ -114,7 +114,12 @@ def local_text(at_us: int, zone: tzinfo) -> str:
 
 
 def parse_time(
-    text: str, now_us: int | None, zone: tzinfo | None = None, *, past: bool = False
+    text: str,
+    now_us: int | None,
+    zone: tzinfo | None = None,
+    *,
+    past: bool = False,
+    is_end: bool = False,
 ) -> int:
     """Return microseconds since the epoch.
 
@@ -124,13 +129,19 @@ def parse_time(
         now_us: the start of relative times; None = they are refused.
         zone: for times without a zone; None = they are refused, and a date alone is midnight UTC.
         past: ``18:00`` or ``friday`` is the last one, not the next, and ``2h`` is ``2h ago``.
+        is_end: a day without a time, such as ``2026-03-29`` or ``friday``, is its last microsecond.
 
     Raises:
         ValueError: the reason, to be put after the text or the name of its field.
     """
     text = text.strip()
-    examples = "2h ago or yesterday 18:00" if past else "in 2h or tomorrow 09:00"
-    invalid = ValueError(f"is not a time, such as 2026-03-29T01:00:00Z, {examples}")
+    if is_end and is_whole_day(text):
+        return _day_end_us(text, now_us, zone, past=past)
+    # With a zone, the example has none: a time in UTC can be on another day there.
+    examples = "2026-03-29T01:00:00Z" if zone is None else "2026-03-29, 2026-03-29T09:00"
+    if now_us is not None:
+        examples += ", 2h ago or yesterday 18:00" if past else ", in 2h or tomorrow 09:00"
+    invalid = ValueError(f"is not a time, such as {examples}")
     if len(text) > MAX_LENGTH:
         raise invalid
     relative = _relative(text.lower(), now_us, zone, past=past)
@@ -147,10 +158,52 @@ def parse_time(
     return (at - _EPOCH) // _US
 
 
+def parse_job_end(text: str, now_us: int | None, zone: tzinfo | None) -> int:
+    """Return a job's end (us). A day without a time ends at 23:59:59. Raises ValueError."""
+    end_us = parse_time(text, now_us, zone, is_end=True)
+    return end_us - end_us % US if is_whole_day(text) else end_us
+
+
+def is_whole_day(text: str) -> bool:
+    """Return whether a time is a day without a time of day, such as ``2026-03-29`` or ``today``."""
+    text = text.strip().lower()
+    return text in _DAYS or text in _WEEKDAY or _date(text) is not None
+
+
+def _date(text: str) -> date | None:
+    try:
+        return date.fromisoformat(text.upper())
+    except ValueError:
+        return None
+
+
+def _day_end_us(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool) -> int:
+    day = _date(text)
+    if day is None:
+        # On a Friday, `friday` is today in both directions: that day has begun, but not ended.
+        at_us = parse_time(text if past else f"{text} 23:59:59", now_us, zone, past=past)
+        day = (_EPOCH + timedelta(microseconds=at_us)).astimezone(zone).date()
+    # Where the clocks go back at midnight, the day ends with its repeated hour.
+    end = datetime.combine(day, time.max.replace(fold=1), zone or UTC)
+    # People write 9999-12-31 for "never", and west of Greenwich it ends in the year 10000.
+    return min(end - _EPOCH, datetime.max.replace(tzinfo=UTC) - _EPOCH) // _US
+
+
+def parse_past_end(text: str, now_us: int, zone: tzinfo | None) -> int:
+    """Return the end (us) of a period that can't reach the future. Today ends now.
+
+    Raises ValueError.
+    """
+    end_us = parse_time(text, now_us, zone, past=True, is_end=True)
+    has_begun = parse_time(text, now_us, zone, past=True) <= now_us
+    return min(end_us, now_us) if has_begun else end_us
+
+
 def parse_period_end(text: str, now_us: int, zone: tzinfo, start: str = "") -> int:
     """Return the end (us) of a period that looks back. ``start``: its start as typed; "" = none.
 
-    The end is normally read as a past time, so ``friday`` is last Friday. There are two exceptions:
+    A day without a time is included. The end is normally read as a past time, so ``friday`` is last
+    Friday. There are two exceptions:
 
     - A time of day, such as ``23:59``, is today's, unless the start is a time of day too.
     - If the last such weekday or time was before the start, the end is the next one. On a
@@ -158,14 +211,14 @@ def parse_period_end(text: str, now_us: int, zone: tzinfo, start: str = "") -> i
 
     Raises ValueError.
     """
-    last_us = parse_time(text, now_us, zone, past=True)
+    last_us = parse_time(text, now_us, zone, past=True, is_end=True)
     if not is_recurring(text):
         return last_us
     # Two times of day belong together: in the morning, 22:00 to 23:00 is an hour of last night.
     if is_time_of_day(text) and not is_time_of_day(start):
         return parse_time(f"today {text.strip()}", now_us, zone)
     if start and last_us < parse_time(start, now_us, zone, past=True):
-        return parse_time(text, now_us, zone)
+        return parse_time(text, now_us, zone, is_end=True)
     return last_us
 
 

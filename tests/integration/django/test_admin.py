@@ -232,7 +232,7 @@ def test_a_nul_character_in_the_preview_is_explained(admin):
 def hidden_doubtful_schedule():
     """An override of `report` hides a schedule that gets a warning: each minute from 03:00."""
     original = job("report").schedule
-    change_by_api("report", schedule="* 3 * * *", override_times="05:00")
+    change_by_api("report", schedule="* 3-4 * * *", override_times="05:00")
     yield
     change_by_api("report", schedule=original, override=None)
 
@@ -240,7 +240,7 @@ def hidden_doubtful_schedule():
 def test_the_admin_shows_the_warning_of_a_change_once(admin, hidden_doubtful_schedule):
     said = text(save(admin, "report", override_times=""))
 
-    assert said.count("`report` has the schedule `* 3 * * *`") == 1
+    assert said.count("`report` has the schedule `* 3-4 * * *`") == 1
 
 
 def test_the_command_shows_the_warning_of_a_change_once(hidden_doubtful_schedule, capsys):

@@ -284,28 +284,22 @@ def past_day():
     return (datetime.now(UTC) - timedelta(days=3)).date().isoformat()
 
 
-def test_a_backfill_that_leaves_out_its_last_date_says_how_to_include_it(cli, nightly, past_day):
-    backfill = ("backfill", "nightly", "--from", past_day, "--yes")
-    assert data(cli, *backfill, "--to", past_day)["slots"] == []
-    advised_end = cli.err.partition("write --to ")[2].split()[0]
+def test_a_backfill_includes_its_last_date(cli, nightly, past_day):
+    backfill = ("backfill", "nightly", "--from", past_day, "--to", past_day, "--yes")
 
-    [slot] = data(cli, *backfill, "--to", advised_end)["slots"]
+    [slot] = data(cli, *backfill)["slots"]
 
     assert slot["at"].startswith(f"{past_day}T02:00")
-    assert "--to" not in cli.err
 
 
-def test_a_backfill_up_to_today_advises_now(cli):
+def test_a_backfill_up_to_today_ends_now(cli):
     # It is about noon in this zone, so the job has had slots today.
     zone = f"Etc/GMT{datetime.now(UTC).hour - 12:+d}"
     today = datetime.now(ZoneInfo(zone)).date().isoformat()
     assert cli("job", "create", "early", "--cron", "0 2 * * *", "--tz", zone, "--", "true") == 0
     backfill = ("backfill", "early", "--from", today, "--dry-run")
 
-    assert data(cli, *backfill, "--to", today)["slots"] == []
-    assert "write --to now" in cli.err
-
-    assert len(data(cli, *backfill, "--to", "now")["slots"]) == 1
+    assert len(data(cli, *backfill, "--to", today)["slots"]) == 1
 
 
 def test_a_backfill_explains_the_zone_only_of_times_that_were_typed(cli, past_day):
@@ -317,13 +311,19 @@ def test_a_backfill_explains_the_zone_only_of_times_that_were_typed(cli, past_da
     assert "23:59:59" not in cli.err
 
 
-@pytest.mark.parametrize(("cron", "time"), [("0 0 * * *", ""), ("0 2 * * *", "T00:00")])
-def test_a_job_at_midnight_or_a_typed_time_gets_no_note(cli, past_day, cron, time):
-    assert cli("job", "create", "daily", "--cron", cron, "--", "true") == 0
+def test_a_backfill_ends_at_a_typed_midnight(cli, nightly, past_day):
+    period = ("--from", past_day, "--to", f"{past_day}T00:00")
 
-    assert cli("backfill", "daily", "--from", past_day, "--to", past_day + time, "--dry-run") == 0
+    assert data(cli, "backfill", "nightly", *period, "--dry-run")["slots"] == []
 
-    assert "--to" not in cli.err
+
+def test_a_list_of_runs_includes_its_last_date(cli, nightly, past_day, monkeypatch):
+    monkeypatch.setattr("everbell.cli.values.local_zone", lambda: "UTC")
+    assert cli("backfill", "nightly", "--from", past_day, "--max", "2", "--yes") == 0
+
+    runs = data(cli, "run", "list", "--since", past_day, "--until", past_day)
+
+    assert len(runs) == 1
 
 
 def test_backfill_as_csv_has_a_row_for_each_slot(cli, nightly):

@@ -5,7 +5,13 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from everbell.domain.times import duration_text, parse_duration, parse_period_end, parse_time
+from everbell.domain.times import (
+    duration_text,
+    parse_duration,
+    parse_job_end,
+    parse_period_end,
+    parse_time,
+)
 
 STOCKHOLM = ZoneInfo("Europe/Stockholm")
 NOW = datetime(2026, 3, 28, 20, 0, tzinfo=UTC)  # 21:00 in Stockholm; clocks go forward that night
@@ -117,8 +123,8 @@ def test_without_a_zone_or_an_instant_only_what_is_certain_is_read():
         ("08:00", "23:59", "2026-03-28 23:59"),
         ("22:00", "23:00", "2026-03-27 23:00"),
         ("22:00", "06:00", "2026-03-28 06:00"),
-        ("monday", "friday", "2026-03-27 00:00"),
-        ("monday", "sunday", "2026-03-29 00:00"),
+        ("monday", "friday", "2026-03-27 23:59"),
+        ("monday", "sunday", "2026-03-29 23:59"),
         ("1h", "09:00", "2026-03-28 09:00"),
         ("2d", "1h", "2026-03-28 20:00"),
         ("2d", "yesterday 23:59", "2026-03-27 23:59"),
@@ -127,3 +133,20 @@ def test_without_a_zone_or_an_instant_only_what_is_certain_is_read():
 def test_the_end_of_a_period_that_looks_back(start, end, expected):
     end_us = parse_period_end(end, int(NOW.timestamp()) * 1_000_000, STOCKHOLM, start)
     assert f"{datetime.fromtimestamp(end_us / 1e6, STOCKHOLM):%Y-%m-%d %H:%M}" == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "end"),
+    [
+        ("friday", "2026-03-27T23:59:59+01:00"),
+        ("tomorrow", "2026-03-28T23:59:59+01:00"),
+        ("2026-03-29", "2026-03-29T23:59:59+02:00"),
+        ("2026-03-29T00:00", "2026-03-29T00:00:00+01:00"),
+    ],
+)
+def test_a_day_as_the_end_of_a_job_is_included(text, end):
+    friday_noon_us = int(datetime.fromisoformat("2026-03-27T12:00+01:00").timestamp()) * 1_000_000
+
+    end_us = parse_job_end(text, friday_noon_us, ZoneInfo("Europe/Berlin"))
+
+    assert end_us == int(datetime.fromisoformat(end).timestamp()) * 1_000_000

@@ -77,7 +77,7 @@ _SCHEDULE = (
         help="Time zone (default: setting server.timezone, or UTC).",
     ),
     click.option("--start-at", metavar="TIME", help="Don't run before."),
-    click.option("--end-at", metavar="TIME", help="Don't run after."),
+    click.option("--end-at", metavar="TIME", help="Don't run after; a date includes its day."),
     click.option("--anchor-at", metavar="TIME", help="Start of intervals (default: creation)."),
     click.option("--jitter", type=DURATION, help="Shift all runs by a fixed delay up to this."),
     click.option("--once/--repeat", "once", default=None, help="Run once, or repeatedly."),

@@ -11,7 +11,7 @@ from everbell.cli.connection import connect
 from everbell.cli.messages import confirm, note, plain, say
 from everbell.cli.output import count, print_record
 from everbell.cli.progress import progress
-from everbell.cli.values import CUTOFF
+from everbell.cli.values import BEFORE
 
 NAMED = 5
 
@@ -23,7 +23,7 @@ NAMED = 5
 @click.option(
     "--before",
     "finished_before",
-    type=CUTOFF,
+    type=BEFORE,
     default="now",
     help="Only jobs that finished before: 30d.",
 )

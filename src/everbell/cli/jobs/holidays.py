@@ -12,7 +12,7 @@ from everbell.cli.input_files import CALENDAR, reading
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.output import count
 from everbell.domain.fields import MAX_EXCLUSIONS
-from everbell.domain.jobs.holidays import day_of, is_weekdays
+from everbell.domain.jobs.holidays import coming_exclusions, day_of
 from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -85,16 +85,21 @@ def _summary(coming: Mapping[date, str]) -> str:
     return f"{text} ({weekdays} from Monday to Friday): {', '.join(names[:NAMES_SHOWN])}{more}"
 
 
-def keep_timer_weekdays(change: dict[str, Any], job: JobJson) -> None:
-    """Add to the new exclusions of an imported timer the weekdays that it has now, in place.
-
-    The import stores a timer such as ``Mon..Fri *-*-01..05`` as days 1 to 5, with the weekend as an
-    exclusion. ``--exclude`` replaces all exclusions, so the job would start to run on weekends. If
-    the user gives weekdays too, those replace the timer's.
-    """
-    exclude = change.get("exclude")
-    if not exclude or not job["owner"].startswith("systemd:") or any(map(is_weekdays, exclude)):
-        return
-    if weekdays := [entry for entry in job["exclude"] if is_weekdays(entry)]:
-        note(f"kept the exclusion {', '.join(weekdays)}, which comes from the timer's schedule")
-        change["exclude"] = [*weekdays, *exclude]
+def change_exclusions(change: dict[str, Any], options: dict[str, Any], job: JobJson) -> None:
+    """Set the exclusions of an edit, in place. Raises UsageError if it is unclear which stay."""
+    given = change.get("exclude")
+    if added := options["add_exclude"]:
+        if given or options["no_exclude"]:
+            hint = "use it alone, or replace all exclusions with --no-exclude --exclude"
+            raise UsageError("--add-exclude keeps the other exclusions", hint=hint)
+        change["exclude"] = list(dict.fromkeys((*job["exclude"], *added)))
+    elif options["no_exclude"]:
+        change["exclude"] = given
+    elif given:
+        dropped = [entry for entry in job["exclude"] if entry not in given]
+        coming = coming_exclusions(dropped, day_of(SystemClock().now_us()))
+        if coming:
+            more = f" and {len(coming) - NAMES_SHOWN} more" if len(coming) > NAMES_SHOWN else ""
+            listed = ", ".join(f"`{entry:.80}`" for entry in coming[:NAMES_SHOWN])
+            hint = "to keep them, use --add-exclude instead; to replace them, add --no-exclude"
+            raise UsageError(f"--exclude would drop these exclusions: {listed}{more}", hint=hint)

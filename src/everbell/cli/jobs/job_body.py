@@ -8,7 +8,7 @@ from typing import Any, get_args
 from everbell.cli.jobs.job_action import action_body
 from everbell.cli.jobs.one_time_notes import daily_schedule
 from everbell.cli.messages import UsageError, say
-from everbell.cli.values import DURATION, read_data, time_in
+from everbell.cli.values import DURATION, job_end_in, read_data, time_in
 from everbell.domain.job import ThenOn
 from everbell.domain.times import counts_from_now, duration_text, parse_duration
 
@@ -184,4 +184,5 @@ def _time(text: str, options: dict[str, Any], option: str) -> str:
     zone = schedule_zone or options.get("tz") or options["zone"]()
     # This machine's clock may be wrong, so `5m` counts from the server's time.
     now = options["now"]() if counts_from_now(text) else None
-    return time_in(text, zone, option, now=now)
+    read = job_end_in if option == "--end-at" else time_in
+    return read(text, zone, option, now=now)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from datetime import date, timedelta
 
 from everbell.domain.fields import DAY_S, WEEKDAYS
@@ -34,16 +35,15 @@ def is_weekdays(exclusion: str) -> bool:
     return all(part.isalpha() and part[:3] in _SHORT for part in parts)
 
 
+def coming_exclusions(exclusions: Iterable[str], today: date) -> list[str]:
+    """Return the exclusions that haven't passed."""
+    return [entry for entry in exclusions if (last_day(entry) or str(today)) >= str(today)]
+
+
 def removed_exclusion_notes(old: Definition, new: Definition, today: date) -> list[str]:
     """Return a sentence about the exclusions that a change removes, unless they have passed."""
     remaining = set(new.exclude)
-    removed = []
-    for exclusion in old.exclude:
-        if exclusion in remaining:
-            continue
-        last = last_day(exclusion)
-        if last is None or last >= str(today):
-            removed.append(exclusion)
+    removed = coming_exclusions((entry for entry in old.exclude if entry not in remaining), today)
     if not removed:
         return []
     more = f", and {len(removed) - NAMED_MAX} more" if len(removed) > NAMED_MAX else ""

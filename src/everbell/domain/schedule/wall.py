@@ -98,8 +98,16 @@ class WallSchedule(Schedule):
         """Return those warnings of ``lint`` that don't depend on the time zone."""
         return self._lint()
 
-    def on_days(self, days: DayTable, words: Callable[[str], str]) -> WallSchedule:
-        """Return a schedule with the same times on other days; ``words`` rewrites the old words."""
+    def on_days(
+        self,
+        days: DayTable,
+        words: Callable[[str], str],
+        lint: Callable[[], tuple[str, ...]] | None = None,
+    ) -> WallSchedule:
+        """Return a schedule with the same times on other days.
+
+        ``words`` rewrites the old words. ``lint`` replaces the warnings about the text.
+        """
         return WallSchedule(
             (self._text, self._tz, self._key),
             self._zone,
@@ -108,7 +116,7 @@ class WallSchedule(Schedule):
             gap=self._gap,
             overlap=self.passes,
             words=lambda: words(self._words()),
-            lint=self._lint,
+            lint=lint or self._lint,
         )
 
     @property

@@ -33,6 +33,8 @@ _ABBREVIATIONS = {
     "aedt": ["Australia/Sydney"],
     "nzst nzdt": ["Pacific/Auckland"],
 }
+MISTAKEN_ZONES = {"EST": ("America/New_York", "Etc/GMT+5"), "MST": ("America/Denver", "Etc/GMT+7")}
+"""Zones with a fixed offset: the place that people usually mean, and a clear name of the offset."""
 _BY_ABBREVIATION = {
     word: zones for words, zones in _ABBREVIATIONS.items() for word in words.split()
 }

@@ -64,7 +64,7 @@ def test_a_start_is_confirmed_with_the_date_that_counts(cli):
 
     assert cli("job", "create", "a", "--schedule", DAYS, *options, "--", "true") == 0
 
-    assert "from 2090-01-31 19:00:00 EST" in cli.out + cli.err
+    assert "from 2090-02-01 00:00:00 EST" in cli.out + cli.err
 
 
 @pytest.mark.parametrize(

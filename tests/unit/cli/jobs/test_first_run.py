@@ -74,7 +74,7 @@ def test_an_edit_that_moves_an_interval_says_how_to_move_it_back(cli, edit):
 
 
 def test_days_of_24_hours_get_a_schedule_that_keeps_the_local_time(cli):
-    create(cli, "every day starting 2090-03-24 09:00", "--tz", "Europe/Berlin")
+    create(cli, "every 24 hours starting 2090-03-24 09:00", "--tz", "Europe/Berlin")
     advised, option = quoted_after("all year", cli.err)[:2]
 
     cli("job", "edit", "a", "--schedule", advised, *option.split())
@@ -84,9 +84,9 @@ def test_days_of_24_hours_get_a_schedule_that_keeps_the_local_time(cli):
 
 
 def test_days_of_24_hours_get_no_note_without_clock_changes(cli):
-    create(cli, "every day starting 2090-03-24 09:00", "--tz", "Asia/Tokyo")
+    create(cli, "every 24 hours starting 2090-03-24 09:00", "--tz", "Asia/Tokyo")
 
-    assert "24 hours" not in cli.err
+    assert "days of 24 hours" not in cli.err
 
 
 @pytest.mark.parametrize(

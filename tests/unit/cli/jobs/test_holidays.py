@@ -52,7 +52,7 @@ def test_the_dates_are_stored_and_doctor_warns_until_they_are_renewed(cli, encod
 
     # The renewed file has 300 dates in the next four years.
     write_calendar("h.ics", *range(1, 1500, 5))
-    assert cli("job", "edit", "pay", *exclude) == EXIT_OK
+    assert cli("job", "edit", "pay", "--no-exclude", *exclude) == EXIT_OK
     assert len(exclusions(cli)) == 301  # with `sun`
     cli("doctor")
     report_without_paths = cli.out.replace(str(Path.cwd()), "")
@@ -128,7 +128,7 @@ def test_an_edit_names_five_removed_dates_but_no_past_one(cli):
     assert len(removed) == 7
     assert create_pay(cli, "--exclude", "@h.ics") == EXIT_OK
 
-    assert cli("job", "edit", "pay", "--exclude", "sun", "--exclude", kept) == EXIT_OK
+    assert cli("job", "edit", "pay", "--no-exclude", "--exclude", kept) == EXIT_OK
 
     assert f"job `pay` no longer has these exclusions: `{removed[0]}`, " in cli.err
     assert ", and 2 more" in cli.err
@@ -141,11 +141,7 @@ def test_an_imported_timer_keeps_its_weekdays(cli):
     Path("pay.service").write_text("[Service]\nExecStart=/bin/true\n")
     assert cli("import", "systemd", "pay.timer") == EXIT_OK
 
-    # The import stores `Mon..Fri` as the exclusion `sun,sat`, which a calendar doesn't replace.
-    assert cli("job", "edit", "pay", "--exclude", "@h.ics") == EXIT_OK
+    # The import stores `Mon..Fri` as the exclusion `sun,sat`.
+    assert cli("job", "edit", "pay", "--exclude", "@h.ics") != EXIT_OK
+    assert cli("job", "edit", "pay", "--add-exclude", "@h.ics") == EXIT_OK
     assert exclusions(cli) == ["sun,sat", *days]
-
-    # Other weekdays do replace it.
-    assert cli("job", "edit", "pay", "--exclude", "Sunday") == EXIT_OK
-    assert "no longer has these exclusions: `sun,sat`" in cli.err
-    assert exclusions(cli) == ["Sunday"]

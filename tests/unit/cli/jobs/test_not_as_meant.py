@@ -37,7 +37,8 @@ def stored(cli):
 
 
 def apply(cli, fields, words):
-    Path("jobs.json").write_text(json.dumps({"jobs": [PLAIN | fields]}))
+    """Apply an export, whose schedules are stored as they are, and return its notes."""
+    Path("jobs.json").write_text(json.dumps({"format_version": 1, "jobs": [PLAIN | fields]}))
     return notes(cli, "apply -f jobs.json", words)
 
 
@@ -70,7 +71,7 @@ def test_similar_jobs_get_no_note(cli, options):
 
 
 def test_the_advised_anchor_gives_a_run_at_the_start(cli):
-    [note] = notes(cli, f"job create a --every 36h --start-at {START} -- true", "anchor")
+    [note] = apply(cli, {"schedule": "@every 36h", "start_at": START}, "anchor")
     assert stored(cli)["next_run"] == "2090-01-10T21:00:00Z"
 
     assert notes(cli, f"job edit a {quoted(note)[-1]}", "one interval after") == []
@@ -81,9 +82,9 @@ def test_the_advised_anchor_gives_a_run_at_the_start(cli):
 @pytest.mark.parametrize(("interval", "days"), [("every day", 1), ("@every 168h", 7)])
 def test_the_advice_for_whole_days_runs_at_the_start_and_keeps_its_time(cli, interval, days):
     options = f"--schedule '{interval}' --tz Europe/Berlin --start-at 2090-03-25T12:00"
-    [note] = notes(cli, f"job create a {options} -- true", "one interval after")
+    [note] = notes(cli, f"job create a {options} -- true", "days of 24 hours")
 
-    assert notes(cli, f"job edit a --schedule '{quoted(note)[-1]}'", "one interval after") == []
+    assert notes(cli, f"job edit a --schedule '{quoted(note)[-2]}'", "days of 24 hours") == []
 
     assert stored(cli)["next_run"] == "2090-03-25T11:00:00Z"
     assert cli("job", "next", "a", "-o", "json") == 0
@@ -117,8 +118,8 @@ def test_the_advised_dry_run_reads_the_crontab_as_the_import_did(cli, options):
 
 
 def test_the_advised_zone_has_summer_time(cli):
-    create = "job create a --schedule '0 9 * * *' --tz EST --start-at 2090-07-01 -- true"
-    [note] = notes(cli, create, "summer")
+    fields = {"schedule": "0 9 * * *", "timezone": "EST", "start_at": "2090-07-01"}
+    [note] = apply(cli, fields, "summer")
     assert stored(cli)["next_run"] == "2090-07-01T14:00:00Z"
 
     assert notes(cli, f"job edit a --tz {quoted(note)[-1]}", "summer") == []

@@ -21,16 +21,14 @@ def data(cli, *words):
     return json.loads(cli.out)["data"]
 
 
-def test_the_advice_after_at_gives_back_a_nightly_job(cli):
+def test_the_advice_after_at_keeps_a_nightly_job(cli):
     cli("job", "create", "backup", "--schedule", "0 3 * * *", "--", "true")
 
-    said = stderr(cli, "job", "edit", "backup", "--at", "02:00")
-    undo, daily = re.findall(r"`everbell (job edit [^`]+)`", said)
+    said = stderr(cli, "job", "edit", "backup", "--at", "02:00", code=2)
+    [advice] = re.findall(r"`everbell (job edit [^`]+)`", said)
+    cli(*shlex.split(advice))
 
-    assert "warning: the job no longer repeats" in said
-    for advice, schedule in ((undo, "0 3 * * *"), (daily, "daily at 02:00")):
-        cli(*shlex.split(advice))
-        assert data(cli, "job", "get", "backup")["schedule"] == schedule
+    assert data(cli, "job", "get", "backup")["schedule"] == "daily at 02:00"
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ def test_forever_spares_a_live_job_if_another_project_keeps_its_name(cli):
     cli("job", "create", "certs", "--", "true")
 
     assert cli("job", "delete", "certs", "--forever", "--yes") == 2
-    assert "add --project shop" in cli.err
+    assert "a job and a deleted job" in cli.err
     assert cli("job", "delete", "certs", "--forever", "--yes", "--project", "shop") == 0
 
     assert cli("job", "get", "certs") == 0

@@ -108,7 +108,7 @@ def test_every_interface_warns_about_a_run_that_stays(cli, interfaces):
     for name in ("command", "file", "api", "form"):
         create(cli, name, *PAYDAY)
 
-    edit(cli, "command", f"--exclude={BOTH_DAYS}")
+    edit(cli, "command", "--no-exclude", f"--exclude={BOTH_DAYS}")
     assert STAYS in cli.err
 
     job = {"name": "file", "schedule": "0 9 25 * *", "exclude": [BOTH_DAYS], "action": TRUE}
@@ -138,8 +138,8 @@ def test_neither_the_api_nor_an_export_shows_pins(cli, interfaces):
 def holiday_withdrawn(cli):
     """Version 2 of the job `pay` has excluded the 24th. Version 3 doesn't, and got no warning."""
     create(cli, "pay", *PAYDAY)
-    edit(cli, "pay", f"--exclude={BOTH_DAYS}")
-    edit(cli, "pay", "--exclude=--12-25")
+    edit(cli, "pay", "--no-exclude", f"--exclude={BOTH_DAYS}")
+    edit(cli, "pay", "--no-exclude", "--exclude=--12-25")
     assert STAYS not in cli.err
 
 
@@ -159,7 +159,7 @@ def test_undoing_the_withdrawal_of_the_holiday_warns_again(cli, interfaces, holi
 
 def test_enabling_warns_of_a_holiday_that_was_added_while_disabled(cli, holiday_withdrawn):
     assert cli("job", "disable", "pay") == EXIT_OK
-    edit(cli, "pay", f"--exclude={BOTH_DAYS}")
+    edit(cli, "pay", "--no-exclude", f"--exclude={BOTH_DAYS}")
 
     assert cli("job", "enable", "pay") == EXIT_OK
 
@@ -179,7 +179,7 @@ def test_a_job_for_each_machine_warns_for_its_copies_which_keep_their_own_pins(c
     create(cli, "pay", *PAYDAY, "--run-on", "each")
     interfaces.run(machines.update_copies(interfaces.services))
 
-    edit(cli, "pay", f"--exclude={BOTH_DAYS}")
+    edit(cli, "pay", "--no-exclude", f"--exclude={BOTH_DAYS}")
     assert "`pay@web1` stays on 2026-12-24" in cli.err
 
     for _ in range(2):

@@ -356,7 +356,7 @@ async def test_times_of_day_reopen_with_the_same_controls(world, admin, times, d
     assert (await stored(world))["schedule"] == "0 5 * * tue"
 
 
-@pytest.mark.parametrize("schedule", ["* 3 * * *", "0 4 * * 1-5", "0 4 1 * *", "times 04:00:30"])
+@pytest.mark.parametrize("schedule", ["* 3-4 * * *", "0 4 * * 1-5", "0 4 1 * *", "times 04:00:30"])
 async def test_other_schedules_reopen_as_text(world, admin, schedule):
     await world.job(action=COMMAND, schedule=schedule)
 

@@ -1,0 +1,13 @@
+"""Recognizes the owners under which jobs are copied from other schedulers and from labels."""
+
+from __future__ import annotations
+
+from everbell.domain.machines.containers import OWNER_PREFIX
+
+_PREFIXES = ("crontab:", "systemd:", "keiji:", "watch:", OWNER_PREFIX)
+_NAMES = frozenset({"scheduler0", "apscheduler", "django-celery-beat"})
+
+
+def is_importer(owner: str) -> bool:
+    """Return whether an owner is that of an import, or of a container's labels."""
+    return owner in _NAMES or owner.startswith(_PREFIXES)

@@ -1,0 +1,169 @@
+"""Stores a new schedule or start in a form that does what its words say. Pure.
+
+Read literally, ``the 31st of every month`` skips five months, and an interval has no run at its
+start. Stored jobs keep that reading, so we change what is stored for a new text, and never how it
+is read. The same input always gives the same result, so a file that is applied again changes
+nothing. ``unclear_texts`` refuses the texts that have two meanings.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime, time
+from zoneinfo import ZoneInfo
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import ScheduleError
+from everbell.domain.job import Definition, compile_schedule
+from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.base import MAX_US, to_us
+from everbell.domain.schedule.intervals import EverySchedule
+from everbell.domain.schedule.own_bounds import read_bound, split_bounds
+from everbell.domain.schedule.phrases import counts_from_start
+from everbell.domain.schedule.words import clock_words
+from everbell.domain.schedule.working_days import DAYS_MAX
+from everbell.domain.times import DAY_US
+
+_EACH_MONTH = re.compile(r"\b(?:(?:the|every|each)\s++month|monthly)\b", re.IGNORECASE)
+# A date from 29 to 31, with what must not surround it: a range, a count, a time or "or last day".
+_LATE_DATE = re.compile(
+    r"(?P<range>\bto\s++(?:the\s++)?)?(?<![\w:/+-])(?:29|30|31)(?:th|st)?(?:\s++day)?"
+    r"(?![\w:])(?=\s*+,|\s++(?:and|of|at)\s|\s*+$)",
+    re.IGNORECASE,
+)
+_WHOLE_DAYS = re.compile(
+    r"(?P<zone>(?:CRON_)?TZ=\S++\s++)?every\s++(?:[0-9]{1,3}\s++)?(?:day|week)s?", re.IGNORECASE
+)
+
+
+def as_typed(new: Definition, stored: Definition | None) -> Definition:
+    """Return a job whose new schedule and start mean what they say. Invalid ones are kept."""
+    stored_texts = () if stored is None else (stored.schedule, stored.override)
+    if new.override and new.override not in stored_texts:
+        new = replace(new, override=_in_each_month(new.override))
+    if not new.schedule:
+        return new
+    if new.schedule not in stored_texts:
+        new = replace(new, schedule=_in_each_month(new.schedule))
+        new = _at_local_time(new)
+    new = _on_date_of_start(new, stored)
+    return _with_run_at_start(new, stored)
+
+
+def bare_schedule(job: Definition) -> Schedule | None:
+    """Return a job's times without start, end or exclusions; None = it has no valid schedule."""
+    try:
+        # A job that runs on each machine only has slots without `run_on`.
+        schedule = compile_schedule(replace(job, run_on="", pins=()), "-", 0)
+    except ScheduleError:
+        return None
+    return None if schedule is None else schedule.core()[0]
+
+
+def with_last_day(phrase: str) -> str:
+    """Return a phrase with "or last day" after each date that a month can lack."""
+
+    def completed(match: re.Match[str]) -> str:
+        # "The 25th to the 31st" already ends with each month.
+        return match[0] if match["range"] else f"{match[0].split()[0]} or last day"
+
+    return _LATE_DATE.sub(completed, phrase)
+
+
+def _in_each_month(text: str) -> str:
+    """Return ``the 31st of every month`` with the last day of the shorter months."""
+    parts = (with_last_day(part) if _EACH_MONTH.search(part) else part for part in text.split(";"))
+    return ";".join(parts)
+
+
+def _at_local_time(job: Definition) -> Definition:
+    """Turn ``every day starting 2027-03-26 09:00`` into days, which stay at 09:00 all year.
+
+    A start with an offset, and an interval in hours, ask for elapsed time.
+    """
+    bounds = split_bounds(job.schedule)
+    match = _WHOLE_DAYS.fullmatch(bounds.times.strip())
+    if match is None or not bounds.starting or bounds.until or job.anchor_us is not None:
+        return job
+    core = bare_schedule(replace(job, override=None))
+    if not isinstance(core, EverySchedule):
+        return job
+    bound = read_bound(bounds.starting)
+    first = bound if isinstance(bound, datetime) else datetime.combine(bound, time.min)
+    days = core.interval_us // DAY_US
+    if first.tzinfo or first.microsecond or days > DAYS_MAX:
+        return job
+
+    zone = match["zone"] or ""
+    clock = clock_words(first.hour * 3600 + first.minute * 60 + first.second)
+    if days > 1:
+        return replace(job, schedule=f"{zone}every {days} days at {clock} starting {first.date()}")
+    start_us = max(_midnight_us(first.date(), core.tz), job.start_us or 0)
+    return replace(job, schedule=f"{zone}every day at {clock}", start_us=start_us)
+
+
+def _on_date_of_start(job: Definition, stored: Definition | None) -> Definition:
+    """Let counted days, weeks and months begin on the date of a start at midnight UTC.
+
+    Programs write a date in that way. West of Greenwich, that instant is on the previous day.
+    """
+    if not counts_from_start(job.schedule or ""):
+        return job
+    bounds = split_bounds(job.schedule)
+    was_counted = stored is not None and counts_from_start(stored.schedule or "")
+    old = stored if was_counted else None
+    old_starting = split_bounds(old.schedule).starting if old else ""
+    old_start_us = old.start_us if old else None
+    if bounds.starting == old_starting and (bounds.starting or job.start_us == old_start_us):
+        return job
+
+    plain = replace(job, override=None, run_on="", pins=(), first_day=None)
+    core = bare_schedule(plain)
+    if core is None:
+        return job
+    start_us = bounds.start_us(ZoneInfo(core.tz)) if bounds.starting else job.start_us
+    if start_us is None or start_us % DAY_US or not 0 < start_us < MAX_US:
+        return job
+    day = datetime.fromtimestamp(start_us // 1_000_000, UTC).date()
+    midnight_us = _midnight_us(day, core.tz)
+    if midnight_us <= start_us:
+        return job
+
+    # A run on that evening shows that the instant is meant, unless the job already has the date.
+    has_date = old_starting == day.isoformat() if bounds.starting else old_start_us == midnight_us
+    if not has_date and (core.next_us(start_us - 1) or MAX_US) < midnight_us:
+        return job
+    if bounds.starting:
+        return replace(job, schedule=bounds._replace(starting=day.isoformat()).text)
+    return replace(job, start_us=midnight_us)
+
+
+def _with_run_at_start(job: Definition, stored: Definition | None) -> Definition:
+    """Give an interval the anchor with which its first run is at its start."""
+    if job.anchor_us is not None or job.start_us is None:
+        return job
+    is_unchanged = stored and (stored.schedule, stored.start_us) == (job.schedule, job.start_us)
+    if stored is not None and is_unchanged and not has_anchor_of_start(stored):
+        return job
+    return replace(job, anchor_us=_anchor_of_start_us(job))
+
+
+def has_anchor_of_start(job: Definition) -> bool:
+    """Return whether a job's anchor only makes it run at its start, and so must follow that."""
+    return job.anchor_us is not None and job.anchor_us == _anchor_of_start_us(job)
+
+
+def _anchor_of_start_us(job: Definition) -> int | None:
+    """Return the time one interval before a job's start; None = it needs no such anchor."""
+    # An edit of a one-time job sets its start, from which the interval is then meant to count.
+    if job.start_us is None or not job.repeat or split_bounds(job.schedule).starting:
+        return None
+    core = bare_schedule(replace(job, override=None))
+    if not isinstance(core, EverySchedule) or core.interval_us > job.start_us:
+        return None  # an anchor can't be before 1970
+    return job.start_us - core.interval_us
+
+
+def _midnight_us(day: date, zone: str) -> int:
+    return to_us(datetime.combine(day, time.min, ZoneInfo(zone)))
