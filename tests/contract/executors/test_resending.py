@@ -1,4 +1,4 @@
-"""When a POST is sent again after its reused connection has ended."""
+"""When a request is sent again after its reused connection has ended."""
 
 import asyncio
 import contextlib
@@ -39,7 +39,8 @@ class Receiver:
         head = await reader.readuntil(b"\r\n\r\n")
         self.ids.append(re.search(rb"webhook-id: (\S+)", head)[1])
         if self.reads_body_first or not is_reused:
-            await reader.readexactly(int(re.search(rb"Content-Length: (\d+)", head)[1]))
+            length = re.search(rb"Content-Length: (\d+)", head)
+            await reader.readexactly(int(length[1]) if length else 0)
 
 
 @pytest.fixture
@@ -62,8 +63,8 @@ async def receiver(http, clock, monkeypatch):
         yield receiver
 
 
-async def post(http, receiver, *, batch=False, **fields):
-    work = assignment(HttpAction(url=receiver.url, batch=batch), **fields)
+async def post(http, receiver, *, batch=False, method="POST", **fields):
+    work = assignment(HttpAction(url=receiver.url, batch=batch, method=method), **fields)
     return await http.run(work, asyncio.Event(), ListSink())
 
 
@@ -76,9 +77,17 @@ async def test_a_resend_has_the_same_id_and_a_new_connection(http, receiver, bat
     assert first == second
 
 
-async def test_a_receiver_that_had_time_to_work_gets_one_call(http, receiver):
+@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
+async def test_any_method_is_resent_after_an_idle_close(http, receiver, method):
+    receiver.hangs_up_after_s = 0.24
+    await post(http, receiver, method=method)
+    assert len(receiver.ids) >= 2
+
+
+@pytest.mark.parametrize("method", ["POST", "GET", "PUT", "DELETE"])
+async def test_a_receiver_that_had_time_to_work_gets_one_call(http, receiver, method):
     receiver.hangs_up_after_s = 0.26
-    outcome = await post(http, receiver)
+    outcome = await post(http, receiver, method=method)
     assert outcome.state == "failed"
     assert len(receiver.ids) == 1
 
