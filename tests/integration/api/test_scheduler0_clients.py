@@ -345,6 +345,23 @@ async def test_retries_keep_the_delay_of_the_server(memory_world, executor_field
     assert (await world.local.get(path)).data["retry"]["delay"] == 7200
 
 
+@pytest.mark.parametrize(
+    ("executor_fields", "job_fields", "expected"),
+    [({}, {}, 3), ({"webhookRetries": 1}, {}, 3), ({"webhookRetries": 1}, {"retryMax": 5}, 5)],
+    ids=["no retries before", "copied retries", "the job's own retries"],
+)
+async def test_new_retries_of_an_executor_reach_its_jobs(
+    memory_world, client, executor_fields, job_fields, expected
+):
+    executor = await create(client, "/executors", HOOK | executor_fields)
+    job = {"spec": "@hourly", "executorId": executor["id"], **job_fields}
+    path = "/jobs/" + await create(client, "/jobs", job)
+
+    await client.put(f"/executors/{executor['id']}", {"webhookRetries": 3})
+
+    assert (await memory_world.local.get(path)).data["retry"]["max"] == expected
+
+
 @pytest.mark.parametrize("creator", ["ann", ""])
 async def test_the_audit_log_names_who_made_a_change(memory_world, client, creator):
     people = {"createdBy": creator, "modifiedBy": "bob", "deletedBy": ""}
