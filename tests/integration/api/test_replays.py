@@ -48,7 +48,7 @@ async def test_the_etag_of_a_replay_does_not_overwrite_a_later_change(world):
     assert (await world.local.patch(path, {"description": ""}, headers=condition)).status == 412
 
 
-async def test_two_credentials_with_the_same_key_each_get_their_own_run(world):
+async def test_two_credentials_with_the_same_key_and_body_get_one_run(world):
     await world.job()
     ann = await world.client(scopes=["read", "run"])
     bob = await world.client(scopes=["read", "run"])
@@ -56,4 +56,16 @@ async def test_two_credentials_with_the_same_key_each_get_their_own_run(world):
 
     second = await bob.post("/jobs/1/runs", {}, headers=KEY)
 
-    assert second.data["id"] != first.data["id"]
+    assert second.headers["idempotent-replayed"] == "true"
+    assert [run["id"] for run in (await ann.get("/runs")).data] == [first.data["id"]]
+
+
+async def test_a_credential_cannot_block_the_key_of_another(world):
+    await world.job()
+    ann = await world.client(scopes=["read", "run"])
+    bob = await world.client(scopes=["read", "run"])
+    await ann.post("/jobs/1/runs", {"reason": "first"}, headers=KEY)
+
+    await bob.post("/jobs/1/runs", {"reason": "second"}, headers=KEY)
+
+    assert len((await ann.get("/runs")).data) == 2
