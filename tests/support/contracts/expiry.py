@@ -223,7 +223,9 @@ class Filler:
 
     async def _claim(self, slot_us):
         job = await self._job()
-        [answer] = await self.store.decide("n1", [decision(job, claims=(claim(slot_us),))], NOW)
+        # Without a next slot, because the latest slot of a recurring job stays if it has failed.
+        last = replace(decision(job, claims=(claim(slot_us),)), next_slot_us=None)
+        [answer] = await self.store.decide("n1", [last], NOW)
         return answer.runs[0]
 
     async def _enqueue(self, slot_us, trigger_id):

@@ -446,7 +446,7 @@ class HistoryContract:
         late, punctual = [await claimed(store, job) for _ in range(2)]
         await store.append_output([chunk(late.key, 0, b"x")])
         late_end_us = NOW + 40 * DAY
-        late_end = end(late, state="failed", finished_us=late_end_us)
+        late_end = end(late, finished_us=late_end_us)
         await store.finish([late_end, end(punctual)], late_end_us)
 
         assert await store.purge(before_us=NOW + 10 * DAY, limit=10) == 1

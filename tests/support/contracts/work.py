@@ -24,6 +24,7 @@ from everbell.ports.health import PendingReport
 from everbell.ports.store import JobFilter, Page, Verdict
 from everbell.ports.work import WorkFilter, WorkPosition
 from support.contracts.making import NOW, SEC, add_job, decision, end, hold, new_run, unclaimed
+from support.contracts.open_work import keep_failed_work
 
 ALL = WorkFilter()
 ONCE = "@at 2027-01-15T08:00:00Z"
@@ -317,7 +318,10 @@ class WorkContract:
         assert await store.dismiss_expired(ALL) == 0
         assert await is_finished(store, job)
 
-    async def test_a_job_whose_failure_has_expired_is_finished_once_that_is_dismissed(self, store):
+    async def test_a_job_whose_failure_has_expired_is_finished_once_that_is_dismissed(
+        self, store, monkeypatch
+    ):
+        keep_failed_work(monkeypatch, 0)
         job = await job_that_failed(store)
 
         await purge_and_forget(store, slot_of(job))
@@ -327,7 +331,10 @@ class WorkContract:
         assert await store.dismiss_expired(ALL) == 1
         assert await is_finished(store, job)
 
-    async def test_work_that_leaves_the_history_is_counted_until_it_is_dismissed(self, store):
+    async def test_work_that_leaves_the_history_is_counted_until_it_is_dismissed(
+        self, store, monkeypatch
+    ):
+        keep_failed_work(monkeypatch, 0)
         job = await add_job(store)
         all_work = [await failed(store, job, name) for name in "abcd"]
         failed_twice, failed_once, dismissed, retrying = all_work

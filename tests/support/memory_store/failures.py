@@ -1,9 +1,12 @@
 """The rules for what is on the list of failed work, in memory."""
 
+import math
+
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import FINAL
+from everbell.domain.run import FINAL, RunKey
 from everbell.domain.runs.keys import comes_from_later, work_in_key
 from everbell.domain.runs.work import is_done, never_ran
+from everbell.stores import expiry
 from support.memory_store.data import FailedRow
 
 
@@ -42,6 +45,37 @@ def has_left(data, work):
     row = data.failed[work]
     is_kept = row.is_dismissed and not work.trigger_id
     return not (data.run(row.last) or is_retrying(data, work) or is_kept)
+
+
+def first_kept_us(data, project_id, before_us=math.inf):
+    """Return the time of the oldest failure of a project that outlasts the history."""
+    times = sorted(
+        row.failed_us
+        for key, row in data.failed.items()
+        if data.jobs[key.job_id].project_id == project_id
+        if row.failed_us < before_us and not row.is_dismissed
+    )
+    if len(times) < expiry.OPEN_MAX:
+        return 0
+    return min(times[len(times) - expiry.OPEN_MAX :], default=math.inf)
+
+
+def is_open(data, key, before_us):
+    """Return whether an old run stays, because its work may still be retried."""
+    job = data.jobs[key.job_id]
+    planned = data.run(RunKey(key.slot_us, key.job_id))
+    if key.slot_us >= before_us or (not key.trigger_id and planned.state == "succeeded"):
+        return False
+    for work, row in data.failed.items():
+        is_listed = key in (work, row.last) and not row.is_dismissed
+        if is_listed and row.failed_us >= first_kept_us(data, job.project_id, before_us):
+            return True
+    if job.next_slot_us is None or planned is None or planned.state not in {*FAILED, "missed"}:
+        return False
+    if planned.until_us is not None:
+        return False
+    slots = (other.slot_us for other in data.of_job(job.id) if not other.trigger_id)
+    return not any(key.slot_us < slot_us < job.next_slot_us for slot_us in slots)
 
 
 def list_failure(data, key, listing, *, renews):

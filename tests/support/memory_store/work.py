@@ -12,6 +12,7 @@ from everbell.domain.runs.work import FailedCount, FailedWork, is_done
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.failures import (
+    first_kept_us,
     has_left,
     is_retrying,
     is_superseded,
@@ -100,6 +101,9 @@ class MemoryWork(MemoryNeeds):
         return [pair for pair in amounts if _is_owned(self._data, pair[0], where)][:limit]
 
     @noted
+    async def first_kept_us(self, project_id):
+        return first_kept_us(self._data, project_id)
+
     async def retry_failed(self, retries):
         data, queued = self._data, 0
         for new in retries:
