@@ -201,7 +201,8 @@ export interface Runs {
     job?: JobRef, from?: Instant, to?: Instant, cursor?: string
   }): Promise<schemas.VerifyOut>
   cancel (run: RunRef): Promise<schemas.RunOut>
-  retry (run: RunRef, body?: { downstream?: boolean }): Promise<schemas.RunOut>
+  /** Work that is done or under way is refused, unless `repeat` is set. */
+  retry (run: RunRef, body?: schemas.RunRetryIn): Promise<schemas.RunOut>
 }
 
 export type FailedQuery = InProject & { job?: JobRef, from?: Instant, to?: Instant }
@@ -224,7 +225,7 @@ export interface Holds {
   /** All active holds, or all `planned` ones; or those that pause a `job`, or else all jobs of a `project`. */
   list (query?: InProject & { job?: JobRef, planned?: boolean }): Pages<schemas.HoldOut>
   get (hold: Key): Promise<schemas.HoldEffectOut>
-  /** A planned hold is cancelled, and needs no `missed`. */
+  /** By default, each job catches up as after an outage. A planned hold is cancelled. */
   release (hold: Key, body?: schemas.ReleaseIn): Promise<schemas.HoldOut>
 }
 

@@ -26,6 +26,7 @@ from everbell.web.shared.visit import Needs, Route, Visit, invalid
 from everbell.web.shared.words import count
 
 _MISSED: dict[ReleaseChoice, str] = {
+    "auto": "Catch up as after an outage",
     "once": "Run the latest of each job",
     "each": "Run every one",
     "skip": "Skip them all",
@@ -170,10 +171,10 @@ async def release_jobs(visit: Visit) -> Response:
         return visit.done("None of the selected jobs is on hold", "jobs")
 
     async def release() -> Response:
-        choice = visit.choice("missed", _MISSED)
+        choice = visit.choice("missed", _MISSED, "auto")
         return _done(visit, "released", await batches.release(services, actor, held_jobs, choice))
 
     label = "What should happen to the runs that were planned meanwhile?"
-    field = Field("missed", label, "radio", options=dict(_MISSED.items()))
+    field = Field("missed", label, "radio", "auto", options=dict(_MISSED.items()))
     words = (f"Release {count(len(held_jobs), 'job')}", f"On hold: {_names(held_jobs)}.", "Release")
     return await ask(visit, _sheet(visit, words, field), release)

@@ -353,15 +353,13 @@ async def test_a_job_is_held_only_once(world):
     assert second.status == 409
 
 
-async def test_a_hold_is_released_once_and_only_with_a_choice_for_the_missed_runs(world):
+async def test_a_hold_is_released_once(world):
     await world.job()
     hold = (await world.local.post("/holds", HOLD_NIGHTLY)).data
     url = f"/holds/{hold['id']}/release"
-    assert (await world.local.post(url)).status in (400, 422)
-    assert (await world.local.post(url, {})).status == 422
     assert (await world.local.post(url, {"missed": "maybe"})).status == 422
 
-    released = await world.local.post(url, {"missed": "each"})
+    released = await world.local.post(url)
     repeated = await world.local.post(url, {"missed": "each"})
 
     assert released.status == 200
@@ -579,7 +577,7 @@ async def test_an_outage_while_reading_warnings_invites_no_repeat(world, monkeyp
 async def test_an_outage_after_queuing_a_retry_invites_no_repeat(world, monkeypatch, finished_run):
     fail_once_a_run_is_queued(world, monkeypatch, jobs, "by_ids")
 
-    response = await world.local.post(f"/runs/{finished_run.id}/retry")
+    response = await world.local.post(f"/runs/{finished_run.id}/retry", {"repeat": True})
 
     assert response.json().get("code") == "store_unknown_outcome"
 

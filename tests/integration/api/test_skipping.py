@@ -146,7 +146,7 @@ async def test_a_hold_for_a_time(world):
     assert made.data["then"] == "once"
     made = await world.local.post("/holds", {"scope": "all", "until": "2026-02-03T00:00:00+01:00"})
     assert made.data["until"] == "2026-02-02T23:00:00Z"
-    assert made.data["then"] == "skip"
+    assert made.data["then"] == "auto"
     listed = (await world.local.get("/holds")).data
     assert [one["until"] for one in listed] == [until, "2026-02-02T23:00:00Z"]
 

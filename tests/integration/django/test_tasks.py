@@ -399,8 +399,10 @@ def test_the_admin_repeats_a_task_with_its_arguments(tasks):
     assert viewer.post(retry_url).status_code == 403
     assert admin.get(retry_url).status_code == 405
 
-    # The retry gets the same argument.
-    assert "Queued: " in admin.post(retry_url, follow=True).text
+    # Its work is done, so the page offers to repeat it. The new run gets the same argument.
+    assert "Repeat the work" in admin.get(note_page).text
+    assert "has already done this work" in admin.post(retry_url, follow=True).text
+    assert "Queued: " in admin.post(retry_url, {"repeat": "yes"}, follow=True).text
     until(lambda: tasks.STARTED == ["again", "again"], 20, "the second run")
 
     # The task's job is listed under its Django application.

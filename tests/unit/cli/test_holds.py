@@ -117,18 +117,14 @@ def test_an_ambiguous_name_releases_nothing(cli):
     assert len(active_holds(cli)) == 2
 
 
-def test_only_a_plan_can_be_released_without_the_option_missed(cli):
-    plan_hold_of_report(cli)
+def test_a_release_without_a_choice_follows_the_policies_of_the_jobs(cli):
     assert cli("hold", "all") == 0
-    plan_id, active_id = "1", "2"
+    advice = cli.err.partition("release it with: everbell ")[2]
 
-    assert cli("hold", "release", plan_id) == 0
-    assert cli("hold", "release", active_id) == EXIT_USAGE
+    assert cli(*advice.split()) == 0
 
-    assert "missing option '--missed'" in cli.err
-    status = document(cli, "status")["data"]
-    assert status["planned_holds"] == []
-    assert len(status["holds"]) == 1
+    assert "missed runs: auto" in cli.err
+    assert document(cli, "hold", "list")["data"] == []
 
 
 @pytest.mark.parametrize("until", ["3h", "01:00"])

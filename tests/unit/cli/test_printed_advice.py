@@ -12,6 +12,7 @@ import pytest
 
 from everbell.cli.advice import LOCAL_COMMANDS
 from everbell.cli.messages import EXIT_USAGE
+from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.times import DAY_US
 from support.manual.pages import ROOT
 
@@ -122,8 +123,8 @@ def test_the_release_that_the_manual_advises_ends_the_hold(cli):
     assert data(cli, "hold", "list") == []
 
 
-def test_a_release_without_a_choice_prints_a_working_command_for_each_choice(cli):
-    cli("hold", "all")
+def test_the_release_after_a_restore_prints_a_working_command_for_each_choice(cli):
+    cli("hold", "all", "--reason", RESTORE_REASON)
 
     assert cli("hold", "release", "1") == EXIT_USAGE
 

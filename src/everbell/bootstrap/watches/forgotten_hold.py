@@ -74,8 +74,8 @@ def _about(hold: Hold) -> Message:
         "Everbell has held all jobs for more than a day",
         [(name, text) for name, text in facts if text],
         commands=[
-            ("Release, and run each job once", f"everbell hold release {hold.id} --missed once"),
-            ("Or start each missed run", f"everbell hold release {hold.id} --missed each"),
+            ("Release, and catch up as after an outage", f"everbell hold release {hold.id}"),
+            ("Or skip the missed runs", f"everbell hold release {hold.id} --missed skip"),
         ],
         node=_NEWS,
     )

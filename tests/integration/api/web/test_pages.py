@@ -300,18 +300,17 @@ async def test_a_job_is_held_and_released(world, admin):
     assert (await world.local.get("/holds")).data == []
 
 
-async def test_the_choice_about_passed_slots_is_never_preselected(world, admin):
+async def test_a_release_catches_up_by_default(world, admin):
     await world.job()
     await world.local.post("/jobs/1/hold")
     world.clock.us = today_at("02:56")
 
     question = await admin.open("holds/1/release")
-    without_a_choice = await admin.press("Release")
-    with_a_choice = await admin.press("Release", missed="skip")
+    released = await admin.press("Release")
 
     assert "3 planned runs of 1 job passed" in question.text
-    assert without_a_choice.status == 422
-    assert "they are skipped" in with_a_choice.text
+    assert "each job catches up as after an outage" in released.text
+    assert [release.choice for release in await world.store.list_releases(1)] == ["auto"]
 
 
 async def test_selected_jobs_are_changed_together(world, admin):

@@ -90,19 +90,30 @@ async def three_jobs(world):
     ids=["global", "planned for the project", "a batch of jobs"],
 )
 async def test_a_hold_of_two_days_warns_only_about_rare_jobs(world, three_jobs, path, body):
-    response = await world.local.post(path, {**body, "until": "48h"})
+    response = await world.local.post(path, {**body, "until": "48h", "then": "skip"})
 
     assert "`bill` (2 runs from" in response.text
-    assert "--then each" in response.text
     assert "`often`" not in response.text
     assert "grace ends during the hold: `watched` (" in response.text
 
 
-async def test_a_hold_of_one_job_warns_only_about_that_job(world, three_jobs):
+@pytest.mark.parametrize(
+    ("policy", "is_warned"), [("latest", False), ("all", False), ("skip", True)]
+)
+async def test_a_default_hold_warns_only_if_a_job_loses_work(world, policy, is_warned):
+    await world.job(name="bill", schedule="7 3 * * *", misfire={"policy": policy})
+
     response = await world.local.post("/jobs/1/hold", {"until": "48h"})
 
+    assert ("`bill` (2 runs from" in response.text) == is_warned
+    assert ("will skip" in response.text) == is_warned
+
+
+async def test_a_hold_of_one_job_warns_only_about_that_job(world, three_jobs):
+    response = await world.local.post("/jobs/1/hold", {"until": "48h", "then": "skip"})
+
     assert "`bill` (2 runs from" in response.text
-    assert "--then each" in response.text
+    assert "without `--then skip`" in response.text
     assert "`often`" not in response.text
     assert "grace ends during the hold: `watched` (" not in response.text
 

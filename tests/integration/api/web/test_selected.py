@@ -56,8 +56,7 @@ async def test_releasing_asks_about_passed_runs_and_leaves_other_holds(world, ad
     await select(admin, "Hold…", 1, 2, 3)
     await admin.press("Hold")
     assert "On hold: a, b." in (await select(admin, "Release…", 1, 2, 4)).text
-    assert (await admin.press("Release")).status == 422
-    assert "2 jobs released" in (await admin.press("Release", missed="skip")).text
+    assert "2 jobs released" in (await admin.press("Release")).text
     assert [it.target_id for it in await world.store.list_holds()] == [3]
 
 

@@ -123,3 +123,24 @@ def test_a_retry_gives_the_advice_about_429_once(cli, monkeypatch, status, times
 
     assert cli.err.count("callbacks.rates") == times
     assert page.text.count("callbacks.rates") == times
+
+
+def test_the_advice_of_a_refused_retry_repeats_the_work(cli, failed_runs):
+    run_id = failed_runs[0].id
+    cli("run", "retry", run_id)
+    assert cli("run", "retry", run_id) != EXIT_OK
+    advice = cli.err.split("`")[1].removeprefix("everbell ")
+
+    assert cli(*advice.split()) == EXIT_OK
+
+    cli("run", "list", "--state", "queued", "--json")
+    assert len(json.loads(cli.out)["data"]) == 2
+
+
+@pytest.mark.usefixtures("failed_runs")
+def test_open_work_is_listed_without_a_date_of_expiry(cli):
+    cli("failed", "list", "--json")
+    assert {work["expires_at"][:4] for work in json.loads(cli.out)["data"]} == {"9999"}
+
+    cli("failed", "list")
+    assert "9999-" not in cli.out

@@ -58,7 +58,7 @@ async def test_a_run_keeps_its_parameters_when_it_is_retried_or_taken_over(small
     assert_has_the_parameters(takeover)
 
     # A manual retry is a new run with the same parameters.
-    new_run = await runs.retry(small.services, LOCAL, run.id)
+    new_run = await runs.retry(small.services, LOCAL, run.id, repeat=True)
     await small.ended(job, count=2)
     manual_retry = small.given[-1]
     assert manual_retry.run.key == new_run.key
@@ -90,7 +90,7 @@ async def test_a_follower_receives_the_run_that_it_follows(small):
 
     # A manual retry of the follower has the same parent.
     [alarm_run] = await small.rows(alarm)
-    retried = await runs.retry(small.services, LOCAL, alarm_run.id)
+    retried = await runs.retry(small.services, LOCAL, alarm_run.id, repeat=True)
     assert retried.parent == failed_run.id
 
 

@@ -95,7 +95,7 @@ async def cause_all_kinds_of_run(small, chance):
     # A moved run, and a manual retry of it.
     moved = await move_next_run(small, job)
     await passes(3)
-    await runs.retry(small.services, LOCAL, moved.id)
+    await runs.retry(small.services, LOCAL, moved.id, repeat=True)
     await passes(80)
 
     # A backfill of the missed slots.
@@ -116,7 +116,7 @@ async def test_the_periods_of_all_kinds_of_run_adjoin_and_survive_edits(small, s
     original_runs = [work.run for work in small.given]
     triggers = {run.trigger for run in original_runs}
     periods = [period(work.action) for work in small.given]
-    assert triggers >= {"schedule", "backfill", "retry"}
+    assert triggers >= {"schedule", "catch_up", "retry"}
     assert_adjoin(periods)
     assert len(periods) == len(set(periods)) + 2
 
@@ -126,7 +126,7 @@ async def test_the_periods_of_all_kinds_of_run_adjoin_and_survive_edits(small, s
         await edit(small, job, schedule=schedule, timezone=chance.choice(ZONES))
         small.given.clear()
         for run in original_runs:
-            await runs.retry(small.services, LOCAL, run.id)
+            await runs.retry(small.services, LOCAL, run.id, repeat=True)
         await passes(20)
 
         retries = [work for work in small.given if work.run.trigger == "retry"]
@@ -167,7 +167,7 @@ async def test_a_retry_whose_schedule_is_gone_sends_nothing(small):
     del small.store._data.versions[job.id][0]  # the job's first version, with the old schedule
     [original] = small.given
 
-    retry = await runs.retry(small.services, LOCAL, original.run.id)
+    retry = await runs.retry(small.services, LOCAL, original.run.id, repeat=True)
     await passes(5)
 
     ended_retry = await small.store.get_run(retry.key)
@@ -225,8 +225,8 @@ async def test_a_moved_run_its_retries_and_all_followers_receive_the_original_sl
     # The moved run and its retry each run all three jobs. The retry of `last` runs only that job.
     moved = await move_next_run(small, first)
     [run_of_last] = await small.ended(last)
-    await runs.retry(small.services, LOCAL, moved.id)
-    await runs.retry(small.services, LOCAL, run_of_last.id)
+    await runs.retry(small.services, LOCAL, moved.id, repeat=True)
+    await runs.retry(small.services, LOCAL, run_of_last.id, repeat=True)
     await small.ended(last, count=3)
 
     received_slots = [work.slot_us for work in small.given]

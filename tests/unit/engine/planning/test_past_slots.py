@@ -30,10 +30,10 @@ def slot_us(job, number):
     return job.created_us + number * INTERVAL_S * US
 
 
-async def outage(small, *, slots, policy):
+async def outage(small, *, slots, policy, overlap="queue"):
     """Return a job whose first slots have passed without a node. No node is up afterwards."""
     misfire = Misfire(policy=policy)
-    job = await small.job("a", schedule=f"@every {INTERVAL_S}s", overlap="queue", misfire=misfire)
+    job = await small.job("a", schedule=f"@every {INTERVAL_S}s", overlap=overlap, misfire=misfire)
     small.cluster.crash(small.cluster.lives[0], "by the test")
     await passes(slots * INTERVAL_S + 20)
     return job
@@ -49,15 +49,24 @@ async def fill(small, job, from_us=None, to_us=None, **options):
 
 
 async def assert_a_backfill_and_a_new_node_run_three_slots_once(small, job):
-    filled, warnings = await fill(small, job)
+    await fill(small, job)
     small.boot()
     await passes(20)
 
     executed_us = sorted(attempt.run.key.slot_us for attempt in small.given)
     assert executed_us == [slot_us(job, 1), slot_us(job, 2), slot_us(job, 3)]
-    # The backfill leaves the `waiting` slots to the node, and warns only if there are some.
-    assert len(filled.slots) + filled.waiting == 3
-    assert bool(warnings) == bool(filled.waiting)
+
+
+@on_small_cluster()
+async def test_a_backfill_of_the_first_missed_slot_does_not_cost_the_latest(small):
+    job = await outage(small, slots=3, policy="latest", overlap="skip")
+
+    await fill(small, job, to_us=slot_us(job, 1))
+    small.boot()
+    await passes(20)
+
+    executed_us = sorted(attempt.run.key.slot_us for attempt in small.given)
+    assert executed_us == [slot_us(job, 1), slot_us(job, 3)]
 
 
 @pytest.mark.parametrize("policy", ["latest", "all", "skip"])
@@ -76,21 +85,6 @@ async def test_a_released_slot_is_either_backfilled_or_caught_up(small, policy, 
     await holds.release(small.services, LOCAL, hold.id, on_release)
 
     await assert_a_backfill_and_a_new_node_run_three_slots_once(small, job)
-
-
-@on_small_cluster()
-async def test_a_backfill_of_held_slots_warns_about_the_release(small):
-    hold = await holds.add(small.services, LOCAL, "all")
-    job = await outage(small, slots=3, policy="all")
-
-    _, warnings = await fill(small, job)
-    assert f"everbell hold release {hold.id} --missed skip` releases all jobs" in warnings
-
-    # After a release that skips the held slots, only the three backfilled runs start.
-    await holds.release(small.services, LOCAL, hold.id, "skip")
-    small.boot()
-    await passes(20)
-    assert len(small.given) == 3
 
 
 @on_small_cluster()

@@ -142,7 +142,7 @@ async def test_stored_quiet_hours_of_a_whole_day_allow_other_edits_and_still_app
 async def retry_message(small, receivers, message):
     """Retry it manually, and return the new run. `receivers.events` has only what that sent."""
     receivers.events.clear()
-    retry = await runs.retry(small.services, LOCAL, message.id)
+    retry = await runs.retry(small.services, LOCAL, message.id, repeat=True)
     await passes(5)
     return retry
 
@@ -196,7 +196,7 @@ async def follow_backup_and_retry(small, outcome, text=None):
     prints(small, "disk full\n", outcome)
     await small.start(await small.job("backup", then=(Then(job="say", on="always"),)))
     [message] = await small.ended(follower)
-    await runs.retry(small.services, LOCAL, message.id)
+    await runs.retry(small.services, LOCAL, message.id, repeat=True)
     await passes(5)
     return receivers
 

@@ -208,9 +208,9 @@ async def test_no_retry_lets_the_requester_get_around_the_rights_that_the_job_no
     await passes(3)
 
     with pytest.raises(ForbiddenError):
-        await runs.retry(small.services, USER, failed.id)
+        await runs.retry(small.services, USER, failed.id, repeat=True)
     with pytest.raises(ForbiddenError):
-        await runs.retry(small.services, USER, admins_retry.id)
+        await runs.retry(small.services, USER, admins_retry.id, repeat=True)
 
 
 @on_small_cluster()

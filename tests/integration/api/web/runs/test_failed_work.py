@@ -11,6 +11,7 @@ from everbell.domain.runs.keys import retry_key
 from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.runs import failed_work
 from everbell.web.runs import failed_work as pages
+from support.contracts.open_work import keep_failed_work
 from support.databases.failing import end_queued
 
 RETRY = "/failed-work/retry"
@@ -210,8 +211,8 @@ async def queued_work(world):
     return [run["work"]["id"] for run in queued]
 
 
-async def note_of_manual_retry(world, run):
-    return (await world.local.post(f"/runs/{run.id}/retry")).json()["notes"][0]
+async def status_of_manual_retry(world, run):
+    return (await world.local.post(f"/runs/{run.id}/retry")).status
 
 
 @pytest.mark.parametrize("is_listed", [True, False], ids=["listed", "not listed"])
@@ -233,7 +234,7 @@ async def test_listed_work_that_an_earlier_release_has_repaired_is_not_sent_agai
 
     assert retried == 1
     assert await queued_work(world) == [undone.id]
-    assert "has already done the same work" in await note_of_manual_retry(world, repaired)
+    assert await status_of_manual_retry(world, repaired) == 409
 
 
 async def test_a_scan_lists_only_the_work_that_an_earlier_release_left_undone(world):
@@ -248,16 +249,18 @@ async def test_a_scan_lists_only_the_work_that_an_earlier_release_left_undone(wo
     assert found_again == 0
     assert retried == 1
     assert await queued_work(world) == [undone.id]
-    assert "has already done the same work" in await note_of_manual_retry(world, repaired)
+    assert await status_of_manual_retry(world, repaired) == 409
 
 
 # --- the dashboard --------------------------------------------------------------------------------
 
 
 async def add_expired_work(world):
-    """Let one run fail, and then delete the history as a node's retention would."""
+    """Let one run fail, and then delete it as retention does beyond a project's limit."""
     await fail_runs(world, "old", count=1)
-    await world.store.purge(world.clock.us, 10)
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        keep_failed_work(monkeypatch, 0)
+        await world.store.purge(world.clock.us, 10)
     await world.store.forget_work(await world.store.settled_work(10))
 
 
