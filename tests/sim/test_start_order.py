@@ -206,7 +206,8 @@ async def test_an_agent_starts_late_commands_in_order(site):
     await asyncio.sleep(20)
 
     assert cause.wait is Wait.START_ORDER
-    assert (starts_during_dump, len(site.starts)) == (1, 2)
+    assert starts_during_dump == 1
+    assert len(site.starts) == 2
 
 
 @with_agent

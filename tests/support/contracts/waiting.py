@@ -218,7 +218,8 @@ class WaitingContract:
         [taken] = await store.take_queued("n1", NOW + 5, 1)
 
         assert too_early == []
-        assert (taken.attempt, taken.waited_for) == (1, Wait.START_ORDER.code)
+        assert taken.attempt == 1
+        assert taken.waited_for == Wait.START_ORDER.code
 
     async def test_a_postponed_claim_keeps_its_time_and_attempt_in_the_queue(self, store):
         job = await add_job(store)
