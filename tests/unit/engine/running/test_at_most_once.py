@@ -99,7 +99,7 @@ async def test_a_run_whose_node_dies_during_its_action_is_lost(small):
 @on_small_cluster()
 async def test_a_crash_during_the_check_does_not_count_as_a_start(small):
     job = await small.job("a", schedule="@every 20s", delivery="at_most_once", check=CHECK)
-    small.script["a", "check"] = [(9, DONE)]
+    small.script["a", "check"] = [(9, DONE), (0, DONE)]
     while not small.calls:
         await passes(0.5)
     await passes(3)
