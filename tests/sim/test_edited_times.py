@@ -6,8 +6,10 @@ Each story begins on Monday, 1 March 2027, and most edit their job on Wednesday 
 import pytest
 
 from everbell.domain.job import Needs
+from everbell.domain.schedule.base import to_us
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions
+from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from support.virtual.calendar_life import WITH_DATE, WITH_PERIOD, in_calendar_life
 
 WEDNESDAY = "2027-03-03"
@@ -213,6 +215,20 @@ async def test_trials_do_not_cost_the_real_run(life, fields):
 
 
 @in_calendar_life
+async def test_a_corrected_typo_keeps_a_run_that_a_holiday_has_not_moved(life):
+    await life.create("0 9 4 * *", on_day_off="previous", exclude=("sat", "sun"))
+    await life.until(f"{WEDNESDAY} 12:00")
+    await life.edit(exclude=("sat", "sun", "2027-03-04"))
+
+    await life.edit("0 9 4 1 *")
+    await life.until("12:05")
+    await life.edit("0 9 4 * *")
+    await life.until(FRIDAY)
+
+    assert life.calls() == ["03-04 09:00"]
+
+
+@in_calendar_life
 async def test_a_run_is_not_a_trial_if_its_time_stays_for_over_an_hour(life):
     await daily_job_on_wednesday(life, "23:00", until="15:00")
     await try_in_two_minutes(life, "15:02", until="16:03")
@@ -371,3 +387,60 @@ async def test_a_report_waits_for_an_export_that_has_kept_its_time(life):
     await life.until(FRIDAY)
 
     assert order_of_calls(life) == ["export", "report"] * 2
+
+
+@in_calendar_life
+async def test_an_export_that_is_skipped_and_then_moved_stays_skipped_with_its_report(life):
+    await life.create(daily("06:00"), name="export")
+    await life.create(daily("08:00"), name="report", needs=Needs(jobs=("export",)))
+    await life.until(f"{WEDNESDAY} 05:00")
+    await life.skip_next("export")
+
+    await life.edit(daily("07:00"), name="export")
+    await life.until(FRIDAY)
+
+    assert life.calls(since=WEDNESDAY, name="export") == ["03-04 07:00"]
+    assert life.calls(since=WEDNESDAY, name="report") == ["03-04 08:00"]
+
+
+# --- backfills ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("first", ["2027-03-01 00:00", "2027-03-02 02:30"])
+@in_calendar_life
+async def test_a_backfill_after_a_new_time_repeats_no_night(life, first):
+    await daily_job_on_wednesday(life, "02:00", until="12:00")
+    await life.edit(daily("03:00"))
+
+    request = BackfillRequest(to_us(life.time(first)), to_us(life.time("12:00")))
+    await backfill(life.services, LOCAL, await life.job(), request)
+    await life.until("13:00")
+
+    assert life.calls(since=f"{WEDNESDAY} 12:00") == []
+
+
+# --- jitter ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("edited_at", ["2027-03-05 23:51", "2027-03-06 00:01"])
+@in_calendar_life
+async def test_a_run_without_its_delay_is_not_repeated_when_the_exclusion_goes(life, edited_at):
+    await life.create("50 23 * * *", jitter_s=6 * 3600, exclude=("sat", "sun"))
+    await life.until(edited_at)
+
+    await life.edit(exclude=())
+    await life.until("2027-03-06 23:00")
+
+    assert life.calls(since="2027-03-05 12:00") == ["03-05 23:50"]
+
+
+@in_calendar_life
+async def test_a_run_without_its_delay_is_not_repeated_when_the_end_moves(life):
+    end_us = to_us(life.time("2027-03-05 23:55"))
+    await life.create("50 23 * * *", jitter_s=6 * 3600, end_us=end_us)
+    await life.until("2027-03-05 23:51")
+
+    await life.edit(end_us=None)
+    await life.until("2027-03-06 23:00")
+
+    assert life.calls(since="2027-03-05 12:00") == ["03-05 23:50"]

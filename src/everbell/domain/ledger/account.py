@@ -159,24 +159,27 @@ class Account:
 
     def slots(self, after_us: int, until_us: int, limit: int) -> Slots:
         """Return the next slots, about ``limit`` of them; the next page starts after these."""
-        slots_by_period: list[tuple[Period, list[int]]] = []
+        slots_by_period: list[tuple[Period, list[set[int]]]] = []
         for period in self._periods:
             first = max(period.version.since_us - SLACK_US, after_us)
             last = min(period.reach_us + SLACK_US, until_us)
-            schedule = self._schedule(period.version) if first < last else None
-            if schedule is not None:
+            readings = []
+            for schedule in self._readings(period.version) if first < last else ():
                 period_slots = schedule.slots_us(first, limit, last)
                 if len(period_slots) == limit:
                     until_us = min(until_us, period_slots[-1])
-                slots_by_period.append((period, period_slots))
+                readings.append(set(period_slots))
+            if readings:
+                slots_by_period.append((period, readings))
 
         # Around an edit, two versions can have the same slot. It needs a row if either says so.
         must: dict[int, bool] = {}
-        for period, period_slots in slots_by_period:
+        for period, readings in slots_by_period:
             since = period.version.since_us
-            for slot in period_slots:
+            certain = set.intersection(*readings)
+            for slot in set.union(*readings):
                 if slot <= until_us:
-                    needed = since < slot <= period.until_us
+                    needed = slot in certain and since < slot <= period.until_us
                     must[slot] = must.get(slot, False) or needed
         for low, high in self._twice:
             must.update({slot: False for slot in must if low < slot <= high})
@@ -330,8 +333,26 @@ class Account:
 
     def _version_slots(self, version: int, after_us: int, until_us: int, limit: int) -> list[int]:
         job_version = self._versions.get(version)
-        schedule = None if job_version is None else self._schedule(job_version)
-        return [] if schedule is None else schedule.slots_us(after_us, limit, until_us)
+        slots: set[int] = set()
+        for schedule in () if job_version is None else self._readings(job_version):
+            slots.update(schedule.slots_us(after_us, limit, until_us))
+        return sorted(slots)
+
+    def _readings(self, version: JobVersion) -> list[Schedule]:
+        """Return the schedules by which a node may have planned a version; none = it has none.
+
+        Releases before 2.0 apply the bounds and exclusions after jitter and moves off days off.
+        Their rows are in the history, so a slot that only one reading has needs no row.
+        """
+        schedule = self._schedule(version)
+        if schedule is None:
+            return []
+        definition = version.definition
+        if not definition.jitter_s and definition.on_day_off is None:
+            return [schedule]
+        job = self._job
+        earlier = compile_schedule(definition, job.uuid, job.created_us, by_final_time=True)
+        return [schedule] if earlier is None else [schedule, earlier]
 
     def _schedule(self, version: JobVersion) -> Schedule | None:
         if version.version not in self._schedules:

@@ -83,3 +83,15 @@ def test_another_edit_keeps_the_dates(cli, first_date):
     run(cli, "job", "edit", "vat", "--description", "quarterly")
 
     assert next_date(cli) == first_date
+
+
+def test_a_version_that_counts_from_the_day_before_does_so_again_when_it_is_restored(cli):
+    schedule = "every 3 months on the 1st at 09:00"
+    options = ("--schedule", schedule, "--start-at", "2027-04-01T01:00:00Z")
+    run(cli, "job", "create", "vat", *options, "--tz", "America/Chicago", "--", "true")
+    date = next_date(cli)
+    run(cli, "job", "edit", "vat", "--cron", "0 5 * * *", "--tz", "UTC")
+
+    run(cli, "job", "restore", "vat", "1")
+
+    assert next_date(cli) == date == "2027-06-01"

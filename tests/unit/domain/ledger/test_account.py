@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, Definition, Job, JobVersion
+from everbell.domain.job import CommandAction, Definition, Job, JobVersion, compile_schedule
 from everbell.domain.ledger.account import Account, periods_of, set_back
 from everbell.domain.run import Run, RunKey
 from everbell.domain.schedule.base import to_us
@@ -260,3 +260,21 @@ def test_a_run_whose_times_were_corrected_with_those_of_its_versions_is_explaine
     assert explained.kind == "no_slot"
     assert explained.why == "it ran before the clock was set back"
     assert unexplained.why == ""
+
+
+@pytest.mark.parametrize("by_final_time", [False, True])
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"schedule": "59 23 * * *", "jitter_s": 3600, "exclude": ("sat,sun",)},
+        {"schedule": "0 9 7 * *", "on_day_off": "next", "end_us": at(6 * 1440)},
+    ],
+    ids=["jitter", "on_day_off"],
+)
+def test_runs_by_their_written_or_their_final_time_are_no_finding(fields, by_final_time):
+    first = replace(version(), definition=replace(definition(), **fields))
+    schedule = compile_schedule(first.definition, JOB.uuid, T0, by_final_time=by_final_time)
+    end_us = at(14 * 1440)
+    rows = [row(slot_us) for slot_us in schedule.slots_us(T0, 100, end_us)]
+
+    assert findings(rows, first, end=end_us) == []
