@@ -313,8 +313,8 @@ DIFFERENCES = {
         (
             "A hold or an outage covers its time",
             (
-                "After an outage, the misfire policy decides whether it runs. After a hold,"
-                " `--then` or `--missed` decides. If it doesn't run, it is listed as failed work."
+                "The misfire policy decides whether it runs, unless you choose with `--then` or"
+                " `--missed`. If it doesn't run, it is listed as failed work."
             ),
             "It starts late.",
         ),

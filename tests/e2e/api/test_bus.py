@@ -349,11 +349,10 @@ def test_commands_need_a_valid_credential_with_the_right_scope(node: BusNode) ->
         ({"cmd": "run", "job": "x/../y"}, "`job` doesn't name a job"),
         ({"cmd": "stop", "job": "x", "now": 1}, "`stop` has no field 'now'"),
         ({"cmd": "stop", "job": "x"}, "no job 'x'"),
-        ({"cmd": "release", "job": "held"}, "1 field is invalid: /missed is missing"),
     ],
 )
 def test_mistakes_are_explained(node: BusNode, message: dict[str, Any], detail: str) -> None:
-    # The first command logs in, and creates the hold that `release` needs.
+    # The first command logs in.
     *_, answer = node.send_commands({"cmd": "hold", "job": "held"}, message)
 
     assert answer["detail"] == detail

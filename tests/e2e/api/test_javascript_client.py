@@ -138,7 +138,7 @@ const calls = [
   ['runs.get', c => c.runs.get('1-2', { downstream: true })],
   ['runs.output', c => c.runs.output('1-2', { attempt: 1, offset: 9 })],
   ['runs.cancel', c => c.runs.cancel({ id: '1-2' })],
-  ['runs.retry', c => c.runs.retry('1-2', { downstream: true })],
+  ['runs.retry', c => c.runs.retry('1-2', { downstream: true, repeat: true })],
   ['runs.follow', c => c.runs.follow('1-2', { attempt: 2, after: '2-9' }).next()],
   ['failed.list', c => c.failed.list({ job: 'a', project: 1, from: noon, to: noon, limit: 2,
     cursor: '1', include: ['scheduled'] }).first()],

@@ -327,13 +327,6 @@ SITUATIONS = {
     "hold on a server": Situation(
         set_up_real=f"(cd ~/decoy && everbell hold all); {START_NODE_AND_LOG_IN}",
         command=f"by_server hold job {MAIL}",
-        steps=[Paste("--missed each")],
-        solved=NO_HOLD,
-    ),
-    "backfill during a global hold": Situation(
-        set_up_both="everbell hold all",
-        set_up_real=LET_THREE_SLOTS_PASS,
-        command="cd ~/real; everbell backfill tick -p shop --from '2s ago' --yes",
         steps=[Paste("release")],
         solved=NO_HOLD,
     ),
@@ -341,7 +334,7 @@ SITUATIONS = {
         set_up_both="everbell hold all",
         set_up_real=LET_THREE_SLOTS_PASS,
         command="cd ~/real; everbell why tick -p shop",
-        steps=[Paste("release", {"skip": "each"})],
+        steps=[Paste("release")],
         solved=HELD_SLOTS_HAVE_RUN,
     ),
     "hold in doctor": Situation(
@@ -373,7 +366,7 @@ SITUATIONS = {
     "hold in Django": Situation(
         is_django=True,
         command="python manage.py scheduled_jobs hold clear",
-        steps=[Paste("release"), Paste("--missed each")],
+        steps=[Paste("release")],
         solved=NO_HOLD,
     ),
 }

@@ -245,7 +245,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "runs.get": ("runs_get", lambda c: c.runs.get("1-2", downstream=True)),
     "runs.output": ("runs_output", lambda c: c.runs.output("1-2", attempt=1, offset=9)),
     "runs.cancel": ("runs_cancel", lambda c: c.runs.cancel("1-2")),
-    "runs.retry": ("runs_retry", lambda c: c.runs.retry("1-2", downstream=True)),
+    "runs.retry": ("runs_retry", lambda c: c.runs.retry("1-2", downstream=True, repeat=True)),
     "failed.list": (
         "failed_list",
         lambda c: c.failed.list(**FAILED, include=["scheduled"], limit=1, cursor="1").first(),

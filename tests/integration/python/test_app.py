@@ -400,7 +400,7 @@ async def test_a_retry_has_the_parameters_of_its_run(make):
         original = await echo.run_now(word="bell")
         assert await original.result(60) == "bell"
 
-        retry = await runs.retry(app.services, LOCAL, original.id)
+        retry = await runs.retry(app.services, LOCAL, original.id, repeat=True)
 
         assert await RunHandle(app, retry.key).result(60) == "bell"
 

@@ -142,7 +142,7 @@ def test_why_answers_first_and_fits_the_terminal(cli, nightly, monkeypatch):
 
     first, *rest = cli.out.splitlines()
     assert first.startswith("`nightly` at 2")  # a date follows
-    assert "`everbell hold release 1 --missed skip`" in "".join(rest)
+    assert "`everbell hold release 1`" in "".join(rest)
     assert rest[-1].endswith("scheduled, but see above")
     assert max(map(len, rest)) <= 60
 

@@ -100,7 +100,11 @@ def test_advice_stays_in_its_project(cli, monkeypatch, project, other):
 
 @pytest.mark.parametrize(
     ("target", "missed"),
-    [(("job", "invoices"), "once"), (("project", "default"), "skip"), (("all",), "skip")],
+    [
+        (("job", "invoices"), "auto"),
+        (("all",), "auto"),
+        (("all", "--reason", RESTORE_REASON), "skip"),
+    ],
 )
 def test_the_release_that_why_advises_ends_the_hold(cli, target, missed):
     cli("job", "create", "invoices", "--cron", "0 6 * * *", "--", "true")

@@ -7,8 +7,12 @@ from everbell.domain.errors import ValidationError
 from everbell.domain.job import US, Misfire, Needs
 from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.run import RunKey
+from everbell.domain.times import iso
+from everbell.ports.work import WorkFilter
+from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import hold_warnings
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.verify import VerifyRequest, verify
@@ -212,3 +216,32 @@ async def test_a_backfill_runs_a_slot_that_a_node_drops_at_the_same_moment(small
     await passes(2)
 
     assert ran(small) == [10]
+
+
+@pytest.mark.parametrize("choice", ["auto", "skip"])
+@on_small_cluster()
+async def test_a_one_time_job_that_is_backfilled_during_a_hold_is_done(small, choice):
+    job = await small.job("export", schedule=f"@at {iso(at(10))}")
+    hold = await holds.add(small.services, LOCAL, "all")
+    await passes(100)
+    await fill(small, job, 10, 10)
+
+    await holds.release(small.services, LOCAL, hold.id, choice)
+    await passes(5)
+
+    assert ran(small) == [10]
+    assert not (await small.store.count_failed(WorkFilter())).total
+
+
+@on_small_cluster()
+async def test_an_edit_during_a_hold_keeps_the_slots_that_were_backfilled(small):
+    job, hold = await held_job(small)
+    await fill(small, job, 10, 30)
+    edited = Draft(definition=replace(job.definition, schedule="0 0 1 1 *"))
+    await jobs.change(small.services, LOCAL, job.id, lambda _: edited)
+
+    await holds.release(small.services, LOCAL, hold.id)
+    await passes(14)
+
+    assert sorted(ran(small)) == [10, 20, 30]
+    assert (await verify(small.services, LOCAL, VerifyRequest())).unexplained == 0

@@ -120,6 +120,7 @@ async def test_large_output_makes_the_batches_of_a_job_smaller(database):
 
 async def test_large_output_makes_the_batches_of_retention_smaller(database):
     await database.job_with_history("job", 12, BATCH_BYTES // 4)
+    database.db.execute("UPDATE jobs SET next_slot_us = NULL")  # so that no failed slot stays
 
     await database.purge(2 * NOW)
 
