@@ -52,26 +52,36 @@ def test_after_a_service_was_down_the_command_retries_the_failed_runs(store, job
         assert nights_that_ran(installation) == retried
 
 
-@pytest.mark.parametrize(
-    ("job", "command"),
-    [
-        pytest.param(Job("backup"), OLDER_NIGHTS, id="default"),
-        pytest.param(Job("export", has_template=True), EVERY_PERIOD, id="time in the request"),
-    ],
-)
-def test_after_the_server_was_down_the_command_runs_the_older_nights(store, job, command):
-    with OutageInstallation(store, OutageStory([job], down=OUTAGE)) as installation:
+def test_after_the_server_was_down_the_command_runs_the_older_nights(store):
+    with OutageInstallation(store, OutageStory([Job("backup")], down=OUTAGE)) as installation:
         installation.play()
         assert nights_that_ran(installation) == [WEDNESDAY]
 
-        installation.type(command)
+        installation.type(OLDER_NIGHTS)
 
         assert nights_that_ran(installation) == [MONDAY, TUESDAY]
 
 
-def test_with_misfire_all_every_night_starts_without_a_command(store):
-    story = OutageStory([Job("export", misfire="all")], down=OUTAGE)
-    with OutageInstallation(store, story) as installation:
+@pytest.mark.parametrize(
+    "job",
+    [
+        pytest.param(Job("export", misfire="all"), id="misfire all"),
+        pytest.param(Job("export", has_template=True), id="period in the request"),
+    ],
+)
+def test_a_job_with_periods_starts_every_night_without_a_command(store, job):
+    with OutageInstallation(store, OutageStory([job], down=OUTAGE)) as installation:
         installation.play()
+
+        assert nights_that_ran(installation) == [MONDAY, TUESDAY, WEDNESDAY]
+
+
+def test_the_command_runs_the_periods_that_were_not_caught_up(store):
+    job = Job("export", has_template=True, misfire="skip")
+    with OutageInstallation(store, OutageStory([job], down=OUTAGE)) as installation:
+        installation.play()
+        assert nights_that_ran(installation) == []
+
+        installation.type(EVERY_PERIOD)
 
         assert nights_that_ran(installation) == [MONDAY, TUESDAY, WEDNESDAY]

@@ -172,27 +172,31 @@ async def test_a_range_of_more_than_100_000_slots_is_refused(world):
     assert refused.status == 413
 
 
-async def test_a_backfill_does_not_change_the_result_of_verify(world):
+async def test_verify_counts_a_backfill_of_an_undecided_slot_as_the_run_of_that_slot(world):
     job = await job_at_0250(world, schedule="@every 1m", overlap="allow")
     before = (await world.local.get("/verify")).data
 
     await fill(world, job)
     await finish_queued_runs(world, "succeeded")
 
-    assert (await world.local.get("/verify")).data == before
+    after = (await world.local.get("/verify")).data
+    assert after["slots"] == before["slots"]
+    assert after["states"] == {"succeeded": 6}
+    assert [finding["kind"] for finding in after["findings"]] == ["undecided"]  # from 02:47
 
 
-async def test_the_latest_slot_is_left_for_a_node_to_catch_up_with_a_note(world):
+async def test_a_slot_that_a_node_would_catch_up_is_filled_under_its_own_key(world):
     job = await world.job(schedule="@every 1m")
     world.clock.us += 6 * MINUTE + 30 * SEC
 
-    response = await request_backfill(world, job)
+    filled = await fill(world, job)
 
-    assert len(response.data["slots"]) == 5  # 02:41 to 02:45
-    assert response.data["waiting"] == 1  # 02:46
-    assert "left out 1 slot" in response.json()["notes"][0]
+    assert len(filled["slots"]) == 6  # 02:41 to 02:46
+    assert filled["waiting"] == 0
+    latest_us = world.clock.us - 30 * SEC
+    assert filled["slots"][-1]["run"]["id"] == f"{job['id']}-{latest_us}"
     last_three_minutes = (await world.local.get("/verify?from=3m")).data
-    assert last_three_minutes["slots"] == 3  # 02:44 to 02:46 count once each, filled or not
+    assert last_three_minutes["slots"] == 3  # 02:44 to 02:46 count once each
 
 
 async def test_a_time_of_day_means_its_latest_occurrence(world):

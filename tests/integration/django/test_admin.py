@@ -246,7 +246,7 @@ def test_the_admin_shows_the_warning_of_a_change_once(admin, hidden_doubtful_sch
 def test_the_command_shows_the_warning_of_a_change_once(hidden_doubtful_schedule, capsys):
     call_command("scheduled_jobs", "override", "report", "--clear")
 
-    assert capsys.readouterr().err.count("`report` has the schedule `* 3 * * *`") == 1
+    assert capsys.readouterr().err.count("`report` has the schedule `* 3-4 * * *`") == 1
 
 
 # --- runs, holds and actions ----------------------------------------------------------------------

@@ -95,7 +95,7 @@ class PlannedHoldsContract:
         job = await add_job(store)
         added = await store.add_planned_hold(plan())
         await store.end_planned_hold(added.id)
-        assert await store.list_releases(job.id) == [Release(START, END, "skip", earlier="policy")]
+        assert await store.list_releases(job.id) == [Release(START, END, "auto", earlier="policy")]
         assert await store.list_planned_holds() == []
 
     async def test_plans_go_with_their_job_or_project(self, store: Store) -> None:

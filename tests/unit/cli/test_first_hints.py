@@ -32,15 +32,14 @@ def test_only_the_fields_of_the_given_kind_are_listed(cli, field):
     assert "url" not in listed
 
 
-@pytest.mark.parametrize("choice", ["once", "each", "skip"])
-def test_each_printed_command_releases_the_hold(cli, choice):
+def test_the_printed_command_releases_the_hold(cli):
     assert cli("job", "create", "clean", "--", "true") == 0
     assert cli("hold", "job", "clean") == 0
 
-    advised = re.search(f"everbell (.* {choice})", cli.err)[1]
+    advised = re.search("release it with: everbell (.*)", cli.err)[1]
 
     assert cli(*advised.split()) == 0
-    assert f"released; missed runs: {choice}" in cli.err
+    assert "released; missed runs: auto" in cli.err
 
 
 def test_a_program_in_this_directory_is_found_after_the_hint(cli, tmp_path):

@@ -499,12 +499,11 @@ async def test_times_and_colors_are_the_readers(world, admin):
     assert 'data-theme="dark"' in page.html
 
 
-async def test_a_run_that_failed_with_429_names_the_remedies(world, admin):
+async def test_a_run_that_failed_with_429_names_the_remedy(world, admin):
     await world.job(action={"kind": "http", "url": "https://shop.example/"})
     refused = await run_next_slot(world, state="failed", code=429, error="HTTP 429")
 
     page = await admin.open(f"runs/{refused.id}")
 
     assert "The receiver asked for fewer calls" in page.text
-    assert "--retries" in page.text
     assert "callbacks.rates" in page.text

@@ -31,7 +31,8 @@ async def read_after_two_bad_slots(small):
     """Return what the node reads for its metrics after two slots of four jobs."""
     await small.job("load")  # fails twice, and owes both runs because it follows `export`
     await small.job("export", then=(Then(job="load"),), **EACH)
-    await small.job("slow", **EACH)  # takes 65 s, so its second slot is skipped
+    # `slow` takes 65 s. With a short misfire window, its second slot is skipped instead of queued.
+    await small.job("slow", schedule="* * * * *", misfire=Misfire(policy="all", window_s=3600))
     await small.job("sync", schedule="* * * * *")  # fails twice, but doesn't owe each slot
     small.script = {
         ("load", "work"): [(0, FAILED)],
