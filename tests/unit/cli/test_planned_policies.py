@@ -19,7 +19,8 @@ def interfaces(cli):
 def test_the_preview_of_an_outage_names_the_policies_that_apply(interfaces):
     [job] = interfaces.api("GET", "/simulate?down=03:00-06:00").data["jobs"]
 
-    assert (job["misfire"], job["overlap"]) == ("all", "queue")
+    assert job["misfire"] == "all"
+    assert job["overlap"] == "queue"
 
 
 def test_the_page_of_the_job_names_the_policies_that_apply(interfaces):
