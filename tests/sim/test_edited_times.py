@@ -73,6 +73,21 @@ async def test_a_job_with_two_times_runs_twice_a_day(life, old, new, edited_at):
     assert days == ["03-03", "03-03", "03-04", "03-04"]
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "calls"),
+    [(0, 30, ["03-03 10:00", "03-03 11:30"]), (30, 0, ["03-03 10:30", "03-03 11:00"])],
+)
+@in_calendar_life
+async def test_an_hourly_job_runs_once_an_hour(life, old, new, calls):
+    await life.create(f"{old} * * * *")
+    await life.until(f"{WEDNESDAY} 10:10")
+
+    await life.edit(f"{new} * * * *")
+    await life.until("11:45")
+
+    assert life.calls(since=f"{WEDNESDAY} 10:00") == calls
+
+
 @in_calendar_life
 async def test_an_edit_that_removes_today_leaves_out_todays_run(life):
     await daily_job_on_wednesday(life, "09:00", until="07:00")
@@ -272,6 +287,18 @@ async def test_a_run_of_a_job_with_at_most_once_is_not_a_trial(life):
     await life.until("23:30")
 
     assert life.calls(since=WEDNESDAY) == ["03-03 15:02"]
+
+
+@in_calendar_life
+async def test_a_trial_of_an_imported_job_does_not_cost_its_real_run(life):
+    imported = {"delivery": "at_most_once", "owner": "crontab:web1"}
+    await daily_job_on_wednesday(life, "23:00", until="15:00", **imported)
+    await try_in_two_minutes(life, "15:02", until="15:05")
+
+    await life.edit(daily("23:00"))
+    await life.until("23:30")
+
+    assert life.calls(since=WEDNESDAY) == ["03-03 15:02", "03-03 23:00"]
 
 
 @in_calendar_life

@@ -9,9 +9,11 @@ from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import is_late
 from everbell.domain.job import US, CommandAction, Needs
 from everbell.domain.runs.waiting import Wait
+from everbell.ports.store import RunFilter
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.run_state import explain_state
+from everbell.usecases.runs import runs
 from support.contracts.making import NOW, add_job, decision, unclaimed
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import passes
@@ -78,6 +80,23 @@ async def test_failed_commands_are_retried_in_order(small):
 
     assert [name for name, _ in small.begun] == ["dump", "copy", "dump", "copy"]
     assert started_after_s(small, "copy", "dump") >= 100
+
+
+@on_small_cluster()
+async def test_a_single_retry_does_not_wait_for_an_earlier_request(small):
+    copy = await dump_and_copy(small, dump_s=100)
+    small.script["dump", "work"].insert(0, (0, FAILED))
+    small.script["copy", "work"] = [(0, FAILED), (0, DONE)]
+    await passes(2.1 * HOUR_S)
+    newest, oldest = await small.services.store.list_runs(RunFilter(), 2)
+    assert newest.key.job_id == copy.id
+    await runs.retry(small.services, LOCAL, oldest.id)
+    await passes(5)
+
+    await runs.retry(small.services, LOCAL, newest.id)
+    await passes(120)
+
+    assert started_after_s(small, "copy", "dump") < 8
 
 
 @on_small_cluster()

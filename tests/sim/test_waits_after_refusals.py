@@ -62,6 +62,18 @@ async def test_the_wait_ends_after_an_hour_despite_a_restart(world):
 
 
 @with_receivers()
+async def test_a_refused_run_soon_makes_room_for_the_next_request(world):
+    job = await refused_job(world)
+    [second] = await world.request(job)
+
+    await world.clock.sleep(100)
+
+    runs = {run.id: run for run in await world.ledger(job)}
+    assert runs.pop(second.id).attempt > 1
+    assert [run.state for run in runs.values()] == ["failed"]
+
+
+@with_receivers()
 async def test_the_wait_does_not_cost_the_next_slot(world):
     world.limit = Window(0, 1)
     job = await world.job("tick", call(SICK, "limited"), schedule="@every 20s")

@@ -506,16 +506,17 @@ def run_for_later_switched_off(job):
 # --- with an override ---
 
 
-@situation(next_at="Tue 15:00", schedule="0 15 * * *")
+# Tuesday has had its run, so the override begins on Wednesday.
+@situation(next_at="Wed 15:00", schedule="0 15 * * *")
 def overridden(job):
     healthy(job)
     job.person().change(job.name, {"override": "0 15 * * *"})
 
 
-@situation(next_at="Tue 15:00", obstacle="held", is_held=True, schedule="0 15 * * *")
+@situation(next_at="Wed 15:00", obstacle="held", is_held=True, schedule="0 15 * * *")
 def overridden_into_hold(job):
     overridden(job)
-    job.hold(until="Tue 16:00")
+    job.hold(until="Wed 16:00")
 
 
 # --- on each machine ---

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.edited_job import Moment
 from everbell.domain.jobs.edits import with_schedule_of
+from everbell.domain.jobs.importers import is_importer
 from everbell.domain.runs.owed import owes_each_slot
 from everbell.domain.times import HOUR_US, MINUTE_US
 
@@ -59,9 +60,14 @@ def _is_passing(moment: Moment, set_us: int, replaced_us: int) -> bool:
         return replaced_us - set_us <= JUST_SET_US
     is_quick = max(slots_us) - set_us <= JUST_SET_US
     is_undone_soon = replaced_us - min(slots_us) <= CHANGED_AGAIN_US
-    return is_quick and is_undone_soon and _may_try(moment.job.definition)
+    return is_quick and is_undone_soon and may_run_again(moment.job.definition)
 
 
-def _may_try(definition: Definition) -> bool:
-    """Return False if a trial does a slot's real work, which must not be done again."""
-    return definition.delivery == "at_least_once" and not owes_each_slot(definition)
+def may_run_again(definition: Definition) -> bool:
+    """Return whether a job may run twice for one day, after a trial or a failure.
+
+    If each slot has to run, the first run has done that slot's work, or is listed for a retry. An
+    import only sets ``at_most_once`` because cron repeats nothing after a crash.
+    """
+    is_repeatable = definition.delivery == "at_least_once" or is_importer(definition.owner)
+    return is_repeatable and not owes_each_slot(definition)

@@ -21,6 +21,7 @@ from everbell.domain.schedule.base import MAX_US, to_us
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.own_bounds import read_bound, split_bounds
 from everbell.domain.schedule.phrases import counts_from_start
+from everbell.domain.schedule.typed_start import with_iso_start
 from everbell.domain.schedule.words import clock_words
 from everbell.domain.schedule.working_days import DAYS_MAX
 from everbell.domain.times import DAY_US
@@ -44,9 +45,9 @@ def as_typed(new: Definition, stored: Definition | None) -> Definition:
         new = replace(new, override=_in_each_month(new.override))
     if not new.schedule:
         return new
-    if new.schedule not in stored_texts:
+    if new.schedule not in stored_texts and with_iso_start(new.schedule) not in stored_texts:
         new = replace(new, schedule=_in_each_month(new.schedule))
-        new = _at_local_time(new)
+        new = _at_local_time(new, stored)
     new = _on_date_of_start(new, stored)
     return _with_run_at_start(new, stored)
 
@@ -77,7 +78,7 @@ def _in_each_month(text: str) -> str:
     return ";".join(parts)
 
 
-def _at_local_time(job: Definition) -> Definition:
+def _at_local_time(job: Definition, stored: Definition | None) -> Definition:
     """Turn ``every day starting 2027-03-26 09:00`` into days, which stay at 09:00 all year.
 
     A start with an offset, and an interval in hours, ask for elapsed time.
@@ -99,7 +100,10 @@ def _at_local_time(job: Definition) -> Definition:
     clock = clock_words(first.hour * 3600 + first.minute * 60 + first.second)
     if days > 1:
         return replace(job, schedule=f"{zone}every {days} days at {clock} starting {first.date()}")
-    start_us = max(_midnight_us(first.date(), core.tz), job.start_us or 0)
+    # The stored start may come from an earlier `starting`, which the new one replaces.
+    is_start_given = stored is None or job.start_us != stored.start_us
+    given_us = job.start_us if is_start_given else None
+    start_us = max(_midnight_us(first.date(), core.tz), given_us or 0)
     return replace(job, schedule=f"{zone}every day at {clock}", start_us=start_us)
 
 

@@ -30,6 +30,13 @@ class _Link(NamedTuple):
     needed_name: str
 
 
+async def with_copied_schedule(services: Services, project_id: int, draft: Draft) -> Draft:
+    """Return a draft whose schedule keeps its meaning, if it is that of the first needed job."""
+    names = needed_names(draft.definition)[:1]
+    needed = await services.store.named_jobs([(project_id, name) for name in names])
+    return draft.as_copy_of(needed[0].definition) if needed else draft
+
+
 async def refuse_bad_needs(
     services: Services, project_id: int, changes: Changes, removed: Collection[str] = ()
 ) -> None:

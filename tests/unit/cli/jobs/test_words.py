@@ -345,3 +345,49 @@ def test_an_edit_drops_a_coming_exclusion_only_on_request(cli, options, exclusio
     cli("job", "edit", "a", *options)
 
     assert stored(cli)["exclude"] == exclusions
+
+
+def test_an_unchanged_file_keeps_a_stored_interval_of_days(cli):
+    fields = {"schedule": f"every day starting {YEAR}-03-01 09:00"}
+    assert apply(cli, fields, format_version=1) == 0, cli.err
+
+    assert apply(cli, fields) == 0, cli.err
+
+    assert stored(cli)["version"] == 1
+
+
+def test_an_earlier_starting_replaces_the_first(cli):
+    create(cli, "--schedule", f"every day starting {YEAR}-03-01 09:00")
+
+    cli("job", "edit", "a", "--schedule", f"every day starting {YEAR}-02-01 09:00")
+
+    assert next_runs(cli, 1) == ["02-01 09:00"]
+
+
+@pytest.mark.parametrize(
+    ("unit", "every", "runs"),
+    [
+        ("week", "2w", ["02-01 09:00", "02-15 09:00"]),
+        ("day", "12h", ["02-01 09:00", "02-01 21:00"]),
+    ],
+)
+def test_a_new_interval_keeps_the_first_run(cli, unit, every, runs):
+    create(cli, "--schedule", f"every {unit} starting {YEAR}-02-01 09:00")
+
+    assert cli("job", "edit", "a", "--every", every) == 0, cli.err
+
+    assert next_runs(cli, 2) == runs
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+@pytest.mark.parametrize("fields", KEPT[:4], ids=[fields["schedule"] for fields in KEPT[:4]])
+def test_needs_copies_a_stored_text_with_its_meaning(cli, fields, is_new):
+    assert apply(cli, fields, format_version=1) == 0, cli.err
+
+    if is_new:
+        assert create(cli, "--needs", "a", name="b") == 0, cli.err
+    else:
+        create(cli, name="b")
+        assert cli("job", "edit", "b", "--needs", "a") == 0, cli.err
+
+    assert next_runs(cli, 40, "b") == next_runs(cli, 40)

@@ -253,6 +253,17 @@ async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world
     assert duplicate.enabled is False
 
 
+@pytest.mark.parametrize("schedule", ["* 2 * * *", "the 31st of every month at 08:00"])
+async def test_a_duplicate_keeps_the_meaning_of_an_imported_schedule(world, admin, schedule):
+    await world.job(action=COMMAND, owner="crontab:web1", schedule=schedule)
+    await admin.open("jobs/1")
+
+    await admin.click("Duplicate…")
+    await admin.press("Create job")
+
+    assert (await world.store.get_job(2)).definition.schedule == schedule
+
+
 @pytest.mark.parametrize(
     ("projects", "query", "expected"),
     [
