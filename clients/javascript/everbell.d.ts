@@ -2,6 +2,8 @@
 import type * as schemas from './schemas.js'
 
 export type * from './schemas.js'
+/** @deprecated Use EditGapOut. */
+export type SeamOut = schemas.EditGapOut
 /** @deprecated Use SlotOutcomeOut. */
 export type SlotToldOut = schemas.SlotOutcomeOut
 

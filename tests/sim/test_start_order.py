@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import is_late
+from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US, CommandAction, Needs
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import RunFilter
@@ -199,12 +200,12 @@ async def test_a_long_wait_is_named_and_is_neither_late_nor_stalled(small):
     assert await Examiner(small.store, now_us).problems(await small.store.get_job(copy.id)) == []
 
 
-async def late_run(site, name, hours_ago, run_on="host=a0"):
+async def late_run(site, name, hours_ago, run_on="host=a0", **fields):
     """Queue a run that catches up a slot, and return its job."""
     slot_us = NOW - hours_ago * HOUR_S * US
     action = CommandAction(argv=(name,))
     job = await add_job(
-        site.store, name, cursor=slot_us, action=action, schedule="@daily", run_on=run_on
+        site.store, name, cursor=slot_us, action=action, schedule="@daily", run_on=run_on, **fields
     )
     slot = replace(unclaimed(slot_us, "queued", "worker"), trigger="catch_up")
     tomorrow_us = NOW + 24 * HOUR_S * US
@@ -237,5 +238,24 @@ async def test_a_command_does_not_wait_for_another_machine(site):
     await late_run(site, "copy", hours_ago=1, run_on="host=a1")
     await late_run(site, "dump", hours_ago=2)
     await asyncio.sleep(10)
+
+    assert len(site.starts) == 2
+
+
+@with_agent
+async def test_a_postponement_whose_reply_is_lost_still_ends(site):
+    set_turns = site.store.set_turns
+
+    async def lose_first_reply(due_times):
+        await set_turns(due_times)
+        site.store.set_turns = set_turns
+        raise StoreUnknownOutcome("the connection was lost")
+
+    site.store.set_turns = lose_first_reply
+    site.duration_s = 100
+    await late_run(site, "copy", hours_ago=1, limits=("disk",))
+    await late_run(site, "dump", hours_ago=2, limits=("disk",))
+
+    await asyncio.sleep(200)
 
     assert len(site.starts) == 2

@@ -334,7 +334,8 @@ def check_the_backlog_succeeded_and_arrived_once(backlog: Backlog) -> None:
     assert backlog.arrivals() == once_each(values_of("id", runs))
     assert values_of("state", runs) == {"succeeded"}
     # The API doesn't show crashes, but each one begins a new attempt, and no call has failed.
-    assert max(values_of("attempt", runs)) <= 2
+    # With a check, a second crash counts too.
+    assert all(run["attempt"] <= (3 if run["job"].startswith("checked") else 2) for run in runs)
     assert values_of("attempt", at_most_once_runs) == {1}
     assert backlog.checks.requests, "the checks of the checked jobs were called"
 
@@ -377,7 +378,8 @@ def check_a_kill_only_affects_requests_in_flight(cluster: Cluster, backlog: Back
     assert arrivals(*hanging) == twice_each(interrupted) | once_each(only_waited)
     assert arrivals(stuck) == once_each([once_in_flight, *once_waiting])
     assert arrivals(healthy) == once_each(served)
-    assert max(values_of("attempt", runs)) == 2
+    unchecked = [run for run in runs if not run["job"].startswith("checked")]
+    assert max(values_of("attempt", unchecked)) == 2
 
     # Only the at-most-once run that was in flight is lost.
     unsuccessful = {run["id"]: run["state"] for run in runs if run["state"] != "succeeded"}

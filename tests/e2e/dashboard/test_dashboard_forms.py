@@ -41,9 +41,9 @@ def test_a_flood_of_output_keeps_the_last_lines_with_their_numbers(page, demo, t
     assert lines.first.text_content() == page.locator(".log ol").get_attribute("start")
 
 
-def test_the_warning_about_repeated_work_outlasts_updates_and_the_confirmation(page, demo):
-    demo.cli("job", "create", "twice", "--", "true")
-    run_id = demo.cli("job", "run", "twice", "-o", "name").strip()
+def test_a_warning_outlasts_updates_and_the_confirmation(page, demo):
+    demo.cli("job", "create", "twice", "--", "sh", "-c", 'true && echo "$1"')
+    run_id = demo.cli("job", "run", "twice", "-o", "name", "--arg=read", "--arg=unread").strip()
     page.clock.install()
     page.goto(f"{demo.url}runs/{run_id}")
 
@@ -51,11 +51,11 @@ def test_the_warning_about_repeated_work_outlasts_updates_and_the_confirmation(p
     expect(page.locator(".verdict")).to_contain_text("Succeeded as a retry")
     page.clock.fast_forward("01:00")
     expect(page.locator(".status")).to_be_empty()
-    expect(page.get_by_role("alert")).to_contain_text("this retry repeats it")
+    expect(page.get_by_role("alert")).to_contain_text("has no effect")
 
     with page.expect_navigation():  # an update reloads a page that has lost a region
         page.evaluate("document.querySelector('#state').id = 'gone'; void everbell.refresh('now')")
-    expect(page.get_by_role("alert")).to_contain_text("this retry repeats it")
+    expect(page.get_by_role("alert")).to_contain_text("has no effect")
 
 
 def test_a_form_outlasts_a_reload_and_its_session_but_stores_no_secret(page, demo):

@@ -132,8 +132,7 @@ def test_all_jobs_are_held_and_released_without_javascript(visit):
     page.get_by_role("button", name="Hold all jobs").click()
     assert "by anna: new disks" in page.locator(".messagelist").last.inner_text()
     page.get_by_role("link", name="Release").click()
-    page.get_by_role("button", name="Release all jobs").click()
-    assert page.get_by_role("heading", name="Release all jobs").is_visible(), "nothing was chosen"
+    assert page.get_by_label("Catch up as after an outage").is_checked()
     page.get_by_label("Skip them").check()
     page.get_by_role("button", name="Release all jobs").click()
     page.get_by_role("link", name="Hold all jobs").wait_for()
