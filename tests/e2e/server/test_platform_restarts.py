@@ -87,7 +87,7 @@ def test_only_the_runs_that_the_restart_has_killed_are_repeated(node, tmp_path, 
         "killed-alone": ("failed", 1),
         "killed": ("queued", 2),
         "exits-143": ("queued", 2),
-        "check": ("queued", 2),
+        "check": ("queued", 1 if place == "agent" else 2),  # an agent returns it unstarted
         "once": ("failed", 1),
     }
 
