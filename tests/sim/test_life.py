@@ -9,6 +9,7 @@ from support.life.life import live
 from support.life.plan import OPERATIONS, PACES, TOUR, draw
 
 SEEDS = (1, 4, 6, 11, 12, 16)
+RESTING_SEED = 6
 
 
 def assert_promises_kept(seed, result):
@@ -21,7 +22,7 @@ def test_every_generator_succeeds_in_a_life_that_keeps_all_promises():
     assert_promises_kept(TOUR, result)
 
     kinds = {name.partition(".")[0] for name in result.used}
-    assert {*OPERATIONS, *fields.FIELDS, *tables.OF_THE_WORLD, "rest"} - result.used == set()
+    assert {*OPERATIONS, *fields.FIELDS, *tables.OF_THE_WORLD} - result.used == set()
     assert fields.ACTIONS.keys() - kinds == set()
 
 
@@ -30,6 +31,13 @@ def test_all_promises_hold_in_random_lives(seed):
     result = live(draw(seed))
 
     assert_promises_kept(seed, result)
+
+
+def test_a_life_in_which_a_node_rests_keeps_all_promises():
+    result = live(draw(RESTING_SEED))
+
+    assert_promises_kept(RESTING_SEED, result)
+    assert "rest" in result.used
 
 
 def test_the_seeds_have_every_pace():

@@ -50,29 +50,22 @@ class OutageStory:
         return 2 if job.step == 1 else 1
 
     def slots(self, job):
-        planned = [minute for minute in range(MINUTES) if minute % self.step_at(job, minute) == 0]
-        return [minute for minute in planned if minute not in self.skipped_by_edit(job)]
+        """Return a job's slots. Those that are due at its edit stay due."""
+        return [minute for minute in range(MINUTES) if minute % self.step_at(job, minute) == 0]
 
-    def skipped_by_edit(self, job):
-        new_step = self.step_at(job, MINUTES)
-        return [minute for minute in self._due_at_edit(job) if minute % new_step]
-
-    def _due_at_edit(self, job):
-        """Return the minutes just before the job's edit that no node has decided by then."""
+    def due_only_before_edit(self, job):
+        """Return the minutes that are undecided at the job's edit, and not in its new schedule."""
         edited = self.edited.get(job.name, 0)
         held = self.held.get(job.name, ())
         first = edited
         # In each minute, the nodes start or stop first. The edit and the hold follow.
         while first - 1 in held or (first - 1 in self.down and first in self.down):
             first -= 1
-        return range(first, edited)
+        return [minute for minute in range(first, edited) if minute % self.step_at(job, MINUTES)]
 
     def previous_slot(self, job, slot):
         """Return where the period of a slot after the first one begins."""
-        earlier = max(minute for minute in self.slots(job) if minute < slot)
-        if {slot, earlier}.intersection(self._due_at_edit(job)):
-            return earlier
-        return slot - self.step_at(job, slot)
+        return max(minute for minute in self.slots(job) if minute < slot)
 
 
 def _minutes(dice):
@@ -118,10 +111,11 @@ def random_story(seed):
             story.held[job.name] = _minutes(dice)
         if dice.random() < 0.25:
             story.edited[job.name] = dice.randrange(1, MINUTES)
-    # A run that needs a skipped slot is repaired with `run retry`, which these stories don't type.
+    # A run that needs a slot of an earlier schedule is repaired with `run retry`, which these
+    # stories don't type.
     needed = {name for job in story.jobs for name in job.needs}
     for job in story.jobs:
-        if job.name in needed and story.skipped_by_edit(job):
+        if job.name in needed and story.due_only_before_edit(job):
             del story.edited[job.name]
     for kind in ("command", "python"):  # with default policies, as most people create them
         job = Job(f"job{len(story.jobs)}", kind=kind)
