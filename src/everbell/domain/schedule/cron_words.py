@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import NamedTuple
 
 from everbell.domain.errors import ScheduleError
@@ -20,6 +21,11 @@ _KINDS = {
 }
 _OMITTED = {"second": "0", "year": "*"}
 _CHOSEN = re.compile(r"~|\b[hH]\b")
+
+
+@lru_cache(maxsize=512)  # each search for a trap reads the fields again, and jobs share most
+def _parsed(name: str, word: str) -> Field:
+    return FieldParser(_KINDS[name], word, whole=word, position=0, hash_key="-").parse()
 
 
 class CronWords(NamedTuple):
@@ -45,8 +51,7 @@ class CronWords(NamedTuple):
 
     def field(self, name: str) -> Field:
         """Parse one field. Raises ScheduleError."""
-        word = getattr(self, name) or _OMITTED[name]
-        return FieldParser(_KINDS[name], word, whole=word, position=0, hash_key="-").parse()
+        return _parsed(name, getattr(self, name) or _OMITTED[name])
 
     def allows_all(self, *names: str) -> bool:
         """Return whether each of these fields allows all values."""
