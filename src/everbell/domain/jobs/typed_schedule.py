@@ -158,6 +158,17 @@ def has_anchor_of_start(job: Definition) -> bool:
     return job.anchor_us is not None and job.anchor_us == _anchor_of_start_us(job)
 
 
+def has_outdated_anchor(new: Definition, stored: Definition) -> bool:
+    """Return whether an edit moves the start, but keeps the anchor that came from the old one."""
+    if new.start_us == stored.start_us or new.anchor_us != stored.anchor_us:
+        return False
+    wanted_us = _anchor_of_start_us(new) if has_anchor_of_start(stored) else None
+    if wanted_us is None or new.start_us is None or new.anchor_us is None:
+        return False
+    interval_us = new.start_us - wanted_us
+    return (wanted_us - new.anchor_us) % interval_us != 0
+
+
 def _anchor_of_start_us(job: Definition) -> int | None:
     """Return the time one interval before a job's start; None = it needs no such anchor."""
     # An edit of a one-time job sets its start, from which the interval is then meant to count.

@@ -391,3 +391,14 @@ def test_needs_copies_a_stored_text_with_its_meaning(cli, fields, is_new):
         assert cli("job", "edit", "b", "--needs", "a") == 0, cli.err
 
     assert next_runs(cli, 40, "b") == next_runs(cli, 40)
+
+
+def test_a_new_start_in_an_export_is_refused_until_its_old_anchor_is_removed(cli):
+    create(cli, "--every", "6h", "--start-at", f"{YEAR}-02-01T09:00", "--tz", "UTC")
+    moved = {"schedule": "@every 6h", "start_at": f"{YEAR}-02-01T10:30"}
+
+    assert apply(cli, moved | {"anchor_at": stored(cli)["anchor_at"]}, format_version=1) != 0
+    assert "remove `anchor_at`" in cli.err
+    assert apply(cli, moved, format_version=1) == 0, cli.err
+
+    assert "02-01 16:30" in next_runs(cli, 2)
