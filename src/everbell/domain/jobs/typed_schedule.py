@@ -9,7 +9,7 @@ nothing. ``unclear_texts`` refuses the texts that have two meanings.
 from __future__ import annotations
 
 import re
-from datetime import UTC, date, datetime, time
+from datetime import UTC, datetime, time
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Definition, compile_schedule
 from everbell.domain.schedule import Schedule
-from everbell.domain.schedule.base import MAX_US, to_us
+from everbell.domain.schedule.base import MAX_US, midnight_us
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.own_bounds import read_bound, split_bounds
 from everbell.domain.schedule.phrases import counts_from_start
@@ -103,7 +103,7 @@ def _at_local_time(job: Definition, stored: Definition | None) -> Definition:
     # The stored start may come from an earlier `starting`, which the new one replaces.
     is_start_given = stored is None or job.start_us != stored.start_us
     given_us = job.start_us if is_start_given else None
-    start_us = max(_midnight_us(first.date(), core.tz), given_us or 0)
+    start_us = max(midnight_us(first.date(), ZoneInfo(core.tz)), given_us or 0)
     return replace(job, schedule=f"{zone}every day at {clock}", start_us=start_us)
 
 
@@ -130,17 +130,17 @@ def _on_date_of_start(job: Definition, stored: Definition | None) -> Definition:
     if start_us is None or start_us % DAY_US or not 0 < start_us < MAX_US:
         return job
     day = datetime.fromtimestamp(start_us // 1_000_000, UTC).date()
-    midnight_us = _midnight_us(day, core.tz)
-    if midnight_us <= start_us:
+    day_start_us = midnight_us(day, ZoneInfo(core.tz))
+    if day_start_us <= start_us:
         return job
 
     # A run on that evening shows that the instant is meant, unless the job already has the date.
-    has_date = old_starting == day.isoformat() if bounds.starting else old_start_us == midnight_us
-    if not has_date and (core.next_us(start_us - 1) or MAX_US) < midnight_us:
+    has_date = old_starting == day.isoformat() if bounds.starting else old_start_us == day_start_us
+    if not has_date and (core.next_us(start_us - 1) or MAX_US) < day_start_us:
         return job
     if bounds.starting:
         return replace(job, schedule=bounds._replace(starting=day.isoformat()).text)
-    return replace(job, start_us=midnight_us)
+    return replace(job, start_us=day_start_us)
 
 
 def _with_run_at_start(job: Definition, stored: Definition | None) -> Definition:
@@ -178,7 +178,3 @@ def _anchor_of_start_us(job: Definition) -> int | None:
     if not isinstance(core, EverySchedule) or core.interval_us > job.start_us:
         return None  # an anchor can't be before 1970
     return job.start_us - core.interval_us
-
-
-def _midnight_us(day: date, zone: str) -> int:
-    return to_us(datetime.combine(day, time.min, ZoneInfo(zone)))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -27,6 +27,11 @@ class NaiveDatetimeError(UserError, ValueError):
     """A datetime has no time zone, but must be an exact point in time."""
 
     code = "naive_datetime"
+
+
+def midnight_us(day: date, zone: ZoneInfo) -> int:
+    """Return when a date begins in a time zone."""
+    return to_us(datetime.combine(day, time.min, zone))
 
 
 def to_us(instant: datetime) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import date, datetime, time
 from zoneinfo import ZoneInfo
 
-from everbell.domain.schedule.base import EPOCH_ORDINAL, MAX_US, Limits, aware, to_us
+from everbell.domain.schedule.base import EPOCH_ORDINAL, MAX_US, Limits, aware, midnight_us, to_us
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.working_days import MOVE_MAX, MovedDays
 from everbell.domain.times import DAY_US
@@ -56,7 +56,7 @@ def _first_limit_us(planned: WallSchedule, moved: WallSchedule, start_us: int) -
 def _last_limit_us(planned: WallSchedule, moved: WallSchedule, end_us: int) -> int:
     zone = ZoneInfo(planned.tz)
     end = aware(end_us, zone)
-    day_start_us = to_us(datetime.combine(end.date(), time.min, zone))
+    day_start_us = midnight_us(end.date(), zone)
     landings_us = []
     for slot_us in {planned.previous_us(end_us + 1), planned.previous_us(day_start_us)}:
         if slot_us is not None:
