@@ -42,7 +42,9 @@ def test_a_retry_keeps_the_slot_and_fills_it(cli):
     assert cli(*fill, "--yes") == 0
     first = last = data(cli)["slots"][0]["run"]
     for state in ("failed", "failed"):
-        sql("UPDATE runs SET state = ? WHERE state = 'queued'", state)
+        # Retries of a slot are sorted by the end of the run that each follows.
+        end = "UPDATE runs SET state = ?, finished_us = ? WHERE state = 'queued'"
+        sql(end, state, time.time_ns() // 1000)
         assert cli("run", "retry", last["id"], "--json") == 0
         last = data(cli)
         assert last["slot"] == first["slot"]
