@@ -10,11 +10,13 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from everbell.compat.crontab import live
 from everbell.config import service
 from everbell.stores.sqlite.connection import empty_database
 from everbell.telemetry.disk import RESERVE_NAME, Reserve
 from support import closing_tls
 from support.effort import EFFORT
+from support.machines.fake_processes import start_process
 from support.offline import loopback_only
 from support.requirements import PROGRAM_PATH
 from support.servers.postgres_server import PostgresServer
@@ -47,6 +49,7 @@ os.environ["PATH"] = PROGRAM_PATH
 os.environ.pop("SUDO_USER", None)  # it would appear in the audit log
 # Commands in an empty directory must not find the service of the machine that runs the tests.
 service.HOME = service.AGENT_HOME = Path("/nonexistent/everbell")
+live.ROOT = Path("/nonexistent")  # nor may imports find the lines that its cron runs
 
 
 @pytest.hookimpl(wrapper=True)
@@ -133,4 +136,6 @@ def cron_root(tmp_path_factory, monkeypatch):
     root = tmp_path_factory.mktemp("machine")
     monkeypatch.setattr("everbell.compat.crontab.environment.ROOT", root)
     monkeypatch.setattr("everbell.cli.importing.moving.record.ROOT", root)
+    monkeypatch.setattr(live, "ROOT", root)
+    start_process(root, "init", pid=1)
     return root
