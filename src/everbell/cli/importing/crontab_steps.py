@@ -10,6 +10,7 @@ tag ``TAG``. A later import no longer sees those lines, but must leave their job
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -17,8 +18,20 @@ import click
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
+from everbell.cli.base import state
 from everbell.cli.importing import importing
-from everbell.cli.messages import caret_lines, note, say, say_verbatim
+from everbell.cli.importing.beside_original import confirm_beside_original, warn_beside_original
+from everbell.cli.messages import (
+    UsageError,
+    can_ask,
+    caret_lines,
+    confirm,
+    note,
+    plain,
+    say,
+    say_verbatim,
+)
+from everbell.cli.output import count
 from everbell.cli.values import field_type
 from everbell.client.errors import Forbidden, Invalid
 from everbell.compat.crontab import Choices, Crontab, Finding, Owner, files, job_bodies
@@ -26,16 +39,18 @@ from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment, cron_e
 from everbell.compat.crontab.model import Dialect
 from everbell.compat.crontab.moved import TAG
 from everbell.domain.job import Definition, Misfire
+from everbell.domain.machines.machines import commands_user
 
 if TYPE_CHECKING:
     from everbell.cli.responses import JobJson, NodeJson
     from everbell.usecases.importing.crontab_jobs import Fitted, Remark
+    from everbell.usecases.importing.same_work import Defaults
 
 misfire_option = click.option(
     "--misfire",
     type=field_type(Misfire, "policy"),
-    help="Runs missed while no node was up: run none, the latest, or all."
-    " Choose all if each run covers its own period.",
+    help="Runs missed while no node was up: run none, the latest, or all (default: as before; a"
+    " new job starts within its minute or not at all).",
 )
 overlap_option = click.option(
     "--overlap", type=field_type(Definition, "overlap"), help="If the previous run is still active."
@@ -89,16 +104,27 @@ def origins_of(crontabs: Sequence[Crontab]) -> list[str]:
 
 
 def fit_lines(
-    bodies: Sequence[Any], stored: Sequence[JobJson], owner: Owner, **options: Any
+    bodies: Sequence[Any],
+    crontabs: Sequence[Crontab],
+    stored: Sequence[JobJson],
+    owner: Owner,
+    **options: Any,
 ) -> Fitted:
     """Call ``fit_quietly``, and print its warnings and notes. Raises ConflictError."""
-    fitted = fit_quietly(bodies, stored, owner, **options)
+    fitted = fit_quietly(bodies, crontabs, stored, owner, **options)
+    origins = origins_of(crontabs)
+    for index, name in fitted.existing.items():
+        note(f"{origins[index]} gets no job, because `{name}` already does its work")
     say_remarks(*fitted.remarks)
     return fitted
 
 
 def fit_quietly(
-    bodies: Sequence[Any], stored: Sequence[JobJson], owner: Owner, **options: Any
+    bodies: Sequence[Any],
+    crontabs: Sequence[Crontab],
+    stored: Sequence[JobJson],
+    owner: Owner,
+    **options: Any,
 ) -> Fitted:
     """Match each line's body with its stored job, or give it a free name.
 
@@ -110,7 +136,69 @@ def fit_quietly(
 
     # A job with `copy_of` is one machine's copy of a job that runs on each machine. It has no line.
     jobs = {job["name"]: job for job in stored if "copy_of" not in job}
-    return fit(bodies, jobs, owner, **options)
+    return fit(bodies, crontabs, jobs, owner, **options)
+
+
+def defaults_on(host: str, nodes: Sequence[NodeJson]) -> Defaults:
+    """Return the machine and the user of the jobs that name none, as seen from ``host``."""
+    from everbell.usecases.importing.same_work import Defaults
+
+    # Such jobs run on any node, but never on an agent.
+    servers = [node for node in nodes if "agent" not in node["roles"]]
+    if host not in ({node["host"] for node in servers} or {state().host()}):
+        return Defaults(run_on="", user="")
+    return Defaults(f"host={host}", commands_user(importing.user_labels_on(host, servers)))
+
+
+def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool) -> bool:
+    """Return whether this machine's cron still runs lines whose jobs the import would start.
+
+    If so, it asks first, unless ``allowed`` is set. A dry run only warns. Raises UsageError, Abort.
+    """
+    from everbell.usecases.importing.doubled_lines import doubled_lines
+
+    doubled = doubled_lines(fitted)
+    if doubled is None:
+        return False
+    hint = f"{_how_to_move(file, doubled.places)}; to run both, add --beside-original"
+    if dry_run:
+        warn_beside_original(doubled.message, hint)
+    else:
+        confirm_beside_original(doubled.message, hint, allowed=allowed)
+    return True
+
+
+def _how_to_move(file: str, places: Sequence[str]) -> str:
+    """Return the steps with which the lines in ``places`` leave cron, and none is lost."""
+    from everbell.compat.crontab.live import OWN_CRONTAB
+
+    move = "everbell import machine --move"
+    if os.geteuid() == 0:
+        return f"`{move}` imports this machine's crontabs, and switches their lines off"
+    if list(places) != [OWN_CRONTAB]:
+        return f"as root, `{move}` imports this machine's crontabs, and switches their lines off"
+    if file != "-":
+        return "remove these lines with `crontab -e`, and then run this command again"
+    return (
+        "save the lines with `crontab -l > my.crontab`, remove them with `crontab -r`, and then run"
+        " `everbell import crontab my.crontab` with the same options"
+    )
+
+
+def confirm_disabling(gone: Sequence[Mapping[str, Any]], *, yes: bool, dry_run: bool) -> None:
+    """Name the jobs whose lines are gone, and ask before disabling them.
+
+    Raises UsageError if there is no terminal to ask on, and Abort if the person does not agree.
+    """
+    for body in gone:
+        say(f"`{plain(body['name'])}` has no line any more, and will be disabled")
+    if not gone or dry_run or yes:
+        return
+    jobs = count(len(gone), "job")
+    if not can_ask():
+        hint = "add --yes to agree, or --keep to let jobs without a line continue"
+        raise UsageError(f"the import would disable {jobs}; nothing is imported", hint=hint)
+    confirm(f"Disable {jobs}? (--keep lets jobs without a line continue)", yes=False)
 
 
 def jobs_of_commented_lines(stored: Sequence[JobJson], owner: Owner) -> set[str]:

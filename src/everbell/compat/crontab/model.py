@@ -88,6 +88,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     jitter_s: float = 0.0
     command_at: int = 0
     has_cron_tz: bool = False
+    text: str = ""
+    """The whole line, as the crontab has it."""
     former_name: str = ""
     """The name that release 1.13 gave, which may have a password; "" = the same as ``name``."""
 

@@ -394,6 +394,7 @@ class _Reader:
             jitter_s=self._jitter_s,
             command_at=command_at,
             has_cron_tz=self._has_cron_tz,
+            text=line,
         )
         self.entries.append(entry)
         for finding in of_entry(entry, schedule, self.source.now_us):

@@ -13,9 +13,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from itertools import product
 from typing import Any
 
+from everbell.compat.crontab.gone_lines import awaits_line, is_kept
 from everbell.compat.crontab.moved import MAX_PAIRS, TAG, command_words
+from everbell.compat.crontab.names import Line
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.machines.machines import AT_BOOT
 
@@ -27,6 +30,12 @@ _SET_ONCE = ("umask", "keep_background")
 
 def _argv(job: Body) -> tuple[str, ...]:
     return tuple(job["action"].get("argv") or ())
+
+
+def line_of(job: Body) -> Line:
+    """Return what a line or a job runs, as which user and where."""
+    action = job["action"]
+    return Line(_argv(job), action.get("user") or "", action.get("cwd") or "")
 
 
 def command_of(line: Body) -> str:
@@ -48,6 +57,10 @@ def _unchanged(job: Body) -> Hashable:
 def _variables(job: Body) -> Hashable:
     """Return what a line gets from the variables above it; ``RANDOM_DELAY`` gives the jitter."""
     return frozenset((job["action"].get("env") or {}).items()), job.get("jitter") or 0
+
+
+def _unchanged_with_variables(job: Body) -> Hashable:
+    return _unchanged(job), _variables(job)
 
 
 # Ways to match a line whose command is unchanged, in the order in which they are tried.
@@ -81,37 +94,47 @@ def match_lines(
     matched = dict(recorded_names or {})
     taken = {*matched.values(), *reserved}
     free = {job["name"]: job for job in jobs if job["name"] not in taken}
+    # A job that waits for its line to return comes last, so that no running job loses its line.
+    running = [name for name, job in free.items() if not awaits_line(job)]
+    waiting = [name for name, job in free.items() if awaits_line(job)]
 
-    def match_equal(key: Callable[[Body], Hashable]) -> None:
-        waiting: dict[Hashable, list[str]] = {}
-        for name, job in free.items():
-            waiting.setdefault(key(job), []).append(name)
+    def match_equal(key: Callable[[Body], Hashable], among: Iterable[str]) -> None:
+        names_by_key: dict[Hashable, list[str]] = {}
+        for name in among:
+            if name in free:
+                names_by_key.setdefault(key(free[name]), []).append(name)
         for index, line in enumerate(lines):
             if index in matched:
                 continue
-            if names := waiting.get(key(line)):
+            if names := names_by_key.get(key(line)):
                 name = line["name"] if line["name"] in names else names[0]
                 matched[index] = name
                 names.remove(name)
                 del free[name]
 
     # Unchanged lines.
-    match_equal(lambda job: (_unchanged(job), _variables(job)))
-    match_equal(_unchanged)
+    for key, group in product((_unchanged_with_variables, _unchanged), (running, waiting)):
+        match_equal(key, group)
 
-    # Lines with an unchanged command. From here on, jobs with the tag of a move (`TAG`) are left
-    # out: unless the record names them, they only match an unchanged line.
-    free = {name: job for name, job in free.items() if TAG not in job.get("tags", ())}
-    for key in _KEYS:
-        match_equal(key)
+    # From here on, jobs that are meant to have no line are left out: those with the tag of a move
+    # (`TAG`), and those that were kept. Unless the record names them, they only match an unchanged
+    # line.
+    free = {
+        name: job for name, job in free.items() if not (TAG in job.get("tags", ()) or is_kept(job))
+    }
+
+    # Lines with an unchanged command.
+    for group, changed_key in product((running, waiting), _KEYS):
+        match_equal(changed_key, group)
 
     # Lines with an edited command: by similar words, and finally by the name.
-    edited = {index: line for index, line in enumerate(lines) if index not in matched}
-    for index, name in _similar(edited, free):
-        if index not in matched and name in free:
-            matched[index] = name
-            del free[name]
-    match_equal(lambda job: job["name"])
+    for group in (running, waiting):
+        edited = {index: line for index, line in enumerate(lines) if index not in matched}
+        for index, name in _similar(edited, {name: free[name] for name in group if name in free}):
+            if index not in matched and name in free:
+                matched[index] = name
+                del free[name]
+        match_equal(lambda job: job["name"], group)
     return matched
 
 

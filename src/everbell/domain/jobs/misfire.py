@@ -4,6 +4,12 @@ from __future__ import annotations
 
 from everbell.domain.job import Action, ContainerAction, Definition, Misfire, MisfirePolicy
 
+CRON_WINDOW_S = 60
+"""The window of an imported crontab line, which starts within its own minute or not at all.
+
+With the policy ``skip`` instead, a restart of the node across 02:00 would lose the nightly run.
+"""
+
 
 def default_misfire_policy(action: Action, *, has_window: bool = False) -> MisfirePolicy:
     """Return the policy of a job that names none. ``has_window``: it names a misfire window.

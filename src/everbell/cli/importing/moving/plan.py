@@ -323,6 +323,7 @@ class Planner:
 
         fitted = crontab_steps.fit_quietly(
             bodies,
+            crontabs,
             list(self._jobs.values()),
             owner,
             take_over=False,

@@ -1,0 +1,45 @@
+"""Decides which lines would run twice after an import: under this machine's cron, and as a job."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from everbell.compat.crontab import live
+from everbell.usecases.importing.crontab_jobs import Fitted
+
+_SHOWN = 3
+
+
+class Doubled(NamedTuple):
+    """The jobs whose lines cron still runs, and the crontabs that have these lines."""
+
+    names: list[str]
+    places: list[str]
+
+    @property
+    def message(self) -> str:
+        """What would run twice, and where cron reads it."""
+        names = _some([f"`{name}`" for name in self.names])
+        lines, they = ("line", "it") if len(self.names) == 1 else ("lines", "they")
+        return (
+            f"cron still runs the {lines} of {names} from {_some(self.places)}, so {they} would"
+            " run twice"
+        )
+
+
+def doubled_lines(fitted: Fitted) -> Doubled | None:
+    """Return the jobs that an import adds or enables while cron runs their lines; None = none.
+
+    Call it only if the jobs will run on this machine. It blocks while it reads cron's files.
+    """
+    if not fitted.starting:
+        return None
+    lines = live.live_lines()
+    places = {name: lines.place_of(entry.text) for name, entry in fitted.starting.items()}
+    names = [name for name, place in places.items() if place]
+    return Doubled(names, sorted({places[name] for name in names})) if names else None
+
+
+def _some(texts: list[str]) -> str:
+    shown = ", ".join(texts[:_SHOWN])
+    return f"{shown} and {len(texts) - _SHOWN:,} more" if len(texts) > _SHOWN else shown
