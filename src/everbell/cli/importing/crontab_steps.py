@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from itertools import chain
+from itertools import count as numbers
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -179,9 +181,12 @@ def _how_to_move(file: str, places: Sequence[str]) -> str:
         return f"as root, `{move}` imports this machine's crontabs, and switches their lines off"
     if file != "-":
         return "remove these lines with `crontab -e`, and then run this command again"
+    # In a file that was imported before, the lines would count as edits of that file's jobs.
+    names = chain(["my.crontab"], (f"my-{number}.crontab" for number in numbers(2)))
+    name = next(name for name in names if not os.path.lexists(name))
     return (
-        "save the lines with `crontab -l > my.crontab`, remove them with `crontab -r`, and then run"
-        " `everbell import crontab my.crontab` with the same options"
+        f"save the lines with `crontab -l > {name}`, remove them with `crontab -r`, and then run"
+        f" `everbell import crontab {name}` with the same options"
     )
 
 
@@ -303,8 +308,8 @@ def report(
 def _say_findings(crontab: Crontab, equal_findings: Sequence[Finding]) -> None:
     """Print the first of equal findings, with the line numbers of all."""
     first = equal_findings[0]
-    numbers = ",".join(str(notice.line) for notice in equal_findings)
-    origin = f"{crontab.source.name}:{numbers}: " if first.line else ""
+    line_numbers = ",".join(str(notice.line) for notice in equal_findings)
+    origin = f"{crontab.source.name}:{line_numbers}: " if first.line else ""
     say(f"{first.level}: {origin}{first.message}")
     if first.text:
         for line in caret_lines(first.text, first.column - 1):

@@ -28,7 +28,7 @@ class Doubled(NamedTuple):
 
 
 def doubled_lines(fitted: Fitted) -> Doubled | None:
-    """Return the jobs that an import adds or enables while cron runs their lines; None = none.
+    """Return the jobs that would start to run a line that cron still runs; None = none.
 
     Call it only if the jobs will run on this machine. It blocks while it reads cron's files.
     """

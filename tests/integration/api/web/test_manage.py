@@ -359,7 +359,7 @@ CREATE_BOTH = "Create 2 jobs without 1 line"
 
 async def preview_crontab(admin, text):
     await admin.open("jobs/crontab")
-    return await admin.press("Show the jobs", text=text, timezone="Europe/Berlin")
+    return await admin.press("Show the jobs", name="web1", text=text, timezone="Europe/Berlin")
 
 
 async def test_a_crontab_with_a_valid_zone_is_previewed_with_its_problems(world, admin):
@@ -367,7 +367,7 @@ async def test_a_crontab_with_a_valid_zone_is_previewed_with_its_problems(world,
     await admin.open("jobs")
     await admin.click("Paste a crontab")
 
-    refused = await admin.press("Show the jobs", text=CRONTAB, timezone="Mars")
+    refused = await admin.press("Show the jobs", name="web1", text=CRONTAB, timezone="Mars")
     preview = await admin.press("Show the jobs", timezone="Europe/Berlin")
 
     assert refused.invalid == ["timezone"]
@@ -425,7 +425,7 @@ async def test_a_second_paste_renames_a_job_that_was_named_after_a_password(worl
 async def test_the_lines_of_a_crontab_may_end_with_a_carriage_return(admin):
     await admin.open("jobs/crontab")
 
-    page = await admin.press("Show the jobs", text="# Polls\r@hourly /bin/poll\r")
+    page = await admin.press("Show the jobs", name="web1", text="# Polls\r@hourly /bin/poll\r")
 
     assert "Create 1 job" in page.text
 

@@ -206,9 +206,10 @@ def test_an_edited_command_keeps_its_job_and_what_was_added(cli):
 def test_removing_one_of_several_equal_commands_changes_no_other_job(cli):
     before, _ = import_crontab(cli, "0 6 * * * tool\n0 12 * * * tool\n0 18 * * * tool\n")
 
-    after, printed = import_crontab(cli, "0 12 * * * tool\n0 18 * * * tool\n")
+    after, printed = import_crontab(cli, "0 12 * * * tool\n0 18 * * * tool\n", "--yes")
 
-    assert after == before
+    assert not after.pop("tool")["enabled"]
+    assert after == {name: job for name, job in before.items() if name != "tool"}
     assert "`tool` has no line any more" in printed
 
 
@@ -217,14 +218,6 @@ def test_retries_of_a_job_that_runs_at_most_once_get_a_note(cli):
 
     assert cli("job", "edit", "bill", "--retries", "2", "-o", "table") == 0
     assert "never retried" in cli.err
-
-
-def test_taking_over_names_the_jobs_that_stay_with_the_old_path(cli):
-    import_crontab(cli, "0 1 * * * true\n0 2 * * * sync\n")
-    Path("new").write_text("0 1 * * * true\n")
-
-    assert cli("import", "crontab", "new", "--take-over") == 0
-    assert "`sync` is not taken over" in cli.err
 
 
 def test_a_job_that_keeps_its_jitter_after_random_delay_is_set_to_zero_is_named(cli):

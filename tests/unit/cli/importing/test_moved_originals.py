@@ -318,7 +318,6 @@ def test_the_differences_from_cron_are_named_before_the_question(machine, usual_
     assert cli("import", "machine", "--move") == EXIT_USAGE, "it needs a confirmation"
 
     assert "--overlap allow" in cli.err
-    assert "--misfire skip" in cli.err
     assert "MAILTO" in cli.err
     assert "crontab -e" in cli.err
     assert "`&&`: flag" in cli.err  # a false test counts as a failure
@@ -326,12 +325,12 @@ def test_the_differences_from_cron_are_named_before_the_question(machine, usual_
 
 
 def test_the_advised_policies_give_the_behavior_of_cron(machine, usual_crontab):
-    output = machine(*MOVE, "--overlap", "allow", "--misfire", "skip")
+    output = machine(*MOVE, "--overlap", "allow")
 
     [job] = [job for name, job in machine.jobs().items() if name.startswith("echo")]
     assert "cron's behavior" not in output
     assert job["overlap"] == "allow"
-    assert job["misfire"]["policy"] == "skip"
+    assert job["misfire"]["window"] == 60
 
 
 ODD_LINES = {

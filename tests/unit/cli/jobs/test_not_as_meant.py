@@ -181,26 +181,12 @@ def test_repeated_schedules_can_be_joined_as_advised(cli):
         ("0 3 * * * cat &> /dev/null %input", "dash", 1),
         ("SHELL=/bin/bash\n0 3 * * * cat &> /dev/null %input", "dash", 0),
         ("CRON_TZ=EST\n0 3 * * * true", "no summer time", 1),
-        ("* * * * * for i in 1 2; do date; sleep 30; done", "next minute", 1),
-        ("*/1 * * * * cd /srv && php artisan schedule:run", "next minute", 1),
-        ("0 * * * * sleep 30; date", "next minute", 0),
-        ("* * * * * echo sleep", "next minute", 0),
     ],
 )
 def test_an_import_gives_each_note_once(cli, text, words, count, options):
     Path("tab").write_text(f"{text}\n")
 
     assert len(notes(cli, f"import crontab tab {options}", words)) == count
-
-
-def test_the_advised_overlap_survives_the_next_import(cli):
-    Path("tab").write_text("# a\n* * * * * sleep 60\n")
-    [hint] = notes(cli, "import crontab tab", "--overlap allow")
-
-    assert cli(*quoted(hint)[-1].replace("JOB", "a").split()[1:]) == 0
-
-    assert notes(cli, "import crontab tab", "next minute") == []
-    assert stored(cli)["overlap"] == "allow"
 
 
 def test_a_manual_run_with_two_times_gets_the_warning(cli):

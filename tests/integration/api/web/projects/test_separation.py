@@ -135,7 +135,8 @@ async def test_a_new_key_is_limited_to_the_chosen_project(world, admin, ids):
 
 async def test_a_crontab_is_imported_into_the_chosen_project(world, admin, ids):
     await admin.open("jobs/crontab")
-    await admin.press("Show the jobs", text="@hourly /bin/poll\n", project=str(ids["mine"]))
+    typed = {"name": "web1", "text": "@hourly /bin/poll\n", "project": str(ids["mine"])}
+    await admin.press("Show the jobs", **typed)
 
     await admin.press("Create 1 job")
 

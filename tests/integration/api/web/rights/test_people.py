@@ -82,7 +82,7 @@ async def try_to_delete_the_job(person):
 
 async def try_to_import_a_backup(person):
     await person.open("jobs/crontab")
-    preview = await person.post(text="@daily /bin/backup", timezone="UTC")
+    preview = await person.post(name="web1", text="@daily /bin/backup", timezone="UTC")
     if preview.status == 200:
         await person.press("Create 1 job")
 
