@@ -60,6 +60,15 @@ class WaitingStore(Protocol):
         """
         ...
 
+    async def claim_to_refuse(self, key: RunKey, now_us: int) -> bool:
+        """Claim a queued run that no machine will start, so that ``finish`` can fail it.
+
+        Returns False if the run isn't queued, isn't due, or is held. Unlike ``take_queued``, this
+        ignores limits, and whether the job is disabled or parked. The claim has no node, so if the
+        caller dies, the run is recovered like that of a dead node.
+        """
+        ...
+
     async def command_line(self, now_us: int, limit: int) -> list[Run]:
         """Return unfinished runs of slots up to now, of the jobs that need a worker, sorted by key.
 

@@ -30,7 +30,9 @@ async def server(world):
 
 async def poll(server, *, times=1):
     for _ in range(times):
-        refused_copies = await update_copies(server.services)
+        refused_copies = await update_copies(
+            server.services, find_successors=server.engine.parts.successors.find
+        )
         assert refused_copies == []
 
 
@@ -103,7 +105,7 @@ async def test_a_recovered_run_and_a_manual_run_fail_when_the_machine_is_removed
     # A user requests a second run.
     await server.local.post(f"/jobs/{copy['id']}/runs")
 
-    await poll(server, times=2)  # the job has room for one run at a time
+    await poll(server)
 
     assert await run_states(server) == ["failed", "failed"]
     for run in await all_runs(server):
@@ -119,7 +121,9 @@ async def test_a_manual_run_of_a_disabled_job_waits_for_a_machine_that_is_off(se
     # With this memory, the third poll finds no changed job, and reads only the running machines.
     memory_between_polls = {}
     for _ in range(3):
-        await update_copies(server.services, memory_between_polls)
+        await update_copies(
+            server.services, memory_between_polls, server.engine.parts.successors.find
+        )
 
     assert await run_states(server) == ["queued"]
 
@@ -136,6 +140,103 @@ async def test_a_run_for_a_later_time_becomes_failed_work_at_that_time(server):
 
     assert await failed_count(server) == 1
     assert not (await server.store.get_job(copy["id"])).enabled
+
+
+async def lose_label(server):
+    """Add web1 again with another label, and return it."""
+    await server.local.delete("/agents/web1")
+    agent = await joined(server, labels=["role=db"])
+    assert await agent.orders() == []
+    await poll(server)
+    return agent
+
+
+async def request_for_later(server, copy):
+    at = time_text(server.clock.us + HOUR)
+    return (await server.local.post(f"/jobs/{copy['id']}/runs", {"at": at})).data
+
+
+async def test_a_later_run_of_an_agent_without_the_label_fails_and_is_reported(server):
+    server.services.checks["notify"] = lambda _: None
+    alert = {"kind": "notify", "to": ["http://127.0.0.1:9/"]}
+    await server.job(name="ops", schedule=None, action=alert)
+    _, copy = await copy_on_web1(server, schedule="@daily")
+    await request_for_later(server, copy)
+    await lose_label(server)
+    assert await run_states(server) == ["queued"]
+
+    server.clock.us += 2 * HOUR
+    await poll(server, times=2)
+
+    runs = await all_runs(server)
+    [failed] = [run for run in runs if run.key.job_id == copy["id"]]
+    assert failed.state == "failed"
+    assert "no longer has the label" in failed.error
+    assert await failed_count(server) == 1
+    assert [run for run in runs if failed.id in run.reason and run.state == "queued"]
+
+
+async def test_a_later_run_of_a_node_without_the_label_is_failed_work(server):
+    await server.store.heartbeat(node(labels=("host=web1", "role=web")))
+    await server.job(name="a", schedule="@daily", run_on="each role=web", action=TRUE)
+    await poll(server)
+    await request_for_later(server, (await server.local.get("/jobs/a@web1")).data)
+    server.clock.us += 2 * HOUR
+    restarted = {"heartbeat_us": server.clock.us, "lease": server.clock.us + HOUR}
+    await server.store.heartbeat(node("n2", labels=("host=web1",), **restarted))
+
+    await poll(server)
+
+    assert await failed_count(server) == 1
+
+
+async def test_a_run_that_its_machine_refuses_is_failed_work(server):
+    _, copy = await copy_on_web1(server)
+    agent = await lose_label(server)
+    await server.local.post(f"/jobs/{copy['id']}/runs")
+    [order] = await agent.orders()
+
+    refusal = {**DONE, "state": "failed", "reason": "refused", "error": order["refusal"]}
+    await agent.orders(report(order, result=refusal))
+
+    assert await failed_count(server) == 1
+
+
+async def test_a_retry_fails_when_its_machine_is_removed(server):
+    agent, copy = await copy_on_web1(server, delivery="at_most_once")
+    run = (await server.local.post(f"/jobs/{copy['id']}/runs")).data
+    [order] = await agent.orders()
+    await agent.orders(report(order, result={**DONE, "state": "failed"}))
+    assert (await server.local.post(f"/runs/{run['id']}/retry")).status < 300
+
+    await remove_web1(server)
+
+    assert await run_states(server) == ["failed", "failed"]
+    assert await failed_count(server) == 1
+
+
+async def test_a_later_run_starts_if_the_label_is_back_in_time(server):
+    _, copy = await copy_on_web1(server, schedule="@yearly")
+    run = await request_for_later(server, copy)
+    await lose_label(server)
+    await server.local.delete("/agents/web1")
+    agent = await add_web1(server)
+    await poll(server)
+
+    server.clock.us += HOUR + US
+
+    assert run["id"] in [order["run"] for order in await agent.orders()]
+
+
+async def test_a_later_run_waits_for_a_machine_that_is_only_off(server):
+    agent, copy = await copy_on_web1(server, schedule="@daily")
+    await request_for_later(server, copy)
+    await agent.sync(is_leaving=True)
+
+    server.clock.us += 2 * HOUR
+    await poll(server, times=2)
+
+    assert await run_states(server) == ["queued"]
 
 
 @pytest.mark.parametrize(("policy", "caught_up"), [("latest", 1), ("all", 4), ("skip", 0)])

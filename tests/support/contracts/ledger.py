@@ -181,6 +181,27 @@ class LedgerContract:
         assert "3" in parked.parked
         assert await store.due(NOW + 900 * SEC, 10) == []
 
+    async def test_a_run_that_waits_for_its_disabled_job_can_be_refused_once(
+        self, store: Store
+    ) -> None:
+        job = await add_job(store)
+        await store.change_job(replace(job, enabled=False), job.version, NOW)
+        key = RunKey(NOW, job.id, "at-0abc")
+        await store.enqueue(replace(new_run(job), key=key, trigger="manual", due_us=NOW), NOW)
+        assert not await store.claim_to_refuse(key, NOW - 1)
+        assert await store.claim_to_refuse(key, NOW)
+        assert not await store.claim_to_refuse(key, NOW)
+        failure = Finish(
+            run=await store.get_run(key), state="failed", started_us=None, finished_us=NOW
+        )
+        await store.finish([failure], NOW)
+        assert (await store.get_run(key)).state == "failed"
+
+    async def test_a_held_run_is_not_refused(self, store: Store) -> None:
+        queued = await store.enqueue(new_run(await add_job(store)), NOW)
+        await store.add_hold(hold())
+        assert not await store.claim_to_refuse(queued.key, NOW)
+
     async def test_a_queued_run_is_cancelled_at_once(self, store: Store) -> None:
         queued = await store.enqueue(new_run(await add_job(store)), NOW)
         run = await store.request_cancel(queued.key, NOW + 1)

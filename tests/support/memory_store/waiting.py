@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import ACTIVE
 from everbell.domain.runs.keys import is_backfill, is_retry
+from everbell.domain.runs.run_rules import holding
 from everbell.domain.runs.waiting import Lingering, Wait
 from support.memory_store.audit import noted
 
@@ -35,6 +36,16 @@ class MemoryWaiting:
     async def postpone(self, claim, due_us):
         if stored := self._data.fenced(claim, ACTIVE):
             self._data.put(replace(stored, due_us=due_us))
+
+    async def claim_to_refuse(self, key, now_us):
+        run = self._data.run(key)
+        if run is None or run.state != "queued" or run.due_us > now_us:
+            return False
+        if holding(run, self._data.jobs[key.job_id], self._data.holds.values()):
+            return False
+        token = self._data.next_token()
+        self._data.put(replace(run, state="claimed", node="", token=token, claimed_us=now_us))
+        return True
 
     async def command_line(self, now_us, limit):
         def has_place(run):

@@ -37,6 +37,7 @@ from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.machines.takers import is_live_worker
 from everbell.domain.records import Node
+from everbell.domain.run import Run
 from everbell.ports.cluster import ClusterStore
 from everbell.ports.needs import NeedsStore
 from everbell.ports.observer import Change
@@ -56,14 +57,17 @@ node that enabled it may have failed midway, or be of a release that doesn't cat
 
 
 async def keep_copies(
-    services: Services, awake: Callable[[], Awaitable[None]] | None = None
+    services: Services,
+    awake: Callable[[], Awaitable[None]] | None = None,
+    find_successors: retiring.FindSuccessors | None = None,
 ) -> None:
     """Update the copies every 2 seconds until cancelled; ``awake`` waits while nothing changes."""
     logged: set[tuple[str, int, str]] = set()
     updated_versions: dict[int, int] = {}
     while True:
         try:
-            for template, name, error in await update_copies(services, updated_versions):
+            refused = await update_copies(services, updated_versions, find_successors)
+            for template, name, error in refused:
                 if (template.uuid, template.version, name) not in logged:
                     logged.add((template.uuid, template.version, name))
                     log.warning("can't create job %s: %s", name, error.message)
@@ -75,7 +79,9 @@ async def keep_copies(
 
 
 async def update_copies(
-    services: Services, settled: dict[int, int] | None = None
+    services: Services,
+    settled: dict[int, int] | None = None,
+    find_successors: retiring.FindSuccessors | None = None,
 ) -> list[tuple[Job, str, UserError]]:
     """Create, change, disable and delete copies.
 
@@ -83,6 +89,9 @@ async def update_copies(
 
     ``settled`` is the caller's memory between polls: the version of each template and copy, by id,
     as the previous call read it. This call overwrites it. None = treat all jobs as changed.
+
+    A failed run is stored together with its alerts and followers. So the runs of a machine that is
+    gone only fail if the caller passes the engine's ``find_successors``.
     """
     # Read the templates and their copies.
     bound = [job async for job in all_jobs(services.store, JobFilter(on_each=True))]
@@ -100,7 +109,6 @@ async def update_copies(
     nodes = (
         await _nodes_for(services.store, bound, is_up_to_date=is_up_to_date) if templates else []
     )
-    latest = _machines(nodes)
     workers = _deciding_workers(nodes, services.clock.now_us())
 
     # Give each template an up-to-date copy for each of its machines.
@@ -122,17 +130,18 @@ async def update_copies(
 
     # Retire the copies that have lost their machine, and delete those without a template.
     machineless = [copy for copy in unmatched.values() if copy.copy_of in templates]
-    await _end_runs(services, templates, machineless)
+    due = await retiring.due_runs(services.store, machineless, services.clock.now_us())
+    if due and find_successors is not None:
+        await _end_runs(services, templates, machineless, due, find_successors)
+    # Disabling a copy would skip its retries and backfills without a word, so they must fail first.
+    busy_ids = {run.key.job_id for run in due if run.trigger in {"retry", "backfill"}}
     async with histories.deleted_afterwards(services.store) as cleanups:
         for copy in unmatched.values():
             with contextlib.suppress(ConflictError, NotFoundError):  # another node has done it
                 if copy.copy_of not in templates:
                     await jobs.remove(services, MACHINES, copy.id, cleanups=cleanups)
-                elif copy.enabled:
-                    is_removed = _host_of(copy) not in latest
-                    await retiring.retire(
-                        services, templates[copy.copy_of], copy, is_removed=is_removed
-                    )
+                elif copy.enabled and copy.id not in busy_ids:
+                    await retiring.retire(services, templates[copy.copy_of], copy)
 
     if settled is not None:
         settled.clear()
@@ -162,21 +171,22 @@ def _may_have_returned(copy: Job, updated_versions: Mapping[int, int], now_us: i
 
 
 async def _end_runs(
-    services: Services, templates: Mapping[int, Job], copies: Sequence[Job]
+    services: Services,
+    templates: Mapping[int, Job],
+    copies: Sequence[Job],
+    due: Sequence[Run],
+    find_successors: retiring.FindSuccessors,
 ) -> None:
-    """End the queued runs of those copies whose machines are gone."""
-    queued = await retiring.due_runs(services.store, copies, services.clock.now_us())
-    if not queued:
-        return
+    """Fail the due runs of those copies whose machines are gone."""
     # Read all nodes, and only now: the caller may have left out a machine that is merely off, and
     # a machine may have returned since.
     workers = _deciding_workers(await services.store.list_nodes(), services.clock.now_us())
     for copy in copies:
         template = templates[copy.copy_of]
         if _host_of(copy) not in _machines_for(template, workers):
-            own_runs = [run for run in queued if run.key.job_id == copy.id]
+            own_runs = [run for run in due if run.key.job_id == copy.id]
             with contextlib.suppress(NotFoundError):  # the copy has just been deleted
-                await retiring.end_runs(services, copy, own_runs)
+                await retiring.end_runs(services, copy, own_runs, find_successors)
 
 
 async def _nodes_for(
