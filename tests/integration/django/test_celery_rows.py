@@ -5,6 +5,7 @@ have different names. With `--keep-workers`, a job sends its task to the broker,
 Without that option, the job calls the task.
 """
 
+import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
@@ -15,6 +16,7 @@ from types import SimpleNamespace
 import pytest
 from celery import Celery
 from celery.beat import Scheduler
+from celery.schedules import BaseSchedule
 from django.core.management import call_command
 from django.db import connection
 from django.test import override_settings
@@ -23,6 +25,10 @@ from kombu.utils.json import dumps
 from everbell.django import calls
 from everbell.django.client import connect
 from everbell.django.registry import project_jobs
+from everbell.domain.run_input import RunInput
+from everbell.integrations.job import RunHandle
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import runs
 from support.shop import shop_in
 
 pytestmark = [
@@ -51,9 +57,11 @@ def beat(tmp_path_factory):
 
         def add(name, **fields):
             rows = models.PeriodicTask.objects
-            return rows.create(name=name, task="bill", interval=interval, **fields)
+            when = {} if "solar" in fields else {"interval": interval}
+            return rows.create(name=name, task="bill", **when, **fields)
 
-        yield SimpleNamespace(add=add, entry=schedulers.ModelEntry)
+        sunset = models.SolarSchedule.objects.create(event="sunset", latitude=59, longitude=18)
+        yield SimpleNamespace(add=add, sunset=sunset, entry=schedulers.ModelEntry)
 
 
 @pytest.fixture
@@ -152,6 +160,38 @@ def test_a_job_sends_the_message_of_beat_even_if_celery_would_not_send_it_here(
     calls.run_celery_task(*job(row.name).action.args)
 
     assert received(celery, queue) == expected
+
+
+def test_a_solar_row_is_sent_when_celery_says_that_it_is_due(beat, celery, monkeypatch):
+    answers = iter([(False, 0), (True, 3600)])
+
+    class Solar(BaseSchedule):
+        """Celery's own class needs the package ephem."""
+
+        def __init__(self, event, latitude, longitude, app):
+            super().__init__(app=app)
+            assert (event, latitude, longitude) == ("sunset", 59, 18)
+
+        def is_due(self, _last_run_at):
+            return next(answers, (False, 3600))
+
+    async def ask_twice():
+        async with project_jobs().running() as app:
+            stored = await jobs.find(app.services, app.actor, "dusk", "default")
+            for _ in range(2):
+                extra = RunInput(kwargs={"is_extra": True})
+                run = await runs.trigger(app.services, stored, given=extra)
+                await RunHandle(app, run.key).wait(30)
+
+    beat.add("dusk", solar=beat.sunset, args="[1, 2]", queue="dusk")
+    import_rows("--keep-workers")
+    monkeypatch.setattr("celery.schedules.solar", Solar)
+
+    with override_settings(SCHEDULED_JOBS_CELERY="billing.app"):
+        asyncio.run(ask_twice())
+
+    with celery.connection_for_read() as broker, broker.SimpleQueue("dusk") as queue:
+        assert queue.qsize() == 1
 
 
 def test_a_thread_calls_the_named_application_with_typed_arguments(beat, celery):

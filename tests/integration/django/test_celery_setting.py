@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 
 HOURLY = {"task": "shop.add", "schedule": 3600}
 EACH_MINUTE = {"task": "shop.add", "schedule": 60}
-UNSUPPORTED = {**HOURLY, "relative": True}
+UNSUPPORTED = {**HOURLY, "schedule": 0.5}
 INCOMPLETE = "Celery's schedule may be incomplete, and no job is disabled"
 
 

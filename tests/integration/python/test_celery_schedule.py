@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import pytest
 from celery import Celery, _state
-from celery.schedules import crontab, schedule
+from celery.schedules import crontab
 
 from everbell import Everbell
 from everbell.domain.errors import ConflictError
@@ -20,10 +20,6 @@ from support.processes.nodes import NodeProcess, until
 
 START = "2026-03-01T00:00:00Z"
 DAILY = {"task": "shop.add", "schedule": timedelta(days=1)}
-
-
-class Custom(schedule):
-    """An application's own kind of schedule."""
 
 
 @pytest.fixture(autouse=True)
@@ -140,9 +136,6 @@ def test_a_complete_schedule_retires_a_removed_entry(is_finalized):
 
 
 BAD_ENTRIES = {
-    "custom": {**DAILY, "schedule": Custom(60)},
-    "relative": {**DAILY, "relative": True},
-    "nowfun": {**DAILY, "schedule": crontab(nowfun=lambda: None)},
     "fast": {**DAILY, "schedule": 0.5},
     "zero": {**DAILY, "schedule": 0},
     "negative": {**DAILY, "schedule": -5},
@@ -158,24 +151,35 @@ BAD_ENTRIES = {
 
 
 @pytest.mark.parametrize("name", BAD_ENTRIES, ids=lambda name: ascii(name)[:20])
-def test_a_bad_entry_is_named_and_stops_nothing(name, caplog):
+def test_a_bad_entry_gets_a_failing_job_and_stops_nothing(name):
     celery = new_celery({name: BAD_ENTRIES[name], "sums": DAILY})
     app = following(celery)
     app.add(lambda: None, name="own")
 
-    assert deploy(app, run="sums") == {"own", "sums"}
+    with freeze(app, START) as time:
+        time.run_now("sums")
+        time.advance(minutes=1)
+        (failing,) = app.jobs.keys() - {"own", "sums"}
+        error = time.last(failing).error
+
     assert len(received(celery)) == 1
-    assert f"Celery's entry {name!r}: left out" in caplog.text
+    assert f"Celery's entry {name!r}: left out" in error
 
 
-@pytest.mark.parametrize("kind", ["custom", "fast"])
-def test_the_stored_job_of_a_bad_entry_stays_but_the_node_can_not_send_it(kind):
+@pytest.mark.parametrize("entry", [{**DAILY, "relative": True}, BAD_ENTRIES["fast"]])
+def test_a_node_with_the_earlier_entry_does_not_send_it_each_minute(entry):
     earlier = following(new_celery({"sums": DAILY}))
     deploy(earlier)
-    app = following(new_celery({"sums": BAD_ENTRIES[kind]}))
+    app = following(new_celery({"sums": entry}))
 
     assert deploy(app) == {"sums"}
-    assert app.functions.find(earlier.drafts["sums"].definition.action) is None
+    assert earlier.functions.find(app.drafts["sums"].definition.action) is None
+
+
+def test_the_failing_job_of_an_invalid_name_is_retired_once_that_is_corrected():
+    deploy(following(new_celery({" sums": DAILY})))
+
+    assert deploy(following(new_celery({"sums": DAILY}))) == {"sums"}
 
 
 def test_entries_beyond_the_limit_of_jobs_are_left_out(caplog):

@@ -83,7 +83,7 @@ def test_a_task_that_runs_once():
 @pytest.mark.parametrize(
     ("row", "reason"),
     [
-        ({"event": "dawn_civil"}, "dawn civil changes every day"),
+        ({"event": "dawn_civil", "one_off": True}, "one-off"),
         ({"clocked_time": datetime(2026, 12, 1, tzinfo=UTC)}, "planned for 2026-12-01 00:00"),
         ({}, "no schedule"),
         ({**CRONTAB, "hour": "noon"}, "'noon' is not valid"),
