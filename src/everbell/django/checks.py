@@ -11,10 +11,9 @@ from typing import Any
 from django.core import checks
 from django.core.management import get_commands
 
-from everbell.django.under_test import django_command
+from everbell.django.under_test import RUNNER, django_command
 from everbell.domain.errors import ConfigError, EverbellError
 
-RUNNER = "scheduled_jobs_runner"
 COMMANDS = ("check", "migrate", "runserver", "test")
 
 

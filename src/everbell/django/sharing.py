@@ -4,12 +4,17 @@ Two projects are separate for Django if they differ in PostgreSQL's ``search_pat
 suffix of their SQLite file. That value is called their place here. Everbell derives the same
 database for both, so each project would disable the other's jobs as no longer in the code.
 
-The first project that stores its jobs records its place. A project with another place is a guest.
-A guest disables no job, and records the names of its jobs, so that the first project keeps them.
+The first project that stores its jobs records its place, and a random id from its own database. A
+project whose place and id both differ is another one, and is refused.
+
+A project at another place is a *guest* if it may be the same one. With the same id, it is a renamed
+database or a staging copy, which look alike. Without a recorded id, it can be anything. A guest
+disables no job, and records the names of its jobs, so that the first project keeps them.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import re
@@ -17,10 +22,12 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from django.db import connection
+from django.db import Error, connection, connections, router
+from django.utils.crypto import get_random_string
 
 from everbell.django import conf, under_test
 from everbell.domain import meta_keys
+from everbell.domain.errors import ConfigError, StoreUnavailable
 from everbell.domain.job import Record
 
 if TYPE_CHECKING:
@@ -44,7 +51,10 @@ class Sharing(Record, frozen=True):
 
 
 async def read_sharing(store: DefinitionStore) -> Sharing:
-    """Compare this project with what the database has recorded. Raises StoreError."""
+    """Compare this project with what the database has recorded.
+
+    Raises StoreError, and ConfigError if the jobs are those of another project.
+    """
     # A project that sets its name has said which jobs are its own. Tests have another file name.
     if "project" in conf.read_dict("EVERBELL") or under_test.is_under_test():
         return Sharing()
@@ -53,18 +63,24 @@ async def read_sharing(store: DefinitionStore) -> Sharing:
         return Sharing()
     guest_jobs = json.loads(await store.read_current_meta(meta_keys.DJANGO_GUEST_JOBS) or "[]")
     is_guest = first_place not in {"", _own_place()}
+    if is_guest:
+        await _refuse_other_project(store, first_place)
     return Sharing(is_guest=is_guest, guest_jobs=frozenset(guest_jobs))
 
 
 async def record_sharing(store: DefinitionStore, job_names: Iterable[str]) -> Sharing:
-    """Record this project before it stores its jobs, and warn a guest. Raises StoreError."""
+    """Record this project before it stores jobs, and warn a guest. Raises as ``read_sharing``."""
     place_key = meta_keys.django_place(conf.named().project)
     first_place = await store.insert_meta(place_key, _own_place())
     if _has_moved_from(first_place):
         # An earlier release may have recorded this project's own jobs as those of a guest.
         await store.overwrite_meta(meta_keys.DJANGO_GUEST_JOBS, "[]")
+        await store.overwrite_meta(_id_key(), "")
         await store.overwrite_meta(place_key, _own_place())
+        first_place = _own_place()
     sharing = await read_sharing(store)
+    if first_place == _own_place() and not under_test.is_under_test():
+        await _record_id(store)
     if sharing.is_guest:
         guest_jobs = sorted(sharing.guest_jobs.union(job_names))
         await store.overwrite_meta(meta_keys.DJANGO_GUEST_JOBS, json.dumps(guest_jobs))
@@ -76,6 +92,64 @@ async def record_sharing(store: DefinitionStore, job_names: Iterable[str]) -> Sh
             _own_place(),
         )
     return sharing
+
+
+async def _refuse_other_project(store: DefinitionStore, first_place: str) -> None:
+    """Raise ConfigError if this project, which has another place, also has another id."""
+    first_id = await store.read_current_meta(_id_key())
+    if not first_id or first_id == await asyncio.to_thread(_own_id, create=False):
+        return
+    message = (
+        f"Everbell's database has the jobs of another Django project: that one has {first_place},"
+        f" and this one has {_own_place()}"
+    )
+    hint = (
+        'add EVERBELL = {"project": "NAME"} to the settings, with a name for this project;'
+        ' if it replaces the other one, use the name "default"'
+    )
+    raise ConfigError(message, hint=hint)
+
+
+async def _record_id(store: DefinitionStore) -> None:
+    """Record the id of the project at the first place. A recreated database has a new one."""
+    first_id = await store.read_current_meta(_id_key())
+    guest_jobs = json.loads(await store.read_current_meta(meta_keys.DJANGO_GUEST_JOBS) or "[]")
+    if guest_jobs and not first_id:
+        return  # that guest may be a copy from before the ids, and must not be refused
+    try:
+        own_id = await asyncio.to_thread(_own_id, create=True)
+    except StoreUnavailable:
+        return  # jobs can run without Django's database, and the next start records the id
+    if own_id and own_id != first_id:
+        await store.overwrite_meta(_id_key(), own_id)
+
+
+def _id_key() -> meta_keys.MetaKey:
+    return meta_keys.django_id(conf.named().project)
+
+
+def _own_id(*, create: bool) -> str:
+    """Return the id in the project's database; "" = it has none. Raises StoreUnavailable.
+
+    Call it in a thread of its own.
+    """
+    from everbell.django.models import Identity, has_table
+
+    alias = router.db_for_write(Identity)
+    database = connections[alias]
+    if database.vendor == "sqlite" and not Path(database.settings_dict["NAME"]).exists():
+        return ""  # connecting would create the file
+    try:
+        if not has_table(Identity):
+            return ""
+        table = Identity.objects.using(alias)
+        if create:
+            table.get_or_create(id=1, defaults={"project_id": get_random_string(32)})
+        return "".join(table.filter(id=1).values_list("project_id", flat=True))
+    except Error as error:
+        raise StoreUnavailable(f"the id of this Django project can't be read: {error}") from error
+    finally:
+        connections.close_all()
 
 
 def _has_moved_from(place: str) -> bool:

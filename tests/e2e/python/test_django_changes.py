@@ -1,0 +1,345 @@
+"""Whom a Django project bills, after crashes, concurrent changes, and beside a second project.
+
+Each customer has a schedule of the job `bill`. A test changes schedules in a new process, and then
+starts a real runner and reads which customers that has billed.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from textwrap import dedent
+
+import pytest
+
+from support.offline.loopback_only import python_path
+from support.processes.nodes import until
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
+
+MANAGE = """
+import sys
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    execute_from_command_line(sys.argv)
+"""
+JOBS = """
+from django.core.management import call_command
+from everbell.django import scheduled, schedules
+
+@scheduled()
+def bill(customer=""):
+    with open("billed", "a") as file:
+        print(customer, file=file)
+
+@scheduled()
+def run_tests():
+    import pytest
+
+    assert pytest.main(["-p", "no:cacheprovider", "-p", "no:django", "check_jobs.py"]) == 0
+
+def subscribe(customer):
+    schedules(bill).set(customer, "@every 1s", customer=customer)
+
+@scheduled()
+def subscribe_in_thread():
+    from everbell.django.under_test import is_under_test
+
+    assert not is_under_test()
+
+@scheduled(mode="subprocess")
+def subscribe_in_child():
+    subscribe("late")
+"""
+BEFORE_CODE = """
+import os, threading
+import django
+django.setup()
+from django.db import connection, transaction
+from everbell.django import schedules
+from billing.schedules import subscribe
+bills = schedules("bill")
+
+def fail():
+    raise ZeroDivisionError
+
+def leave_to_runner(change):
+    try:
+        with transaction.atomic():
+            transaction.on_commit(fail)
+            change()
+    except ZeroDivisionError:
+        pass
+"""
+
+
+class Project:
+    """A Django project in `home`; `database` is its `DATABASES["default"]`."""
+
+    def __init__(self, home, database, name="settings"):
+        self.home = home
+        self.database = database
+        self.name = name
+        self.env = {**os.environ, "DJANGO_SETTINGS_MODULE": name, "PYTHONPATH": python_path(home)}
+        (home / "billing").mkdir(exist_ok=True)
+        (home / "billing/__init__.py").touch()
+        (home / "billing/schedules.py").write_text(JOBS)
+        (home / "manage.py").write_text(MANAGE)
+        self.configure("")
+
+    def configure(self, line):
+        (self.home / f"{self.name}.py").write_text(
+            f'SECRET_KEY = "for-tests-only"\nINSTALLED_APPS = ["billing", "everbell.django"]\n'
+            f'DATABASES = {{"default": {self.database}}}\n{line}'
+        )
+
+    def python(self, *words, code=0):
+        command = [sys.executable, *words]
+        done = subprocess.run(command, cwd=self.home, env=self.env, capture_output=True, text=True)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def manage(self, words, code=0):
+        return self.python("manage.py", *words.split(), code=code)
+
+    def run(self, text, code=0):
+        return self.python("-c", BEFORE_CODE + dedent(text), code=code)
+
+    def billed(self):
+        path = self.home / "billed"
+        return path.read_text().split() if path.exists() else []
+
+    @contextmanager
+    def runner(self):
+        command = [sys.executable, "manage.py", "scheduled_jobs_runner"]
+        with (
+            (self.home / "runner.log").open("a") as log,
+            subprocess.Popen(command, cwd=self.home, env=self.env, stderr=log) as process,
+        ):
+            try:
+                yield
+            finally:
+                process.terminate()
+
+    def customers_of_a_runner(self):
+        """Start a runner, and return whom it bills while it bills the customer `ann` thrice."""
+        (self.home / "billed").unlink(missing_ok=True)
+        with self.runner():
+            until(lambda: self.billed().count("ann") >= 3, 30, "ann is billed")
+        return set(self.billed())
+
+
+def sqlite(name):
+    return {"ENGINE": "django.db.backends.sqlite3", "NAME": name}
+
+
+def deployed(home, database):
+    project = Project(home, database)
+    project.manage("migrate")
+    project.run("subscribe('ann'); subscribe('bob')")
+    return project
+
+
+@pytest.fixture
+def on_postgres(tmp_path, postgres_server):
+    server = {"HOST": "127.0.0.1", "PORT": postgres_server.port, "USER": "postgres"}
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": postgres_server.new_database()}
+    return deployed(tmp_path, database | server)
+
+
+@pytest.fixture
+def on_sqlite(tmp_path):
+    return deployed(tmp_path, sqlite("db.one"))
+
+
+@pytest.fixture(params=["on_postgres", "on_sqlite"])
+def shop(request):
+    return request.getfixturevalue(request.param)
+
+
+# --- a change commits with its transaction --------------------------------------------------------
+
+
+def test_a_removal_counts_although_an_earlier_function_raises_at_the_commit(shop):
+    shop.run("leave_to_runner(lambda: bills.remove('bob'))")
+
+    assert shop.customers_of_a_runner() == {"ann"}
+
+
+def test_a_running_runner_stores_the_changes_of_a_killed_process(shop):
+    killed_at_the_commit = """
+        with transaction.atomic():
+            transaction.on_commit(lambda: os.kill(os.getpid(), 9))
+            subscribe("cat")
+    """
+    with shop.runner():
+        until(shop.billed, 30, "the runner has started")
+
+        shop.run(killed_at_the_commit, code=-9)
+
+        until(lambda: "cat" in shop.billed(), 30, "cat is billed")
+
+
+def test_a_savepoint_that_is_rolled_back_changes_nothing(on_postgres):
+    on_postgres.run("""
+        with transaction.atomic():
+            subscribe("cat")
+            with transaction.atomic():
+                bills.remove("cat")
+                bills.remove("bob")
+                transaction.set_rollback(True)
+    """)
+
+    assert on_postgres.customers_of_a_runner() == {"ann", "bob", "cat"}
+
+
+def test_a_change_that_was_left_does_not_overwrite_a_later_one(on_postgres):
+    on_postgres.run("leave_to_runner(lambda: subscribe('bob')); bills.remove('bob')")
+
+    assert on_postgres.customers_of_a_runner() == {"ann"}
+
+
+def test_a_refused_change_is_reported_and_delays_no_other(on_postgres):
+    on_postgres.run("""
+        leave_to_runner(lambda: (bills.pause("cat"), subscribe("cat"), bills.remove("bob")))
+    """)
+
+    assert on_postgres.customers_of_a_runner() == {"ann", "cat"}
+    assert "bill:cat was refused" in (on_postgres.home / "runner.log").read_text()
+
+
+def test_a_damaged_row_is_reported_and_delays_no_other(on_sqlite):
+    on_sqlite.run("""
+        from everbell.django.models import ScheduleChanges
+        ScheduleChanges.objects.create(id="damaged", due_us=0, lines="{")
+        leave_to_runner(lambda: bills.remove("bob"))
+    """)
+
+    assert on_sqlite.customers_of_a_runner() == {"ann"}
+    assert "the row damaged" in (on_sqlite.home / "runner.log").read_text()
+
+
+def test_concurrent_changes_follow_their_commits_beside_two_runners(on_postgres):
+    """Each transaction changes a schedule first, and only then the customer's own row."""
+    writers = """
+        import random
+        from concurrent.futures import ThreadPoolExecutor
+
+        connection.cursor().execute("CREATE TABLE customer (name text PRIMARY KEY, pays bool)")
+
+        def change(name, pays):
+            subscribe(name) if pays else bills.remove(name)
+            connection.cursor().execute(
+                "INSERT INTO customer SELECT %s, %s FROM pg_sleep(random() / 20)"
+                " ON CONFLICT (name) DO UPDATE SET pays = excluded.pays",
+                [name, pays],
+            )
+
+        def write(number):
+            name = f"c{number // 6}"
+            if random.random() < 0.5:
+                leave_to_runner(lambda: change(name, number % 2 == 0))
+            else:
+                with transaction.atomic():
+                    change(name, number % 2 == 0)
+
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(write, range(48)))
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT name FROM customer WHERE pays")
+            print(*(name for (name,) in cursor.fetchall()))
+    """
+    with on_postgres.runner(), on_postgres.runner():
+        until(on_postgres.billed, 30, "a runner has started")
+        paying = on_postgres.run(writers).split()
+
+    assert on_postgres.customers_of_a_runner() == {"ann", "bob", *paying}
+
+
+def test_a_change_before_migrate_is_refused_and_jobs_still_run(shop):
+    shop.manage("migrate everbell 0002")
+
+    refusal = shop.run("with transaction.atomic(): bills.remove('bob')", code=1)
+
+    assert "a table is missing" in refusal
+    assert shop.customers_of_a_runner() == {"ann", "bob"}
+
+
+def test_a_job_that_runs_tests_does_not_redirect_later_changes(on_sqlite):
+    (on_sqlite.home / "check_jobs.py").write_text(
+        "from everbell.django.client import connect\n"
+        "def test_it():\n"
+        "    with connect() as client:\n"
+        "        client.jobs.disable('subscribe_in_child')\n"
+    )
+    with on_sqlite.runner():
+        for job in ("run_tests", "subscribe_in_thread", "subscribe_in_child"):
+            on_sqlite.manage(f"everbell job run {job} --wait")
+
+        until(lambda: "late" in on_sqlite.billed(), 30, "the new customer is billed")
+
+    jobs = json.loads(on_sqlite.manage("everbell job list --json"))["data"]
+    assert all(job["enabled"] for job in jobs)
+
+
+# --- a second project, whose file `db.two` leads to the same database of Everbell -----------------
+
+
+@pytest.fixture
+def second(on_sqlite):
+    return Project(on_sqlite.home, sqlite("db.two"), "second_settings")
+
+
+def test_a_second_project_is_refused_until_it_has_the_advised_setting(on_sqlite, second):
+    refusal = second.manage("migrate", code=1)
+    assert "another Django project" in second.manage("scheduled_jobs_runner", code=1)
+    assert "another Django project" in second.run("bills.remove('bob')", code=1)
+    assert "another Django project" in second.manage("scheduled_jobs run bill", code=1)
+
+    second.configure(re.search(r"EVERBELL = \{.*?\}", refusal)[0])
+
+    assert "created: bill" in second.manage("migrate")
+    assert on_sqlite.customers_of_a_runner() == {"ann", "bob"}
+
+
+def test_a_renamed_database_still_deploys(on_sqlite, second):
+    (on_sqlite.home / "db.one").rename(on_sqlite.home / "db.two")
+
+    second.manage("migrate")
+
+    assert second.customers_of_a_runner() == {"ann", "bob"}
+
+
+def test_a_staging_copy_deploys_and_disables_no_job(on_sqlite, second):
+    on_sqlite.configure('SCHEDULED_JOBS = {"only-here": {"command": "check"}}')
+    on_sqlite.manage("migrate")
+    shutil.copy(on_sqlite.home / "db.one", on_sqlite.home / "db.two")
+
+    assert "retired" not in second.manage("migrate")
+
+
+def test_a_recreated_database_is_the_same_project_and_so_are_its_copies(on_sqlite, second):
+    (on_sqlite.home / "db.one").unlink()
+
+    on_sqlite.manage("migrate")
+    shutil.copy(on_sqlite.home / "db.one", on_sqlite.home / "db.two")
+
+    second.manage("migrate")
+
+
+def test_a_guest_from_before_the_ids_still_deploys(tmp_path):
+    """It may be a staging copy, to which the upgrade gives an id of its own."""
+    first = Project(tmp_path, sqlite("db.one"))
+    guest = Project(tmp_path, sqlite("db.two"), "second_settings")
+    first.manage("migrate everbell 0002")
+    guest.manage("migrate everbell 0002")
+
+    first.manage("migrate")
+
+    assert '"project": "NAME"' in guest.manage("migrate")
