@@ -378,10 +378,25 @@ async def test_a_named_interpreter_wins_over_the_first_line(script):
     assert sink.text() == "sh\n"
 
 
-async def test_a_first_line_is_bound_to_the_allowed_interpreters(script):
+async def test_a_script_for_a_language_that_is_not_allowed_is_not_given_to_sh(script):
     sink = ListSink()
-    await go(script, ScriptAction(text='#!/usr/bin/perl\necho "run by ${0:+sh}"\n'), sink)
+
+    outcome = await go(script, ScriptAction(text="#!/usr/bin/perl\necho run by sh\n"), sink)
+
+    assert outcome.state == "failed"
+    assert "`perl` of the script's #! line is not in execution.interpreters" in outcome.error
+    assert sink.chunks == []
+
+
+async def test_a_stored_script_for_another_shell_still_runs_under_sh(script):
+    sink = ListSink()
+
+    await go(script, ScriptAction(text="#!/bin/ksh\necho run by sh\n"), sink)
+
     assert sink.text() == "run by sh\n"
+
+
+async def test_a_first_line_with_a_missing_program_is_refused(script):
     with pytest.raises(RefusedError, match="/opt/none/bash"):
         script.check(ScriptAction(text="#!/opt/none/bash\n"))
 

@@ -335,3 +335,45 @@ def test_user_ids_missing_in_the_container_are_reported_at_startup():
     assert "this container has no user ID 1900000001 (execution.project_uids)" in done.stderr
     if IS_ROOT:
         users.check_project_users(PROJECT_UIDS)  # outside of the namespace, it doesn't raise
+
+
+# --- work on the empty directory ------------------------------------------------------------------
+
+
+@pytest.fixture
+def mirror():
+    """A directory with one file, which any user may change."""
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o777)
+        Path(directory, "index.html").touch()
+        yield Path(directory)
+
+
+@pytest.mark.requires("rsync")
+async def test_a_script_file_cannot_empty_a_mirror(command, mirror):
+    # `eval` hides the command from Everbell, as a file on the disk does.
+    action = shell_command(f"eval 'rsync -r --delete ./ {mirror}/'", user=ORDINARY_USER)
+
+    outcome, sink = await run(command, action)
+
+    assert outcome.state == "failed"
+    assert (mirror / "index.html").exists()
+    assert sink.text("err").endswith(SET_A_CWD_HINT)
+
+
+@pytest.mark.requires("rsync")
+async def test_a_stored_command_cannot_empty_a_mirror_even_as_root(command, mirror):
+    action = CommandAction(argv=("nice", "rsync", "-r", "--delete", "./", f"{mirror}/"))
+
+    outcome, _ = await run(command, action)
+
+    assert "rsync would work on `./`, but the job runs in an empty directory" in outcome.error
+    assert (mirror / "index.html").exists()
+
+
+@pytest.mark.requires("root")
+async def test_a_stored_job_of_root_still_has_its_scratch_space(command, mirror):
+    outcome, _ = await run(command, shell_command(f"echo rows > dump.sql && cp -r . {mirror}"))
+
+    assert outcome.state == "succeeded"
+    assert (mirror / "dump.sql").read_text() == "rows\n"

@@ -1,6 +1,6 @@
 """Real programs beside `sh -c`: each difference is announced, and its advice removes it.
 
-Unlike a shell, a job starts in an empty directory, and what it leaves running is stopped.
+Unlike a shell, a job starts in an empty directory, and its next run stops what it leaves running.
 """
 
 import contextlib
@@ -19,9 +19,8 @@ from support.processes.nodes import NodeProcess, until
 pytestmark = [pytest.mark.e2e, pytest.mark.requires("rsync", "start-stop-daemon")]
 
 GIT = "git -c user.name=test -c user.email=test@example.com"
-WORK = {
-    "rsync": "rsync -a --delete ./ {out}/",
-    "tar": "tar czf {out}/pages.tgz .",
+REFUSED_WORK = {"rsync": "rsync -a --delete ./ {out}/", "tar": "tar czf {out}/pages.tgz ."}
+DOUBTFUL_WORK = {
     "pattern": "sh -c 'cp *.html {out} 2>/dev/null; true'",
     "git": f"sh -c 'git init -q {{out}} && {GIT} --git-dir {{out}}/.git --work-tree . add .'",
 }
@@ -64,17 +63,30 @@ def results(out):
     return sorted(path.name for path in out.iterdir())
 
 
-@pytest.mark.parametrize("name", WORK)
+@pytest.mark.parametrize("name", REFUSED_WORK)
+def test_a_copy_of_the_directory_is_refused_until_the_job_has_one(node, site, tmp_path, name):
+    out = tmp_path / "out"
+    out.mkdir()
+    command = shlex.split(REFUSED_WORK[name].format(out=out))
+    assert "error: action.argv gives" in type_in(site, node, "job", "create", name, "--", *command)
+
+    type_in(site, node, "job", "create", name, "--cwd", str(site), "--", *command)
+    type_in(site, node, "job", "run", name, "--wait")
+
+    assert results(out)[-1].endswith("index.html")
+
+
+@pytest.mark.parametrize("name", DOUBTFUL_WORK)
 def test_the_advice_gives_a_job_the_files_that_a_shell_has(node, site, tmp_path, name):
     # A shell runs the program in the site's folder.
     of_shell = tmp_path / "of-shell"
     of_job = tmp_path / "of-job"
     for out in (of_shell, of_job):
         out.mkdir()
-    subprocess.run(["sh", "-c", WORK[name].format(out=of_shell)], cwd=site, check=True)
+    subprocess.run(["sh", "-c", DOUBTFUL_WORK[name].format(out=of_shell)], cwd=site, check=True)
 
     # A job that is created in the same folder stores other files.
-    command = shlex.split(WORK[name].format(out=of_job))
+    command = shlex.split(DOUBTFUL_WORK[name].format(out=of_job))
     created = type_in(site, node, "job", "create", name, "--", *command)
     type_in(site, node, "job", "run", name, "--wait")
     assert results(of_job) != results(of_shell)
@@ -117,33 +129,41 @@ def test_the_advice_keeps_a_daemon_as_a_shell_does(node, site, pid_file):
     psutil.Process(int(pid_file.read_text())).kill()
     pid_file.unlink()
 
-    # A job stops it after each of two runs, and says so; the node's log says so only once.
+    # A job leaves it running too, but only until its next run.
     type_in(site, node, "job", "create", "restart", "--", *DAEMON.format(pid_file).split())
-    for _ in range(2):
-        output = type_in(site, node, "job", "run", "restart", "--wait")
-        assert not is_running(pid_file)
-        pid_file.unlink()
-    assert re.search("detached.*sleep.*--keep-background", output)
-    assert node.log().count("job restart had left running") == 1
+    type_in(site, node, "job", "run", "restart", "--wait")
+    first_daemon = psutil.Process(int(pid_file.read_text()))
+    type_in(site, node, "job", "run", "restart", "--wait")
+    assert not first_daemon.is_running()
 
     # After the command that `why` advises, the daemon stays, and the advice is gone.
+    daemon = psutil.Process(int(pid_file.read_text()))
     explanation = why(site, node, "restart")
-    [advice] = re.findall(r"stopped sleep.*`everbell (.*--keep-background)`", explanation)
+    [advice] = re.findall(r"run stopped sleep.*`everbell (.*--keep-background)`", explanation)
     everbell(site, os.environ, *shlex.split(advice))
     type_in(site, node, "job", "run", "restart", "--wait")
-    assert is_running(pid_file)
+    assert daemon.is_running()
     assert "left running" not in why(site, node, "restart")
 
 
-def test_why_and_the_log_name_a_background_process_beside_a_daemon(node, site, pid_file):
-    line = f"{DAEMON.format(pid_file)}; nohup tail -f /dev/null >/dev/null 2>&1 &"
+def test_why_names_what_a_failed_run_has_stopped(node, site, pid_file):
+    line = f"{DAEMON.format(pid_file)}; nohup tail -f /dev/null >/dev/null 2>&1 & exit 1"
     type_in(site, node, "job", "create", "watchdog", "--", "sh", "-c", line)
 
     type_in(site, node, "job", "run", "watchdog", "--wait")
 
     explanation = why(site, node, "watchdog")
     assert re.search("stopped tail, sleep, .* if it is a server that should stay", explanation)
-    assert re.search("stopped .*tail.* job watchdog had left running", node.log())
+
+
+def test_deleting_a_job_stops_its_daemon(node, site, pid_file):
+    type_in(site, node, "job", "create", "helper", "--", *DAEMON.format(pid_file).split())
+    type_in(site, node, "job", "run", "helper", "--wait")
+    assert is_running(pid_file)
+
+    type_in(site, node, "job", "delete", "helper", "--yes")
+
+    until(lambda: not is_running(pid_file), 30, "the daemon has stopped")
 
 
 def test_why_says_how_to_keep_the_file_of_a_successful_run(node, site):
@@ -152,9 +172,9 @@ def test_why_says_how_to_keep_the_file_of_a_successful_run(node, site):
     type_in(site, node, "job", "run", "dump", "--wait")
 
     # After the command that `why` advises, the advice is gone.
-    [advice] = re.findall(r"can't keep files.*`everbell (.*--cwd) DIR`", why(site, node, "dump"))
+    [advice] = re.findall(r"keep files.*`everbell (.*--cwd) DIR`", why(site, node, "dump"))
     everbell(site, os.environ, *shlex.split(advice), str(site))
-    assert "can't keep files" not in why(site, node, "dump")
+    assert "keep files" not in why(site, node, "dump")
 
     # The file of the next run stays.
     type_in(site, node, "job", "run", "dump", "--wait")

@@ -10,6 +10,7 @@ import shutil
 import signal
 from contextlib import ExitStack, closing
 
+import psutil
 import pytest
 
 from everbell.cli.messages import EXIT_AUTH, EXIT_CONFLICT, EXIT_OK, EXIT_USAGE
@@ -72,6 +73,34 @@ def output(node, run_id):
 
 
 # --- runs on an agent -----------------------------------------------------------------------------
+
+
+@pytest.fixture
+def kept_helper(node, agent, request):
+    """The name of a job, and the process that its run has left on the agent."""
+    name = request.node.name[:60]
+    create_job(node, name, "sleep 300 & echo $!")
+    run = run_to_its_end(node, name)
+    helper = psutil.Process(int(output(node, run["id"]).split()[0]))
+    assert helper.name() == "sleep"
+    return name, helper
+
+
+def test_deleting_a_job_stops_what_it_has_left_on_the_agent(node, kept_helper):
+    name, helper = kept_helper
+
+    node.cli("job", "delete", name, "--yes")
+
+    until(lambda: not helper.is_running(), 60, "the helper has stopped")
+
+
+def test_a_run_on_another_machine_stops_what_the_job_has_left(node, kept_helper):
+    name, helper = kept_helper
+    node.call("PATCH", f"/jobs/{name}", {"run_on": "", "action": {"text": "true"}})
+
+    run_to_its_end(node, name)
+
+    until(lambda: not helper.is_running(), 60, "the helper has stopped")
 
 
 def test_a_run_gets_its_secrets_parameters_and_data_and_hides_the_secrets(node, agent):

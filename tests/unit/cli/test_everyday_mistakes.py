@@ -10,7 +10,7 @@ import pytest
 
 @pytest.mark.parametrize(
     ("line", "shell", "exit_code"),
-    [("false | cat", "bash", 1), ("false || true", "sh", 0), ("true 'a|b'", "sh", 0)],
+    [("false | gzip", "bash", 1), ("false || true", "sh", 0), ("true 'a|b'", "sh", 0)],
 )
 def test_the_suggested_shell_hides_no_failure(cli, line, shell, exit_code):
     assert cli("job", "create", "dump", "--", line) != 0

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 from everbell.domain.machines.containers import OWNER_PREFIX
 
-_PREFIXES = ("crontab:", "systemd:", "keiji:", "watch:", OWNER_PREFIX)
+_TIMER_PREFIX = "systemd:"
+_PREFIXES = ("crontab:", _TIMER_PREFIX, "keiji:", "watch:", OWNER_PREFIX)
 _NAMES = frozenset({"scheduler0", "apscheduler", "django-celery-beat"})
 
 
 def is_importer(owner: str) -> bool:
     """Return whether an owner is that of an import, or of a container's labels."""
     return owner in _NAMES or owner.startswith(_PREFIXES)
+
+
+def is_imported_timer(owner: str) -> bool:
+    """Return whether an owner is that of jobs that were imported from systemd's timers."""
+    return owner.startswith(_TIMER_PREFIX)

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.attempts.kept_programs import ProgramKeepers
 from everbell.core.attempts.stop_signals import StopSignals
 from everbell.domain.errors import StoreUnavailable
 from everbell.engine.agents.attempt import AgentAttempt, Workplace
@@ -70,6 +71,7 @@ class AgentEngine:
         # The latest results that the server has stored. A database that fails over may forget one,
         # and the server would order the attempt again. The agent then only repeats the result.
         self._reported: OrderedDict[tuple[str, int], Result] = OrderedDict()
+        self._keepers = ProgramKeepers(workplace.executors.values())
         self._sizing = Sizing()
         """Limits how much output a sync carries, because a proxy may refuse a request."""
         self._wakeup = Wakeup(self._clock)
@@ -174,6 +176,7 @@ class AgentEngine:
             self._installation.describe(),
             start=self._start_number,
             runs=tuple(attempt.report(budget) for attempt in ordered),
+            runs_with_programs=tuple(run.id for run in self._keepers.runs()),
             is_leaving=self._is_leaving,
         )
 
@@ -197,6 +200,7 @@ class AgentEngine:
                 attempt.stop("cancelled")
         for stop in orders.stop:
             self._attempt_of(stop).stop("cancelled", kill=stop.kill)
+        self._keepers.stop([run for run in self._keepers.runs() if run.id in orders.outlived])
 
         # The server repeats an order whose reply may have been lost, so start each attempt only
         # once.

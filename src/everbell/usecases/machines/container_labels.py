@@ -36,6 +36,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.files import apply
 from everbell.usecases.files.request import ApplyRequest
 from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.jobs.stored_traps import Change
 from everbell.usecases.projects import projects
 
 log = logging.getLogger(__name__)
@@ -270,8 +271,10 @@ async def _store(
     )
     await apply.apply(services, LABELS, request)
     if stored is None:
-        for advice in await job_warnings.of_new(services, [draft.definition]):
-            log.warning("%s", advice)
+        advice = await job_warnings.of_new(services, [draft.definition])
+        advice += await job_warnings.of_traps(services, [Change(project.id, draft.definition)])
+        for text in advice:
+            log.warning("%s", text)
     for field in ("schedule", "action"):
         if stored and getattr(stored.definition, field) != getattr(draft.definition, field):
             log.info("job %s has a new %s, to match its labels", stored.name, field)

@@ -1,14 +1,13 @@
-"""Warnings come before the damage, and apart from the confirmation."""
+"""Warnings come apart from the confirmation."""
 
 from everbell.usecases.jobs import job_warnings
 
 
-async def test_a_job_that_lacks_its_directory_is_created_but_not_started(world, admin):
+async def test_a_warning_is_shown_once_beside_the_confirmation(admin):
     await admin.open("jobs/new")
 
-    page = await admin.press("Create and run now", name="size", argv="du .")
+    page = await admin.press("Create job", name="size", argv="du .")
 
-    assert (await world.local.get("/runs")).data == []
     assert 'role="status">Created size</p>' in page.html
     assert "Warning: job size runs in an empty directory" in page.text
     assert "Warning:" not in (await admin.open("jobs/size")).text

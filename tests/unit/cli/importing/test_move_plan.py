@@ -77,7 +77,6 @@ def assert_one_note(text, words, *, naming=()):
 def test_each_kind_of_note_appears_once_with_its_jobs(machine, repeated_problems):
     plan = machine(*PLAN)
 
-    assert_one_note(plan, "has a pipe", naming=["pipe1", "pipe2"])
     assert_one_note(plan, "sudo can't ask", naming=["sudo1", "sudo2"])
     assert_one_note(plan, "won't find `no-such-tool`", naming=["missing1", "missing2"])
     assert_one_note(plan, "wait for that mount", naming=["mount1", "mount2"])
@@ -85,14 +84,14 @@ def test_each_kind_of_note_appears_once_with_its_jobs(machine, repeated_problems
     assert_one_note(plan, "--on output")  # the alert that replaces cron's mails
 
 
-def test_json_has_a_finding_for_each_line_but_each_note_once(machine, repeated_problems):
+def test_json_has_a_finding_for_each_line(machine, repeated_problems):
     machine(*PLAN, "--json")
 
     answer = json.loads(machine.cli.out)
     findings = answer["data"]["findings"]
     sudo_lines = [finding["line"] for finding in findings if finding.get("code") == "sudo"]
     assert sudo_lines == [SUDO_LINE, SUDO_LINE]
-    assert_one_note("\n".join(answer["notes"]), "has a pipe")
+    assert sum("has a pipe" in note for note in answer["notes"]) == 2
 
 
 def test_an_import_names_every_pipe_and_what_replaces_the_mail(machine):
@@ -101,7 +100,7 @@ def test_an_import_names_every_pipe_and_what_replaces_the_mail(machine):
 
     plan = machine("import", "crontab", str(file), "--dry-run")
 
-    assert only_line_with(plan, "has a pipe").count("`pipe") == 25
+    assert plan.count("fix it with `everbell job edit pipe") == 25
     assert "--on output" in plan
 
 

@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-import subprocess
 from datetime import date, timedelta
 from pathlib import Path
 
@@ -138,18 +137,6 @@ def test_both_readings_of_a_payday_can_be_written_as_advised(cli):
     assert stored(cli)["next_run"] == "2090-01-20T09:00:00Z"
     assert notes(cli, f"job edit a --schedule '{dated}' {option}", "not a date") == []
     assert stored(cli)["next_run"] == "2090-01-13T09:00:00Z"  # the 15th is a Sunday
-
-
-@pytest.mark.parametrize(("operator", "log"), [("&>", "new\n"), ("&>>", "old\nnew\n")])
-def test_the_advised_redirection_keeps_the_failure_and_the_output(cli, operator, log):
-    Path("FILE").write_text("old\n")
-    [note] = notes(cli, f"job create a -- sh -c 'false {operator} FILE'", "dash")
-
-    line = f"(echo new >&2; false) {quoted(note)[-1]}"
-    result = subprocess.run(["sh", "-c", line], check=False)
-
-    assert result.returncode == 1
-    assert Path("FILE").read_text() == log
 
 
 @pytest.mark.parametrize(

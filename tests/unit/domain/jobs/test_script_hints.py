@@ -3,32 +3,11 @@ import pytest
 from everbell.compat.crontab.names import slug
 from everbell.domain.attempts.cause import cause_in
 from everbell.domain.job import CommandAction, HttpAction, ScriptAction
-from everbell.domain.jobs.script_hints import hides_failures, silence_hint
+from everbell.domain.jobs.script_hints import silence_hint
 
 
 def shell(text, **fields):
     return CommandAction(argv=("sh", "-c", text), **fields)
-
-
-@pytest.mark.parametrize(
-    ("text", "hides"),
-    [
-        ("pg_dump shop | gzip > shop.gz", True),
-        ("# it's nightly\necho start; pg_dump shop|gzip", True),
-        ("echo 'select 1' | psql | gzip", True),
-        ("echo 'select 1' | psql", False),
-        ("set -euo pipefail; a | b", False),
-        ("a || b # c | d", False),
-        ("grep -E 'a|b' \"c|d\" e\\|f", False),
-        ("case $1 in a|b) x;; c|d) y;; esac", False),
-    ],
-)
-def test_pipes(text, hides):
-    assert hides_failures(shell(text)) == hides
-    assert hides_failures(ScriptAction(text=text)) == hides
-    assert not hides_failures(CommandAction(argv=("bash", "-o", "pipefail", "-c", text)))
-    assert not hides_failures(CommandAction(argv=("echo", text)))
-    assert not hides_failures(ScriptAction(text=f"#!/usr/bin/env python3\n{text}"))
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,9 @@ from everbell.compat.crontab.meanings import of_command
 from everbell.compat.crontab.programs import programs
 from everbell.domain.budget import budget
 from everbell.domain.job import CommandAction
-from everbell.domain.jobs.script_hints import hides_failures, silence_hint, without_shell_warning
+from everbell.domain.jobs.script_hints import silence_hint, without_shell_warning
 from everbell.domain.jobs.shell_arguments import deliver, replaced_variables
+from everbell.domain.jobs.storing_pipes import storing_pipes
 from everbell.domain.shell.lines import read_line
 from everbell.web.jobs.job_fields import FIELDS
 
@@ -64,7 +65,7 @@ def test_an_argument_for_an_unsure_line_is_reported_as_unread(text):
 def test_an_unsure_line_gets_no_hints(line):
     action = CommandAction(argv=("sh", "-c", line))
 
-    assert hides_failures(action) is False
+    assert storing_pipes(action.argv) == []
     assert silence_hint(action, "failed") == ""
     assert programs(line) == []
     assert without_shell_warning(line) == ""
@@ -151,10 +152,6 @@ def test_a_program_is_found_after_nice_and_ionice_only_if_their_options_are_numb
 
 def test_an_apostrophe_in_a_comment_opens_no_quote():
     assert not read_line("date # don't").is_unclosed
-
-
-def test_a_pipe_in_a_quoted_substitution_still_hides_failures():
-    assert hides_failures(CommandAction(argv=("sh", "-c", 'echo "$(dump | gzip)"')))
 
 
 def test_a_real_comment_gets_no_warning_about_busybox_cron():
