@@ -104,7 +104,7 @@ def test_an_earlier_version_comes_back_with_its_trap(cli, words):
     with_trap = stored(cli)
     cli("job", "edit", "a", "--", "true")
 
-    assert cli("job", "restore", "a", "1") == 0
+    assert cli("job", "restore", "a", "1", "--with-action") == 0
 
     assert stored(cli) == with_trap
 
