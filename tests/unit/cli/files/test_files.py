@@ -112,8 +112,8 @@ def test_an_edited_line_changes_its_job_and_prune_removes_jobs_of_deleted_lines(
     (here / "mine").write_text(
         "PATH=/usr/bin:/bin\n# Every night\n30 4 * * * backup --all > /dev/null\n"
     )
-    assert bare_cli(*args) == 0
-    assert "0 added, 1 changed, 0 removed, 0 unchanged" in bare_cli.out
+    assert bare_cli(*args, "--keep") == 0
+    assert "0 added, 2 changed, 0 removed, 0 unchanged" in bare_cli.out
     assert bare_cli(*args, "--prune", "--dry-run") == 0
     assert "remove\tmail-s-report-ops\t" in bare_cli.out
     assert bare_cli(*args, "--prune") == 2

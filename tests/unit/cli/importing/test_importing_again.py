@@ -8,11 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from everbell.cli.importing import import_machine
 from everbell.cli.messages import EXIT_USAGE
+from everbell.compat.crontab.moved import MARK
 from everbell.domain.job import US
 from everbell.domain.ledger.passed_slots import caught_up_slots
 from everbell.shapes.job import to_draft
-from support.machines.fake_processes import run_in_cron
+from support.machines.fake_machine import fake_machine
+from support.machines.fake_processes import run_in_cron, start_process
 
 pytestmark = pytest.mark.slow
 DUMP = "0 1 * * * dump\n"
@@ -299,3 +302,19 @@ def test_the_hint_for_a_user_moves_their_lines(cli, cron_root, monkeypatch):
     assert cli(*shlex.split(command)[1:]) == 0, cli.err
 
     assert running(cli) == ["dump"]
+
+
+@pytest.mark.requires("root")
+def test_the_hint_for_root_moves_the_line(cli, cron_root, monkeypatch):
+    monkeypatch.setattr(import_machine, "_runner", lambda *_: {"roles": ["worker"]})
+    fake_machine(cli, cron_root, monkeypatch).write("etc/cron.d/shop", "0 3 * * * root dump\n")
+    start_process(cron_root, "cron")
+    file = cron_root / "etc/cron.d/shop"
+    assert cli("import", "crontab", str(file)) == EXIT_USAGE
+    [command] = re.findall(r"`everbell ([^`]+)`", cli.err.rpartition("hint:")[2])
+
+    monkeypatch.setattr("sys.stdin", Terminal("y\n"))
+    assert cli(*command.split()) == 0, cli.err
+
+    assert "shop-dump" in running(cli)
+    assert file.read_text().startswith(MARK)
