@@ -91,10 +91,9 @@ def _status_of(process: Path) -> dict[str, str]:
 def _crontabs() -> Iterator[tuple[str, str]]:
     """Yield the place and the text of each crontab that cron reads, and that we can read."""
     cron = installed_cron()
+    cron_d = _children(ROOT / "etc/cron.d")
     system_paths = [ROOT / "etc/crontab"]
-    for path in _children(ROOT / "etc/cron.d"):
-        if not daemons.ignored_name(cron, path.name):
-            system_paths.append(path)
+    system_paths += [path for path in cron_d if not daemons.ignored_name(cron, path.name)]
     user_paths = [path for spool in _SPOOLS for path in _children(ROOT / spool)]
     for path in user_paths:
         yield str(path), _text_for_cron(cron, path, system=False)

@@ -388,12 +388,21 @@ def test_watching_never_joins_the_crontabs_of_users(cli):
     assert not cli.out
 
 
-def test_watching_warns_about_a_line_that_becomes_too_long(cli, cron_root):
-    install_cron(cron_root, "debian")
+def test_a_line_that_a_ping_would_make_too_long_is_not_watched(cli):
+    long_line = f"0 1 * * * echo {'x' * 950}\n"
 
-    _, printed = import_crontab(cli, f"0 1 * * * true\n0 1 * * * echo {'x' * 950}\n", "--watch")
+    new_crontab = watch_crontab(cli, f"0 1 * * * true\n{long_line}")
 
-    assert "line 2 has a command that is too long" in printed
+    assert "line 2 isn't watched" in cli.err
+    assert new_crontab.endswith(f"\n{long_line}")
+    assert len(jobs_by_name(cli)) == 1
+
+
+def test_nothing_is_watched_if_each_line_would_become_too_long(cli):
+    Path("tab").write_text(f"0 1 * * * echo {'x' * 950}\n")
+
+    assert cli("import", "crontab", "tab", "--watch") == EXIT_USAGE
+    assert "too long for cron" in cli.err
 
 
 def test_a_job_is_named_after_its_program_but_a_watching_job_after_the_sourced_file(cli):

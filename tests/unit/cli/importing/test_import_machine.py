@@ -64,7 +64,7 @@ def test_one_plan_has_every_source_and_changes_nothing_outside(machine):
     assert "plan: 5 added" in machine("import", "machine", "--dry-run")
     assert machine.jobs() == {}
 
-    output = machine("import", "machine")
+    output = machine("import", "machine", "--beside-original")
 
     assert users_of_jobs(machine) == ["daemon", "daemon", "root", "root", "root"]
     for advice in ("crontab -e -u daemon", "remove line 3", "disable --now backup.timer"):
@@ -75,7 +75,7 @@ def test_one_plan_has_every_source_and_changes_nothing_outside(machine):
 
 def test_importing_any_source_again_changes_no_job(machine):
     machine.fill()
-    machine("import", "machine")
+    machine("import", "machine", "--beside-original")
     jobs = machine.jobs()
 
     for name in (f"{SPOOL}/root", f"{SPOOL}/daemon", "etc/cron.d/shop"):
@@ -100,10 +100,10 @@ def test_importing_any_source_again_changes_no_job(machine):
 def test_it_finds_the_jobs_of_a_single_import(machine, single_import, systemd_options):
     machine.fill()
     machine.write("srv/copy.txt", (machine.root / SPOOL / "root").read_text())
-    machine("import", *single_import.format(root=machine.root).split())
+    machine("import", *single_import.format(root=machine.root).split(), "--beside-original")
     earlier_ids = {job["id"] for job in machine.jobs().values()}
 
-    machine("import", "machine")
+    machine("import", "machine", "--beside-original")
 
     assert NO_CHANGE in machine("import", "machine")
     assert NO_CHANGE in machine("import", "systemd", *systemd_options)
@@ -115,7 +115,7 @@ def test_it_finds_the_jobs_of_a_single_import(machine, single_import, systemd_op
 def test_jobs_of_another_project_are_not_imported_again(machine):
     machine.fill()
     machine("project", "create", "ops")
-    machine("import", "machine", "-p", "ops")
+    machine("import", "machine", "-p", "ops", "--beside-original")
 
     assert "add --project ops" in machine("import", "machine")
     assert len(machine.jobs()) == 5
@@ -392,12 +392,12 @@ def test_a_crontab_that_is_edited_during_the_move_stays_in_cron(running, monkeyp
     assert job["enabled"] is True
 
 
-def test_a_slot_with_a_random_delay_is_not_run_again(running):
+def test_a_slot_that_its_timer_may_have_started_is_not_run_again(running):
     slot = datetime.fromtimestamp(SystemClock().now_us() / 1e6 - 60, UTC)  # a minute ago
     for name in "abc":
         running.timer(name, f"OnCalendar={slot:%H:%M} UTC\nRandomizedDelaySec=20h")
 
-    assert "skips its run" in running(*MOVE)
+    assert "it is unknown whether" in running(*MOVE)
 
     almost_a_day_later = slot.timestamp() + 86_000
     for job in running.jobs().values():
@@ -478,6 +478,6 @@ def test_the_description_of_a_timer_has_no_password(machine):
     service = "[Unit]\nDescription=mysqldump -pS3CRETa1 shop\n[Service]\nExecStart=/bin/true\n"
     machine.write(f"{UNITS}/dump.service", service)
 
-    machine("import", "machine")
+    machine("import", "machine", "--beside-original")
 
     assert machine.jobs()["dump"]["description"] == "mysqldump -p*** shop"

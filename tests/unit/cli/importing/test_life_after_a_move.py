@@ -276,7 +276,7 @@ def databases(machine):
 
 def test_a_new_timer_does_not_take_the_job_of_a_similar_one(life, machine):
     link = timer_with_database(machine, "shop-backup", database="shop")
-    machine("import", "systemd", "shop-backup")
+    machine("import", "systemd", "shop-backup", "--beside-original")
     link.unlink()
     timer_with_database(machine, "backup", database="main")
 
@@ -290,7 +290,7 @@ def test_a_new_timer_does_not_take_a_moved_job_with_its_name(life, machine, cli)
     timer_with_database(machine, "backup", database="main")
 
     # A plain import refuses the timer, and a move gives its job another name.
-    assert cli("import", "systemd", "backup") != EXIT_OK
+    assert cli("import", "systemd", "backup", "--beside-original") != EXIT_OK
     machine(*MOVE)
 
     assert databases(machine) == {"backup": "delta", "backup-timer": "main"}

@@ -483,19 +483,6 @@ def test_a_timer_stays_if_its_renamed_job_is_in_another_project(machine):
     assert set(machine.jobs()) == {"sales", WATCHER}
 
 
-def test_the_plan_names_imported_jobs_that_would_repeat_a_timer(machine):
-    machine.timer("report")
-    machine.timer("dump", "OnCalendar=1:10\nOnCalendar=2:20")  # becomes `dump` and `dump-2`
-    machine("import", "systemd")
-    machine("job", "edit", "report", "--name", "sales")
-    machine.write(f"{UNITS}/dump.timer", "[Timer]\nOnCalendar=2:20\n")
-
-    plan = machine(*PLAN)
-
-    assert "`sales` has the same command and schedule as `report`" in plan
-    assert "`dump-2` still runs" in plan
-
-
 def test_the_plan_says_that_a_hold_will_stop_the_moved_work(machine):
     machine.timer("report")
     machine("project", "create", "shop")

@@ -178,6 +178,8 @@ class Earlier:
         else:
             note(f"`{name}` keeps its edits, because its original is as it was")
         body |= {key: stored[key] for key in ("schedule", "timezone", "action")}
+        if body["action"].get("keep_background"):
+            body.pop("leftovers", None)  # a job can't have both
         return MovedJob(
             name=name, line=line, work=before.work, context=before.context, keeps_state=True
         )

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,15 +23,14 @@ from msgspec.structs import replace
 from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.importing import importing
-from everbell.cli.importing.moving import originals, record
+from everbell.cli.importing.moving import delayed_slots, originals, record
+from everbell.cli.importing.moving.delayed_slots import Stop
 from everbell.cli.importing.moving.record import MovedJob, Original
-from everbell.cli.messages import note, plain, say
+from everbell.cli.messages import plain, say
 from everbell.cli.output import count
 from everbell.client.errors import NotFound
 from everbell.compat.crontab.moved import TAG
-from everbell.domain.job import US
 from everbell.domain.records import FINISHING_ROLE, LIVING
-from everbell.domain.schedule import parse_schedule
 from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -95,6 +93,7 @@ def keep_copies(contents: Mapping[Path, bytes]) -> None:
 def note_stored(api: Api, project: str | None) -> None:
     """Add the uuids and digests of the unfinished move's jobs, all stored now, to the record."""
     stored = importing.jobs_by_name(api, project)
+    delayed_slots.save_stops({})  # those of a move that was interrupted, and then undone
 
     def with_id(job: MovedJob) -> MovedJob:
         body = stored[job.name]
@@ -144,13 +143,19 @@ def finish(api: Api) -> bool:
 
     # The timers that an earlier pass of the loop has dealt with, but whose service still ran.
     started = set[str]()
+    stops = delayed_slots.load_stops()
     while waiting:
         for original in list(waiting):
             # If one of its jobs was deleted meanwhile, leave the original on. Otherwise, stay clear
             # of the full minute, when cron rereads its files and starts their lines.
             if original.name not in started and all(stored[job.uuid] for job in original.jobs):
                 originals.wait_for_quiet()
-                originals.switch_off(original)
+                settled_us = originals.switch_off(original)
+                # After an interruption, the first stop counts: systemd has forgotten the timer.
+                if settled_us is not None or original.name not in stops:
+                    stop = Stop(at_us=SystemClock().now_us(), settled_us=settled_us)
+                    stops[original.name] = stop
+                    delayed_slots.save_stops(stops)
 
             # Don't enable a job while its timer's service still runs, or the two could overlap.
             if originals.is_running(original):
@@ -159,7 +164,7 @@ def finish(api: Api) -> bool:
                 started.add(original.name)
                 continue
 
-            jobs = _enable(api, original, stored)
+            jobs = _enable(api, original, stored, stops.get(original.name))
             if len(jobs) != len(original.jobs):
                 is_whole = False
             waiting.remove(original)
@@ -168,11 +173,12 @@ def finish(api: Api) -> bool:
         time.sleep(POLL_S if waiting else 0)  # noqa: TID251  (a command that waits for a service)
 
     record.save(done)
+    delayed_slots.save_stops({})
     return is_whole
 
 
 def _enable(
-    api: Api, original: Original, stored: Mapping[str, JobJson | None]
+    api: Api, original: Original, stored: Mapping[str, JobJson | None], stop: Stop | None
 ) -> tuple[MovedJob, ...]:
     """Enable the jobs whose original is off, and return them. The others are disabled.
 
@@ -187,7 +193,9 @@ def _enable(
             continue
         elif job in off:
             # An enabled job starts with its next slot, so it never catches up on one of cron's.
-            _skip_delayed(api, api.call("jobs_enable", job.uuid)["data"])
+            enabled = api.call("jobs_enable", job.uuid)["data"]
+            if stop is not None:
+                delayed_slots.hand_over(api, enabled, original, job.line, stop)
         else:
             give_back(api, body)
 
@@ -197,29 +205,6 @@ def _enable(
         originals.unblock(original)
         say(f"warning: {plain(original.name)} has changed since the import; what runs there stays")
     return tuple(off)
-
-
-def _skip_delayed(api: Api, job: JobJson) -> None:
-    """Skip a newly enabled job's next run, if it is for a slot that has already passed.
-
-    With up to 30 minutes of random delay, a job that is enabled at 02:10 may still plan to run its
-    slot of 02:00. But the original chose its own delay, and may have run that slot at 02:05.
-    """
-    if not (job["jitter"] and job["schedule"] and job["next_run"]) or "@every" in job["schedule"]:
-        return
-
-    now_us = SystemClock().now_us()
-    jitter_us = int(job["jitter"] * US)
-    schedule = parse_schedule(job["schedule"], job["timezone"])
-    past_us = schedule.next_us(now_us - jitter_us)
-    coming_us = schedule.next_us(now_us)
-    next_us = datetime.fromisoformat(job["next_run"]).timestamp() * US
-    if past_us and past_us <= now_us and (coming_us is None or next_us < coming_us):
-        api.call("jobs_skip_next", job["uuid"], body={})
-        note(
-            f"`{job['name']}` skips its run at {job['next_run']}, which the original may have"
-            " started after its own random delay; if it didn't, use `everbell job run`"
-        )
 
 
 def _with(done: Sequence[Original], new: Original) -> list[Original]:

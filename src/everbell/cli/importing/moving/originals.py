@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from everbell.cli.importing.import_systemd import read_unit
-from everbell.cli.importing.moving import locations, record
+from everbell.cli.importing.moving import delayed_slots, locations, record
 from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.cli.importing.moving.systemctl import systemctl
 from everbell.cli.input_files import CRONTAB
 from everbell.cli.messages import say
-from everbell.cli.server.service_host import run_program
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import LineLocation
@@ -53,16 +53,19 @@ def wait_for_quiet() -> None:
         time.sleep(wait_s)  # noqa: TID251  (a command that waits for cron)
 
 
-def switch_off(original: Original) -> None:
-    """Switch a timer off, or a crontab's lines if it hasn't changed since the import."""
+def switch_off(original: Original) -> int | None:
+    """Switch a timer off, or a crontab's lines if it hasn't changed since the import.
+
+    Returns the time up to which a timer owes no slot; None = it is unknown, or this is a crontab.
+    """
     if original.path:
         data = content(original)
         if record.digest(data) == original.digest:
             indexes = locations.indexes_at_move(original, data)
             _replace(Path(original.path), moved.switched_off(data, indexes))
-        return
+        return None
     if _is_orphan(original):
-        return
+        return None
     with _as_owner(original):
         write_public(_drop_in(original), _NEVER)
         for link in original.links:
@@ -70,9 +73,12 @@ def switch_off(original: Original) -> None:
                 Path(link).unlink()
                 sync_directory(Path(link).parent)
     # The service that the timer has started continues.
+    settled_us = None
     if _systemctl(original, "show", "--value", "-pActiveState", original.timer) != "inactive":
         _systemctl(original, "stop", original.timer)
+        settled_us = delayed_slots.timer_settled_us(original)
     _systemctl(original, "daemon-reload")
+    return settled_us
 
 
 def _units_folder(original: Original) -> Path:
@@ -247,16 +253,4 @@ def _as_owner(original: Original) -> contextlib.AbstractContextManager[None]:
 
 def _systemctl(original: Original, verb: str, *words: str) -> str:
     """Ask the systemd that has a timer; "" if it isn't running, as for a user who is logged out."""
-    # The last word, if any, is a unit's name. After "--", it can't be taken for an option.
-    arguments = (verb, *words[:-1], "--", *words[-1:])
-    if not original.user:
-        is_booted = (record.ROOT / "run/systemd/system").is_dir()
-        return run_program("systemctl", *arguments).strip() if is_booted else ""
-    account = pwd.getpwnam(original.user)
-    runtime = record.ROOT / f"run/user/{account.pw_uid}"
-    if not (runtime / "systemd/private").exists():
-        return ""
-    env = {"XDG_RUNTIME_DIR": str(runtime)}
-    return run_program(
-        "systemctl", "--user", *arguments, user=account.pw_uid, group=account.pw_gid, env=env
-    ).strip()
+    return systemctl(original.user, verb, *words)

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from everbell.cli.api import Api
 from everbell.cli.files.apply import send
-from everbell.cli.importing import crontab_steps, import_systemd, importing
+from everbell.cli.importing import crontab_steps, import_systemd, importing, timer_history
 from everbell.cli.importing.import_systemd import Timer
 from everbell.cli.importing.moving import locations, record, sources
 from everbell.cli.importing.moving.earlier import Earlier, under_new_host
@@ -39,7 +39,7 @@ from everbell.domain.jobs.notes import joined_notes, note_fields, read_notes
 from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import NodeJson, PlanJson, Response
+    from everbell.cli.responses import JobJson, NodeJson, PlanJson, Response
     from everbell.usecases.importing.crontab_jobs import Remark
 
 Body = dict[str, Any]
@@ -69,6 +69,10 @@ class MovePlan(NamedTuple):
     alerts: Sequence[Body]
     """The alerts that MAILTO asks for."""
     remarks: Sequence[Remark]
+    doubled_timers: Sequence[Timer]
+    """The timers that get their first job, although they still run."""
+    repeating: Sequence[JobJson]
+    """The jobs of earlier imports to disable, because they repeat the work of a timer's job."""
 
     @property
     def bodies(self) -> list[Body]:
@@ -130,6 +134,8 @@ class Planner:
         self.alerts: dict[str, Body] = {}
         self.timers: list[Timer] = []
         self.remarks: list[Remark] = []
+        self.doubled_timers: list[Timer] = []
+        self.repeating: list[JobJson] = []
         self.nodes = api.call("nodes_list")["data"]
         self._api = api
         self._inventory = inventory
@@ -175,6 +181,8 @@ class Planner:
             timers=self.timers,
             alerts=list(self.alerts.values()),
             remarks=self.remarks,
+            doubled_timers=self.doubled_timers,
+            repeating=self.repeating,
         )
 
     def _add(self, batch: Batch) -> None:
@@ -231,9 +239,17 @@ class Planner:
         recorded_names = {
             timer: [self._earlier.name(job) for job in earlier[timer]] for timer in timers
         }
+        first_names = timer_history.first_names(self._api, self._jobs, owner) if usable else {}
         fitted = import_systemd.fit_timers(
-            usable, self._jobs, self.nodes, self._host, recorded_names=recorded_names
+            usable,
+            self._jobs,
+            self.nodes,
+            self._host,
+            first_names=first_names,
+            recorded_names=recorded_names,
         )
+        repeating = import_systemd.repeating_jobs(fitted, self._jobs, first_names)
+        repeating_uuids = {job["uuid"] for job in repeating}
 
         batch = Batch(owner, [], [], [])
         elsewhere = self._elsewhere(owner)
@@ -255,9 +271,10 @@ class Planner:
                 self._inventory.stays[label] = why
                 continue
 
-            # A timer can need several jobs. If it needs fewer than at its last move, warn of the
-            # rest.
-            self._earlier.warn_about(earlier[timer][len(bodies) :], "has no time in its timer")
+            # A timer may need fewer jobs than at its last move. The import disables the rest,
+            # unless a person has given them another command.
+            rest = [job for job in earlier[timer][len(bodies) :] if job.uuid not in repeating_uuids]
+            self._earlier.warn_about(rest, "has no time in its timer")
             original = Original(
                 jobs=tuple(self._earlier.moving(body) for body in bodies),
                 timer=timer.name,
@@ -271,7 +288,9 @@ class Planner:
             batch.originals.append(original)
 
         if batch.bodies:
-            import_systemd.warn_about_repeats(batch.bodies, self._jobs, owner)
+            imported_timers = {timer: fitted[timer] for timer in self.timers}
+            self.doubled_timers = import_systemd.doubled_timers(imported_timers, self._jobs)
+            self.repeating = import_systemd.repeating_jobs(imported_timers, self._jobs, first_names)
             self._add(batch)
 
     def _by_owner(self, tables: Sequence[Table]) -> Iterator[tuple[Owner, list[Table]]]:

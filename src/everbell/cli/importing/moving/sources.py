@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from everbell.cli.importing import import_systemd
 from everbell.cli.importing.import_systemd import Timer, label, read_unit, user_of
+from everbell.cli.importing.live_timers import can_disable
 from everbell.cli.importing.moving import record
 from everbell.cli.importing.moving.packages import packages_of
 from everbell.cli.input_files import CRONTAB, CrontabReader, reading
@@ -38,7 +39,6 @@ _RUN_PARTS = re.compile(
 )
 _PERIODIC = re.compile(r"run-parts\s+/etc/periodic/\w+\Z")
 """Alpine has these lines in root's own crontab."""
-_ADMIN_FOLDERS = ("etc", "run")  # where `systemctl enable` puts the links of system timers
 # A command that is wrapped in `everbell ping`, as by `everbell import crontab --watch`.
 _WATCHED = re.compile(r"everbell'? (?:\S+ ){0,4}ping ")
 
@@ -228,12 +228,8 @@ class Sources:
         if why := self._expired.get(user_of(timer)):
             return Stays(why)
 
-        # Only symlinks in the user's home (for a system timer, in /etc or /run) are ours to remove.
-        account = timer.units.account
-        folders = [account.pw_dir.lstrip("/")] if account else _ADMIN_FOLDERS
-        homes = [record.ROOT / folder for folder in folders]
         for link in links:
-            if not link.is_symlink() or not any(map(link.is_relative_to, homes)):
+            if not can_disable(timer, [link]):
                 return Stays(f"{link.parent} enables it, so it can't be disabled")
         return links
 
