@@ -170,7 +170,7 @@ def test_a_solar_row_is_sent_when_celery_says_that_it_is_due(beat, celery, monke
 
         def __init__(self, event, latitude, longitude, app):
             super().__init__(app=app)
-            assert (event, latitude, longitude) == ("sunset", 59, 18)
+            assert f"{event} at {latitude} {longitude}" == "sunset at 59.0 18.0"
 
         def is_due(self, _last_run_at):
             return next(answers, (False, 3600))
