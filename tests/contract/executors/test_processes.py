@@ -388,10 +388,11 @@ async def test_a_script_for_a_language_that_is_not_allowed_is_not_given_to_sh(sc
     assert sink.chunks == []
 
 
-async def test_a_stored_script_for_another_shell_still_runs_under_sh(script):
+@pytest.mark.parametrize("shell", ["/bin/ksh", "/bin/busybox sh", "/usr/bin/env nix-shell"])
+async def test_a_stored_script_for_another_shell_still_runs_under_sh(script, shell):
     sink = ListSink()
 
-    await go(script, ScriptAction(text="#!/bin/ksh\necho run by sh\n"), sink)
+    await go(script, ScriptAction(text=f"#!{shell}\necho run by sh\n"), sink)
 
     assert sink.text() == "run by sh\n"
 

@@ -377,3 +377,9 @@ async def test_a_stored_job_of_root_still_has_its_scratch_space(command, mirror)
 
     assert outcome.state == "succeeded"
     assert (mirror / "dump.sql").read_text() == "rows\n"
+
+
+async def test_logrotate_may_open_its_empty_directory(command):
+    outcome, _ = await run(command, shell_command("ls # as logrotate does", user=ORDINARY_USER))
+
+    assert outcome.state == "succeeded"

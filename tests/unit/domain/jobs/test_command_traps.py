@@ -28,6 +28,7 @@ sudo -u backup nice -n 10 rsync -a --delete ./ /srv/mirror/
 flock -n /run/lock/a -c 'tar czf /b/x.tgz .'
 su app -c 'tar czf /b/x.tgz "$PWD"'
 aws s3 sync . s3://pages --delete
+rsync --log-file /var/log/mirror -a --delete ./ /srv/mirror/
 find . -mtime +7 -delete
 sh -c 'set -e; echo cleaning; rm -rf ./*'
 """
@@ -35,6 +36,9 @@ TRAPS_THAT_STILL_START = """\
 sh -c 'pg_dump shop > shop.sql'
 rsync -a web1:/srv/site/ .
 sh -c 'wget -q https://example.com/a; tar czf /b/x.tgz .'
+sh -c 'rm -rf ./*; pg_dump shop > /b/x.sql'
+sh -c 'pack() { tar czf /b/x.tgz .; }; pg_dump shop > a.sql; pack'
+sh -c 'if [ "$1" = mirror ]; then rsync -a ./ /srv/mirror/; fi; pg_dump shop > /b/x.sql'
 """
 HARMLESS = """\
 sh -c 'aide --check 2>&1 | mail root'
@@ -56,6 +60,12 @@ sudo -i -u app tar czf /b/x.tgz .
 docker run -w /data image sh -c 'tar czf /b/x.tgz .'
 uv run --directory /srv/app ./report.py
 tar -C /srv -czf /b/x.tgz .
+tar czfC /b/x.tgz /srv .
+sh -c 'tar -C . -xf /b/x.tar && publish'
+sh -c 'cp -t . /srv/a && publish'
+sh -c 'rclone copy remote:site . --config /etc/rclone.conf && publish'
+sh -c 'grep ERROR /var/log/app | gzip > /b/errors.gz'
+sh -c 'dmesg | head -n 100 | gzip > /b/first.gz'
 find /srv -path ./* -delete
 sh -c 'pack() { tar czf /b/x.tgz .; }; cd /srv; pack'
 sh -c 'pg_dump shop > f && cp f /b/'
@@ -157,3 +167,9 @@ def test_the_fix_of_a_stored_job_shows_no_password():
     [trap] = new_traps(job("sh -c 'mysqldump -pHunter22 shop | gzip > /b/x.gz'"), None, [])
 
     assert "Hunter22" not in trap.fix("job", "")
+
+
+def test_no_command_for_bash_is_offered_if_its_echo_would_print_something_else():
+    [trap] = new_traps(job("""sh -c '{ echo "a\\tb"; dump; } | gzip > /b/x.gz'"""), None, [])
+
+    assert trap.command is None
