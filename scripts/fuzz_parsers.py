@@ -34,7 +34,7 @@ from everbell.compat.systemd.units import Directories
 from everbell.domain import times
 from everbell.domain.errors import EverbellError, ScheduleError, ValidationError
 from everbell.domain.job import CommandAction, Definition, ScriptAction
-from everbell.domain.jobs import script_hints, shell_arguments
+from everbell.domain.jobs import command_traps, script_hints, shell_arguments
 from everbell.domain.machines.containers import Container, ContainerList, OfeliaVersion
 from everbell.domain.schedule import days_off, parse_schedule
 from everbell.domain.schedule.explain import explain
@@ -127,9 +127,10 @@ def read_shell_text(data: bytes) -> None:
     names.slug(text)
     programs(text)
     for action in (CommandAction(argv=commands[-1]), ScriptAction(text=text)):
-        script_hints.hides_failures(action)
         script_hints.silence_hint(action, "timed_out")
         definition = Definition(name="job", action=action, data={"text": text})
+        for trap in command_traps.new_traps(definition, None, ["sh"]):
+            trap.fix("job", "")
         list(references.reference_problems(definition))
         references.fill(definition, dict.fromkeys(references.names_in(definition), 'a"b'))
     assert references.unescaped(references.as_plain_text(text)) == text

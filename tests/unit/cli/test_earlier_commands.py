@@ -32,11 +32,10 @@ def test_a_file_of_an_unknown_version_is_refused(server, version):
     assert "this Everbell reads 0 to 1" in server.err
 
 
-def test_a_script_for_an_unknown_interpreter_is_stored_with_a_warning(server):
-    job = {"name": "2024", "action": {"kind": "script", "text": "#!/usr/bin/env zsh\ntrue"}}
+def test_a_name_that_looks_like_an_id_is_stored_with_a_warning(server):
+    job = {"name": "2024", "action": {"kind": "script", "text": "true"}}
     Path("jobs.json").write_text(json.dumps([job]))
     assert server("apply", "-f", "jobs.json") == 0
-    assert "runs with sh, because `zsh`" in server.err
     assert "looks like an id" in server.err
 
 

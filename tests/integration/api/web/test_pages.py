@@ -125,8 +125,7 @@ async def test_the_failed_job_its_reason_and_its_repetition_are_two_clicks_away(
 async def test_a_job_is_created_from_days_and_a_shell_command(world, admin):
     await admin.click("New job")
 
-    await admin.press("Create job", name="dump", argv="pg_dump | gzip", day=["mon", "fri"])
-    page = await admin.press("Create job")  # despite the warning about the pipe
+    page = await admin.press("Create job", name="dump", argv="pg_dump | wc", day=["mon", "fri"])
 
     job = await stored(world)
     assert job["schedule"] == "0 4 * * mon,fri"  # the form suggests 04:00
@@ -201,7 +200,7 @@ async def test_saving_changes_only_what_was_edited(world, admin):
         (
             {"argv": "true", "umask": "027", "background": "keep"},
             {"umask": "027", "keep_background": True},
-            "Let them continue",
+            "Keep them running",
         ),
         (
             {"kind": "http", "url": "https://a.example/", "body": " a=1\n"},

@@ -38,6 +38,7 @@ def make_watcher(store, *, catalog=None, verify=None, unstarted_runs=()) -> Chan
         claims=AsyncMock(has_unreturned=lambda: False, verify=verify or AsyncMock()),
         inflight=Mock(running={}, unstarted=lambda: len(unstarted_runs)),
         lingering=Mock(),
+        outlived_programs=Mock(),
         planned_holds=AsyncMock(spec=PlannedHolds),
         wake_loop=Mock(),
         start_ready=Mock(),
