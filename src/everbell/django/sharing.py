@@ -82,6 +82,7 @@ async def record_sharing(store: DefinitionStore, job_names: Iterable[str]) -> Sh
     if first_place == _own_place() and not under_test.is_under_test():
         await _record_id(store)
     if sharing.is_guest:
+        await store.overwrite_meta(_guest_id_key(), await store.read_current_meta(_id_key()))
         guest_jobs = sorted(sharing.guest_jobs.union(job_names))
         await store.overwrite_meta(meta_keys.DJANGO_GUEST_JOBS, json.dumps(guest_jobs))
         log.warning(
@@ -97,7 +98,10 @@ async def record_sharing(store: DefinitionStore, job_names: Iterable[str]) -> Sh
 async def _refuse_other_project(store: DefinitionStore, first_place: str) -> None:
     """Raise ConfigError if this project, which has another place, also has another id."""
     first_id = await store.read_current_meta(_id_key())
-    if not first_id or first_id == await asyncio.to_thread(_own_id, create=False):
+    # `manage.py flush` deletes the id, so a place that has had it once still counts.
+    if not first_id or first_id == await store.read_current_meta(_guest_id_key()):
+        return
+    if first_id == await asyncio.to_thread(_own_id, create=False):
         return
     message = (
         f"Everbell's database has the jobs of another Django project: that one has {first_place},"
@@ -126,6 +130,10 @@ async def _record_id(store: DefinitionStore) -> None:
 
 def _id_key() -> meta_keys.MetaKey:
     return meta_keys.django_id(conf.named().project)
+
+
+def _guest_id_key() -> meta_keys.MetaKey:
+    return meta_keys.django_guest_id(conf.named().project, _own_place())
 
 
 def _own_id(*, create: bool) -> str:

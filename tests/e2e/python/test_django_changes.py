@@ -262,13 +262,29 @@ def test_concurrent_changes_follow_their_commits_beside_two_runners(on_postgres)
     assert on_postgres.customers_of_a_runner() == {"ann", "bob", *paying}
 
 
-def test_a_change_before_migrate_is_refused_and_jobs_still_run(shop):
+def test_a_change_before_our_migration_is_stored_at_the_commit(shop):
     shop.manage("migrate everbell 0002")
 
-    refusal = shop.run("with transaction.atomic(): bills.remove('bob')", code=1)
+    shop.run("with transaction.atomic(): bills.remove('bob')")
 
-    assert "a table is missing" in refusal
-    assert shop.customers_of_a_runner() == {"ann", "bob"}
+    assert shop.customers_of_a_runner() == {"ann"}
+
+
+def test_a_transaction_that_has_only_read_changes_schedules_beside_a_writer(on_sqlite):
+    on_sqlite.run("""
+        import sqlite3
+        from django.db import connection
+        writer = sqlite3.connect("db.one", isolation_level=None)
+        with transaction.atomic(), connection.cursor() as cursor:
+            cursor.execute("SELECT count(*) FROM django_migrations")
+            writer.execute("BEGIN IMMEDIATE")
+            subscribe("eve")
+            writer.execute("ROLLBACK")
+            bills.remove("eve")
+            subscribe("kim")
+    """)
+
+    assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "kim"}
 
 
 def test_a_job_that_runs_tests_does_not_redirect_later_changes(on_sqlite):
@@ -312,6 +328,15 @@ def test_a_renamed_database_still_deploys(on_sqlite, second):
     (on_sqlite.home / "db.one").rename(on_sqlite.home / "db.two")
 
     second.manage("migrate")
+
+    assert second.customers_of_a_runner() == {"ann", "bob"}
+
+
+def test_a_renamed_database_still_deploys_after_a_flush(on_sqlite, second):
+    (on_sqlite.home / "db.one").rename(on_sqlite.home / "db.two")
+    second.manage("migrate")
+
+    second.manage("flush --no-input")
 
     assert second.customers_of_a_runner() == {"ann", "bob"}
 

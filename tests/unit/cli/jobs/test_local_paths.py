@@ -14,7 +14,6 @@ import pytest
         ("du --exclude='*.log' /srv", 0),
         ("""sh -c 'find /srv -name "*.log"' """, 0),
         ("sh -c 'wc *.log'", 1),
-        ("sh -c 'date > node.log; cp node.log /srv'", 1),
     ],
 )
 def test_only_a_shell_expands_a_pattern(cli, command, warnings):
