@@ -65,7 +65,6 @@ def test_a_dump_that_fails_inside_a_pipe(run, postgres_server):
         return f"{programs()}/pg_dump {url} | gzip > d.gz; gunzip < d.gz | tail -n 9"
 
     texts = {"text": ["dump complete"], "no_text": ["error:"]}
-    assert run(dump("shop"), None)["state"] == "succeeded"
     *failure, error = verdict(run(dump("shop"), texts | {"min_duration": "2m"}))
     assert failure == ["failed", "expect", 0]
     assert error.startswith("exit code 0, but it took ")

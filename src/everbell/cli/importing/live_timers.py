@@ -6,17 +6,23 @@ import os
 import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from everbell.cli.importing.moving import record
 from everbell.cli.importing.moving.systemctl import systemctl
 from everbell.compat.systemd.units import Directories
 from everbell.domain.errors import ConfigError
 
-if TYPE_CHECKING:
-    from everbell.cli.importing.import_systemd import Timer
-
 _ADMIN_FOLDERS = ("etc", "run")  # where `systemctl enable` puts the links of system timers
+
+
+class Timer(NamedTuple):
+    """A timer, and the directories of its units."""
+
+    name: str
+    # `units.account` is the user whose own systemd has the timer, or None for the system's.
+    # `units.user` is that user's name, or "root" for the system's.
+    units: Directories
 
 
 def is_live(timer: Timer) -> bool:

@@ -8,13 +8,15 @@ from typing import NamedTuple
 
 from everbell.domain.shell.builtins import is_assignment
 
+_NO_OPTION = re.compile(r"(?!)")
+
 
 class _Wrapper(NamedTuple):
     """The syntax of a program that starts another. The patterns match one word."""
 
-    options_with_value: str = ""
+    options_with_value: re.Pattern[str] = _NO_OPTION
     operand_count: int = 0
-    options_that_move: str = ""
+    options_that_move: re.Pattern[str] = _NO_OPTION
     """The options that start the program in another directory."""
 
 
@@ -24,27 +26,31 @@ _WRAPPERS = {
     "chrt": _Wrapper(operand_count=1),
     "command": _Wrapper(),
     "cronic": _Wrapper(),
-    "doas": _Wrapper(r"-n?u"),
-    "env": _Wrapper(r"-[uC]|--unset|--chdir", options_that_move=r"-C.*|--chdir.*"),
-    "exec": _Wrapper(r"-a"),
-    "flock": _Wrapper(r"-[sxeunoF]*[wE]|--timeout|--wait|--conflict-exit-code", operand_count=1),
+    "doas": _Wrapper(re.compile(r"-n?u")),
+    "env": _Wrapper(
+        re.compile(r"-[uC]|--unset|--chdir"), options_that_move=re.compile(r"-C.*|--chdir.*")
+    ),
+    "exec": _Wrapper(re.compile(r"-a")),
+    "flock": _Wrapper(
+        re.compile(r"-[sxeunoF]*[wE]|--timeout|--wait|--conflict-exit-code"), operand_count=1
+    ),
     "gosu": _Wrapper(operand_count=1),
-    "ionice": _Wrapper(r"-t?[cn]|--class|--classdata"),
-    "nice": _Wrapper(r"-n|--adjustment"),
+    "ionice": _Wrapper(re.compile(r"-t?[cn]|--class|--classdata")),
+    "nice": _Wrapper(re.compile(r"-n|--adjustment")),
     "nocache": _Wrapper(),
     "nohup": _Wrapper(),
     "run-one": _Wrapper(),
-    "runuser": _Wrapper(r"-[ugG]|--user|--group"),
+    "runuser": _Wrapper(re.compile(r"-[ugG]|--user|--group")),
     "setsid": _Wrapper(),
-    "sshpass": _Wrapper(r"-[pfdP]"),
-    "stdbuf": _Wrapper(r"-[ioe]"),
+    "sshpass": _Wrapper(re.compile(r"-[pfdP]")),
+    "stdbuf": _Wrapper(re.compile(r"-[ioe]")),
     "sudo": _Wrapper(
-        r"-[AbEHikPnS]*[ugpCDRT]|--user|--group|--chdir",
-        options_that_move=r"-[AbEHkPnS]*[iDR].*|--login|--chdir.*|--chroot.*",
+        re.compile(r"-[AbEHikPnS]*[ugpCDRT]|--user|--group|--chdir"),
+        options_that_move=re.compile(r"-[AbEHkPnS]*[iDR].*|--login|--chdir.*|--chroot.*"),
     ),
     "taskset": _Wrapper(operand_count=1),
-    "time": _Wrapper(r"-[fo]"),
-    "timeout": _Wrapper(r"-[sk]|--signal|--kill-after", operand_count=1),
+    "time": _Wrapper(re.compile(r"-[fo]")),
+    "timeout": _Wrapper(re.compile(r"-[sk]|--signal|--kill-after"), operand_count=1),
 }
 _RUNUSER_PROGRAM = re.compile(r"-u.*|--user.*")
 """Without this option, `runuser` starts a shell, as `su` does."""
@@ -77,8 +83,8 @@ def unwrapped(argv: Sequence[str]) -> Unwrapped:
             break
         at += 1
         while at < len(argv) and (argv[at].startswith("-") or is_assignment(argv[at])):
-            is_moved = is_moved or re.fullmatch(wrapper.options_that_move, argv[at]) is not None
-            at += 2 if re.fullmatch(wrapper.options_with_value, argv[at]) else 1
+            is_moved = is_moved or wrapper.options_that_move.fullmatch(argv[at]) is not None
+            at += 2 if wrapper.options_with_value.fullmatch(argv[at]) else 1
         at += wrapper.operand_count
         if name == "flock" and "".join(argv[at : at + 1]) in {"-c", "--command"}:
             return Unwrapped(["sh", "-c", *argv[at + 1 :]], is_moved)

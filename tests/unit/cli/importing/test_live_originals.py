@@ -216,7 +216,8 @@ def test_a_renamed_job_follows_its_edited_timer(machine, again):
     machine(*again)
 
     [job] = machine.jobs().values()
-    assert (job["name"], job["action"]["argv"][-1]) == ("nightly", "new")
+    assert job["name"] == "nightly"
+    assert job["action"]["argv"][-1] == "new"
 
 
 @pytest.mark.parametrize("again", [("import", "systemd"), MOVE])

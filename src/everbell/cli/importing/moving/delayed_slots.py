@@ -45,7 +45,9 @@ if TYPE_CHECKING:
 OLDEST_US = 7 * DAY_US
 """A persistent timer can owe a slot from before a boot. Its job catches up for this long."""
 _FILE = FileKind("the times of a move", 16 * MIB, ConfigError)
-_LOGGED_START = re.compile(r"^(\d+)\.\d+ \S+ CROND\[\d+\]: \((.+?)\) CMD \((.*)\)$", re.MULTILINE)
+_LOGGED_START = re.compile(
+    r"^(\d+)\.\d+ \S+ CROND\[\d+\]: \(([^)\n]+)\) CMD \((.*)\)$", re.MULTILINE
+)
 
 
 class Stop(Record, frozen=True):

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from everbell.cli.api import Api
 from everbell.cli.files.apply import send
 from everbell.cli.importing import crontab_steps, import_systemd, importing, timer_history
-from everbell.cli.importing.import_systemd import Timer
+from everbell.cli.importing.live_timers import Timer
 from everbell.cli.importing.moving import locations, record, sources
 from everbell.cli.importing.moving.earlier import Earlier, under_new_host
 from everbell.cli.importing.moving.record import Original

@@ -20,8 +20,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.cli.importing import import_systemd
-from everbell.cli.importing.import_systemd import Timer, label, read_unit, user_of
-from everbell.cli.importing.live_timers import can_disable
+from everbell.cli.importing.import_systemd import label, read_unit, user_of
+from everbell.cli.importing.live_timers import Timer, can_disable
 from everbell.cli.importing.moving import record
 from everbell.cli.importing.moving.packages import packages_of
 from everbell.cli.input_files import CRONTAB, CrontabReader, reading
