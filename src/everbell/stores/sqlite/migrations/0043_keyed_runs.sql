@@ -1,0 +1,20 @@
+-- The latest run that an application has requested with its own key, such as `customer-7`.
+CREATE TABLE keyed_runs (
+    job_id INTEGER NOT NULL REFERENCES jobs (id) ON DELETE CASCADE,
+    key TEXT NOT NULL,
+    slot_us INTEGER NOT NULL,
+    trigger_id TEXT NOT NULL,
+    check_us INTEGER NOT NULL,  -- when this time leaves the history, the run may have left it too
+    PRIMARY KEY (job_id, key)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX keyed_runs_by_run ON keyed_runs (slot_us, job_id, trigger_id);
+CREATE INDEX keyed_runs_to_check ON keyed_runs (check_us);
+
+-- The sum of a project's amounts is an upper bound of its future runs.
+CREATE TABLE future_counts (
+    project_id INTEGER NOT NULL REFERENCES projects (id) ON DELETE CASCADE,
+    part INTEGER NOT NULL,  -- 0 has the correction from the last exact count
+    amount INTEGER NOT NULL,
+    counted_us INTEGER NOT NULL DEFAULT 0,
+    PRIMARY KEY (project_id, part)
+) STRICT, WITHOUT ROWID;
