@@ -14,9 +14,10 @@ from everbell.stores import rows
 from everbell.stores.sql import Parameters, Sql
 
 COLUMNS = (
-    "at_us, who, credential_id, address, request_id, what, kind, target, project_id, before, after"
+    "at_us, who, credential_id, address, request_id, what, kind, target, project_id, before,"
+    " after, reason"
 )
-APPEND = f"INSERT INTO audit ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
+APPEND = f"INSERT INTO audit ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)"
 
 
 def entry_values(entry: AuditEntry) -> list[Any]:

@@ -45,6 +45,7 @@ def audited_store(
             credential_id=actor.credential_id,
             address=actor.address,
             request_id=actor.request_id,
+            reason=actor.reason,
             what=what,
             kind=kind,
             target=str(target),

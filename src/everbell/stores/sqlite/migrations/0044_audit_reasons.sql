@@ -1,0 +1,2 @@
+-- Why a change was made, such as the commit that `apply` has deployed.
+ALTER TABLE audit ADD COLUMN reason TEXT NOT NULL DEFAULT '';
