@@ -164,6 +164,7 @@ STORED_DEFAULTS = {
         "tags": (), "owner": "", "run_on": "", "needs": None, "start_by_url": False,
         "start_url_number": 1, "then_rights": {}, "leftovers": None,
         "on_day_off": None, "expect": None, "pins": (), "first_day": None,
+        "date_variables": (),
     },
     job.Pin: {"name": "", "at_us": None, "calendar_us": None, "is_shared": False},
     job.HttpAction: {
