@@ -1,0 +1,7 @@
+-- The pass of a backfill that has queued the run. `pass_us` is NULL for any other run.
+ALTER TABLE run_links
+    ADD COLUMN pass_us bigint,
+    ADD COLUMN pass_job_id bigint,
+    ADD COLUMN pass_reason text,
+    ADD COLUMN pass_repeats boolean;
+CREATE INDEX run_links_of_pass ON run_links (pass_job_id, pass_us) WHERE pass_us IS NOT NULL;
