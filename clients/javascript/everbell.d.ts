@@ -152,6 +152,8 @@ export interface Jobs {
   enable (job: JobRef, options?: InProject & IfMatch): Promise<Job>
   disable (job: JobRef, options?: InProject & IfMatch): Promise<Job>
   resolve (job: JobRef, options?: InProject & IfMatch): Promise<Job>
+  /** Like `runs.markDone`, for a scheduled time that may have no run of its own. */
+  markDone (job: JobRef, options: InProject & schemas.SlotDoneIn): Promise<schemas.RunOut>
   skipNext (job: JobRef, options?: InProject & IfMatch & schemas.SkipIn): Promise<schemas.SkippedOut>
   runInstead (job: JobRef, options?: InProject & IfMatch & schemas.InsteadIn): Promise<schemas.SkippedOut>
   hold (job: JobRef, options?: InProject & schemas.JobHoldIn): Promise<schemas.HoldOut>
@@ -203,6 +205,8 @@ export interface Runs {
   cancel (run: RunRef): Promise<schemas.RunOut>
   /** Work that is done or under way is refused, unless `repeat` is set. */
   retry (run: RunRef, body?: schemas.RunRetryIn): Promise<schemas.RunOut>
+  /** Records that a scheduled run's work was done by hand. The jobs that need it continue. */
+  markDone (run: RunRef, body?: schemas.RunDoneIn): Promise<schemas.RunOut>
 }
 
 export type FailedQuery = InProject & { job?: JobRef, from?: Instant, to?: Instant }

@@ -64,6 +64,7 @@ export const OPERATIONS = {
   jobs_enable: ['POST', '/jobs/{id}/enable', 'state'],
   jobs_disable: ['POST', '/jobs/{id}/disable', 'state'],
   jobs_resolve: ['POST', '/jobs/{id}/resolve', 'state'],
+  jobs_mark_done: ['POST', '/jobs/{id}/mark-done', 'state'],
   jobs_skip_next: ['POST', '/jobs/{id}/skip-next', 'never'],
   jobs_run_instead: ['POST', '/jobs/{id}/run-instead', 'never'],
   jobs_hold: ['POST', '/jobs/{id}/hold', 'never'],
@@ -75,6 +76,7 @@ export const OPERATIONS = {
   runs_get: ['GET', '/runs/{id}', 'again'],
   runs_output: ['GET', '/runs/{id}/output', 'again'],
   runs_cancel: ['POST', '/runs/{id}/cancel', 'state'],
+  runs_mark_done: ['POST', '/runs/{id}/mark-done', 'state'],
   runs_retry: ['POST', '/runs/{id}/retry', 'never'],
   failed_list: ['GET', '/failed-work', 'again'],
   failed_count: ['GET', '/failed-work/count', 'again'],
@@ -629,6 +631,10 @@ class Jobs extends Group {
     return total
   }
 
+  markDone (id, { project, ...body }) {
+    return this._data('jobs_mark_done', { id, query: { project }, body })
+  }
+
   skipNext (id, { project, ifMatch, ...body } = {}) {
     return this._data('jobs_skip_next', { id, query: { project }, body, ifMatch })
   }
@@ -729,6 +735,7 @@ class Runs extends Group {
   verify (query) { return this._data('verify', { query }) }
   cancel (id) { return this._data('runs_cancel', { id }) }
   retry (id, body) { return this._data('runs_retry', { id, body }) }
+  markDone (id, body) { return this._data('runs_mark_done', { id, body }) }
 
   output (id, { attempt, offset } = {}) {
     const options = { id, query: { attempt, offset }, headers: { accept: 'text/plain' } }

@@ -43,6 +43,7 @@ BODIES = {
     "secrets_set": {"value": "x"},
     "secrets_rotate": {"value": "x"},
     "schedules_preview": {"schedule": "@hourly"},
+    "jobs_mark_done": {"slot": "2026-02-02T02:39:00Z"},
     "jobs_backfill": {"from": "2026-02-02T02:39:00Z", "to": "2026-02-02T02:40:00Z"},
 }
 OF_NO_PROJECT = frozenset({"nodes", "agents", "people"})

@@ -170,6 +170,11 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "jobs.enable": ("jobs_enable", lambda c: c.jobs.enable("nightly", **WHOLE)),
     "jobs.disable": ("jobs_disable", lambda c: c.jobs.disable("nightly", **WHOLE)),
     "jobs.resolve": ("jobs_resolve", lambda c: c.jobs.resolve("nightly", **WHOLE)),
+    "jobs.mark_done": (
+        "jobs_mark_done",
+        lambda c: c.jobs.mark_done("nightly", slot=NOON, reason="x", project="shop"),
+    ),
+    "runs.mark_done": ("runs_mark_done", lambda c: c.runs.mark_done("1-2", reason="x")),
     "jobs.skip_next": (
         "jobs_skip_next",
         lambda c: c.jobs.skip_next("nightly", slot=NOON, reason="x", **WHOLE),

@@ -25,6 +25,11 @@ OF_THE_WORLD += ("POST /ui/sign-in", "POST /ui/welcome")
 
 _EXCUSED = {
     "it only chooses between retries that other routes generate": ["POST /ui/jobs/{id}/retry"],
+    "the record of runs has no success without a start; test_marks.py covers it": [
+        "POST /runs/{id}/mark-done",
+        "POST /jobs/{id}/mark-done",
+        "POST /ui/runs/{id}/mark-done",
+    ],
     "it never ends": ["GET /events"],
     "it needs an identity provider": [
         "GET /ui/sign-in/oidc",

@@ -1,6 +1,6 @@
 """The events that alerts report: how serious each is, and its words in messages and forms.
 
-An alert selects its events by the names in ``AlertOn``, which are also stored. Messages tell two
+An alert selects its events by the names in ``AlertOn``, which are also stored. Messages tell some
 more kinds apart. For example, a stalled job is stored as ``missed``, but reads "backup is stalled".
 """
 
@@ -13,7 +13,7 @@ from everbell.domain.job import AlertOn, Record
 
 Level = Literal["failure", "warning", "success", "info"]
 """How serious an event is, the most serious first."""
-EventKind = AlertOn | Literal["stalled", "repeated"]
+EventKind = AlertOn | Literal["stalled", "repeated", "not_done"]
 """An event as people see it."""
 
 
@@ -36,6 +36,12 @@ EVENT_KINDS: Mapping[EventKind, EventDescription] = {
         singular="failed",
         plural="failed",
         label="A job fails",
+    ),
+    "not_done": EventDescription(
+        level="failure",
+        singular="has scheduled work that is not done",
+        plural="have scheduled work that is not done",
+        label=None,
     ),
     "recovered": EventDescription(
         level="success",

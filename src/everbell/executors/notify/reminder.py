@@ -8,8 +8,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.core.health.records import read_record
+from everbell.core.pipelines.repair import Repair
 from everbell.domain.alerts.alerts import AlertEvent
-from everbell.domain.run import Run
+from everbell.domain.job import Job
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.repair_advice import Selection
+from everbell.domain.runs.undone import UndoneSlots
+from everbell.domain.runs.work import does_work
+from everbell.executors.notify.report import Remedy, Report, Undone
 from everbell.ports.store import DefinitionStore
 
 JOBS_PER_QUERY = 100
@@ -38,3 +44,16 @@ async def read_expired_run(store: DefinitionStore, event: AlertEvent) -> Run | N
     """Return the health record's copy of an event's run; None = it has none. Raises StoreError."""
     record, _ = await read_record(store, event.job_id)
     return next((run for run in record.runs if run.id == event.run), None)
+
+
+def owed_report(event: AlertEvent, job: Job, project: str) -> Report:
+    """Return the report about a job's slots that are still not done."""
+    first_us = RunKey.parse(event.run).slot_us
+    selection = Selection(job.name, first_us, never_ran=event.on == "missed")
+    repair = Repair(project, selection=selection if does_work(job.definition) else None)
+    return Report(
+        event,
+        definition=None if job.quarantined else job.definition,
+        remedy=Remedy(repair),
+        undone=Undone(slots=UndoneSlots(failed=event.owed_slots)),
+    )

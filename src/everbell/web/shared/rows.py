@@ -19,6 +19,7 @@ from everbell.domain.ledger.why import (
 )
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
+from everbell.domain.runs.marks import is_mark
 from everbell.domain.runs.run_rules import awaits_ping
 from everbell.usecases import views
 from everbell.usecases.ledger.timeline import Stretch
@@ -110,6 +111,8 @@ def run_row(
     # Add details: how many slots the row stands for, and what started an unscheduled success.
     if run.count > 1:
         words.insert(0, count(run.count, "planned run"))
+    if is_mark(run):
+        return RunRow(run, "ran", sentence(reason_text(run)[:length]), late="", took="")
     if run.trigger == "manual" and mark == "ran":
         words.append(f"({request_text(run)})")
     elif run.trigger in _TRIGGERS and mark == "ran":

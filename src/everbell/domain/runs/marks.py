@@ -1,0 +1,24 @@
+"""Recognises a *mark*, which says that a person has done a run's work by hand. Pure."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from everbell.domain.projects.hints import project_flag
+from everbell.domain.reasons import MARKED_DONE
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.times import iso
+
+
+def is_mark(run: Run) -> bool:
+    """Return whether a run only records that its work was done by hand."""
+    return run.state == "succeeded" and run.reason_parts.code == MARKED_DONE
+
+
+def mark_command(project: str, job: str, work: RunKey) -> str:
+    """Return the command that marks work as done. A slot needs no run of its own for it."""
+    if not is_of_slot(work):
+        return f"everbell run mark-done {work.id}"
+    options = f"--job {quote(job)} --slot {iso(work.slot_us)}{project_flag(project)}"
+    return f"everbell run mark-done {options}"
