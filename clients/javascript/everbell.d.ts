@@ -161,12 +161,18 @@ export interface Jobs {
   why (job: JobRef, options?: InProject & { at?: Instant }): Promise<schemas.WhyOut>
   /** Runs the slots from `from` to `to` that have no successful run; `dry_run` only returns them. */
   backfill (job: JobRef, options: InProject & schemas.BackfillIn): Promise<schemas.BackfillOut>
+  /** Cancel the unfinished backfills that include a job, with the runs of their other jobs. */
+  cancelBackfill (job: JobRef, options?: InProject & schemas.BackfillCancelIn): Promise<schemas.BackfillCancelOut>
   /** Simulate an outage: `down` has local times on the day `date`, such as '02:00-05:00'. */
   simulate (query: InProject & {
     down: string, date: string, zone?: string, job?: JobRef, takes?: number,
     limit?: number, cursor?: number | string
   }): Promise<schemas.SimulateOut>
   run (job: JobRef, options?: InProject & Repeatable & schemas.RunNow): Promise<schemas.RunOut>
+  /** Cancels the run that was requested with this key, and dismisses its failure. */
+  cancelKey (job: JobRef, key: string, options?: InProject): Promise<schemas.RunOut>
+  /** Does that for all keys with this prefix, in as many requests as it takes. */
+  cancelPrefix (job: JobRef, prefix: string, options?: InProject): Promise<schemas.CancelledKeysOut>
   /** Each job succeeds or fails alone, so check the `error` of each result. */
   runMany (jobs: readonly JobRef[], options?: { reason?: string }): Promise<schemas.BatchResultOut[]>
   changeMany (
@@ -185,7 +191,7 @@ export interface Jobs {
 export interface Runs {
   list (query?: InProject & {
     job?: JobRef, state?: Words, trigger?: Words, from?: Instant, to?: Instant, node?: string,
-    running_at?: Date | string, waiting?: boolean, copies?: boolean,
+    running_at?: Date | string, waiting?: boolean, copies?: boolean, key?: string,
     late?: boolean, parent?: string, grep?: string, without_alerts?: boolean, include?: Words,
     future?: boolean, limit?: number, cursor?: string
   }): Pages<schemas.RunOut>

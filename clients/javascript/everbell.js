@@ -72,6 +72,8 @@ export const OPERATIONS = {
   jobs_why: ['GET', '/jobs/{id}/why', 'again'],
   jobs_backfill: ['POST', '/jobs/{id}/backfill', 'never'],
   jobs_run: ['POST', '/jobs/{id}/runs', 'key'],
+  jobs_cancel_key: ['POST', '/jobs/{id}/cancel-key', 'never'],
+  jobs_cancel_prefix: ['POST', '/jobs/{id}/cancel-prefix', 'never'],
   runs_list: ['GET', '/runs', 'again'],
   runs_get: ['GET', '/runs/{id}', 'again'],
   runs_output: ['GET', '/runs/{id}/output', 'again'],
@@ -655,10 +657,30 @@ class Jobs extends Group {
     return this._data('jobs_backfill', { id, query: { project }, body })
   }
 
+  cancelBackfill (id, { project, ...body } = {}) {
+    return this._data('jobs_cancel_backfill', { id, query: { project }, body })
+  }
+
   simulate (query) { return this._data('simulate', { query }) }
 
   run (id, { project, idempotencyKey, ...body } = {}) {
     return this._data('jobs_run', { id, query: { project }, body, idempotencyKey })
+  }
+
+  cancelKey (id, key, { project } = {}) {
+    return this._data('jobs_cancel_key', { id, query: { project }, body: { key } })
+  }
+
+  async cancelPrefix (id, prefix, { project } = {}) {
+    const total = { cancelled: 0, dismissed: 0, next: null }
+    let after
+    do {
+      const page = await this._data('jobs_cancel_prefix', { id, query: { project }, body: { prefix, after } })
+      total.cancelled += page.cancelled
+      total.dismissed += page.dismissed
+      after = page.next
+    } while (after)
+    return total
   }
 
   runMany (jobs, body = {}) {

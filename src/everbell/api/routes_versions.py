@@ -46,6 +46,7 @@ async def list_versions(call: Call) -> Response:
             enabled=entry.stored.enabled,
             fields=tuple(map(field_out, entry.fields)),
             who=entry.who,
+            reason=entry.reason,
             by_key=entry.by_key,
             has_action=entry.has_action,
         )

@@ -6,6 +6,7 @@ from typing import Any
 
 from everbell.domain.jobs.changes import FieldChange
 from everbell.domain.rights.masking import masked_addresses, masked_values
+from everbell.domain.secrets.shown_text import shown_variable
 from everbell.shapes.forms import public_name
 from everbell.shapes.ledger import FieldOut
 from everbell.shapes.times import iso
@@ -13,16 +14,30 @@ from everbell.shapes.times import iso
 _PRIVATE = frozenset({"headers", "env"})
 
 
-def field_out(change: FieldChange) -> FieldOut:
-    """Show a changed field under its public name, without passwords."""
+def field_out(change: FieldChange, *, shows_variables: bool = False) -> FieldOut:
+    """Show a changed field under its public name, without passwords.
+
+    ``shows_variables``: mask only the variables that may be passwords, instead of all.
+    """
     # Inside an action, the names are those of variables and headers.
     is_in_action = change.path[0] in {"action", "check"}
     path = list(change.path) if is_in_action else [public_name(name) for name in change.path]
+    shown = _with_variables if shows_variables and is_in_action else _value
     return FieldOut(
         field=".".join(path),
-        before=_value(change.path, change.before),
-        after=_value(change.path, change.after),
+        before=shown(change.path, change.before),
+        after=shown(change.path, change.after),
     )
+
+
+def _with_variables(path: tuple[str, ...], value: Any) -> Any:
+    """Return a part of an action as ``_masked`` does, but with its harmless variables."""
+    is_variable = len(path) == 3 and path[1] == "env"
+    if is_variable and value is not None:
+        return shown_variable(path[2], value)
+    if isinstance(value, dict) and path[1:] in {(), ("env",)}:
+        return {name: _with_variables((*path, name), inner) for name, inner in value.items()}
+    return _masked(path, value)
 
 
 def _value(path: tuple[str, ...], value: Any) -> Any:

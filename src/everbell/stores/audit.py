@@ -43,9 +43,10 @@ async def list_audit(
     ):
         if value is not None:
             conditions.append(f"{comparison} {parameters.add(value)}")
+    columns = COLUMNS if where.needs_reasons else COLUMNS.removesuffix(", reason")
     query = (
-        f"SELECT id, {COLUMNS} FROM audit WHERE {' AND '.join(conditions)}"
+        f"SELECT id, {columns} FROM audit WHERE {' AND '.join(conditions)}"
         f" ORDER BY id DESC LIMIT {parameters.add(limit)}"
     )
     entry_rows = await sql.rows(query, *parameters.values)
-    return [AuditEntry(**rows.named(f"id, {COLUMNS}", row)) for row in entry_rows]
+    return [AuditEntry(**rows.named(f"id, {columns}", row)) for row in entry_rows]

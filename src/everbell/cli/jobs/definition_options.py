@@ -10,7 +10,6 @@ import click
 from everbell.cli.base import RepeatingOption
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.jobs.job_action import ACTION_OPTIONS
-from everbell.cli.jobs.repeated_options import when_option
 from everbell.cli.values import DURATION, default_help, field_type, zones
 from everbell.domain.fields import WEEKDAYS
 from everbell.domain.job import Definition, Dst, Misfire, Needs, OnDayOff, OnFailure, Retry, Then
@@ -52,15 +51,15 @@ RULES = (
 def _same_as(name: str, metavar: str, other: str) -> Callable[..., Any]:
     """Return an option that only repeats another one, so that the help leaves it out."""
     help_text = f"The same as `{other}`."
-    return when_option(name, cls=RepeatingOption, unlisted=[name], metavar=metavar, help=help_text)
+    return click.option(name, cls=RepeatingOption, unlisted=[name], metavar=metavar, help=help_text)
 
 
 _SCHEDULE = (
-    when_option(
+    click.option(
         "--schedule", metavar="TEXT", help='When to run: "daily at 02:00", or cron: "0 2 * * *".'
     ),
-    when_option("--every", metavar="DURATION", help="Interval, such as 10s or 1h30m."),
-    when_option("--at", metavar="TIME", help="Only once, such as noon or 2026-12-24T18:00."),
+    click.option("--every", metavar="DURATION", help="Interval, such as 10s or 1h30m."),
+    click.option("--at", metavar="TIME", help="Only once, such as noon or 2026-12-24T18:00."),
     click.option("--override", metavar="TEXT", help="Replaces the schedule until it is removed."),
     _same_as("--cron", "EXPR", "--schedule EXPR"),
     _same_as("--times", "LIST", '--schedule "times LIST"'),

@@ -20,7 +20,13 @@ OAUTH_OPTIONS = (
         metavar="SECRET",
         help="The secret of the OAuth client, as '${secret.NAME}'.",
     ),
-    click.option("--oauth-scope", metavar="TEXT", help="Scopes, separated by spaces, or `none`."),
+    click.option(
+        "--oauth-scope",
+        metavar="TEXT",
+        multiple=True,
+        callback=lambda _context, _option, scopes: " ".join(scopes) if scopes else None,
+        help="Scopes, separated by spaces, or `none`. Repeatable.",
+    ),
     click.option("--oauth-audience", metavar="TEXT", help="The token's audience, or `none`."),
     click.option("--oauth-resource", metavar="URI", help="The token's resource, or `none`."),
 )

@@ -144,7 +144,8 @@ async def _credentials(store: Store) -> list[Credential]:
 async def _changes(store: Store) -> _Changes:
     entries: list[AuditEntry] = []
     for kind in (*_AUDIT_KINDS.values(), "project"):
-        entries += await store.list_audit(None, WHOLE.limit, None, AuditFilter(kind=kind))
+        where = AuditFilter(kind=kind, needs_reasons=False)
+        entries += await store.list_audit(None, WHOLE.limit, None, where)
     entries.sort(key=lambda entry: entry.at_us)
 
     changed_us: dict[str, int] = {}

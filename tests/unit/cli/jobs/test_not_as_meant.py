@@ -176,7 +176,9 @@ def test_an_import_gives_each_note_once(cli, text, words, count, options):
     assert len(notes(cli, f"import crontab tab {options}", words)) == count
 
 
-def test_a_manual_run_with_two_times_gets_the_warning(cli):
+def test_a_manual_run_with_two_times_is_refused(cli):
     assert cli("job", "create", "a", "--", "true") == 0
 
-    assert len(notes(cli, "job run a --at 1h --at 2h", "--at is given 2 times")) == 1
+    assert cli("job", "run", "a", "--at", "1h", "--at", "2h") == 2
+
+    assert "--at is given 2 times" in cli.err
