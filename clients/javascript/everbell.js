@@ -71,6 +71,7 @@ export const OPERATIONS = {
   jobs_next: ['GET', '/jobs/{id}/next', 'again'],
   jobs_why: ['GET', '/jobs/{id}/why', 'again'],
   jobs_backfill: ['POST', '/jobs/{id}/backfill', 'never'],
+  jobs_cancel_backfill: ['POST', '/jobs/{id}/backfill/cancel', 'never'],
   jobs_run: ['POST', '/jobs/{id}/runs', 'key'],
   jobs_cancel_key: ['POST', '/jobs/{id}/cancel-key', 'never'],
   jobs_cancel_prefix: ['POST', '/jobs/{id}/cancel-prefix', 'never'],

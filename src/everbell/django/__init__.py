@@ -9,8 +9,16 @@ becomes a run, and ``admin`` has the pages.
 """
 
 from everbell.django.declared import around, scheduled
+from everbell.django.job_keys import keyed_run
 from everbell.django.job_schedules import schedules
 from everbell.django.triggers import trigger_immediate_job_run
 from everbell.django.under_test import clear_test_database
 
-__all__ = ["around", "clear_test_database", "scheduled", "schedules", "trigger_immediate_job_run"]
+__all__ = [
+    "around",
+    "clear_test_database",
+    "keyed_run",
+    "scheduled",
+    "schedules",
+    "trigger_immediate_job_run",
+]

@@ -14,6 +14,7 @@ from support.contracts.definitions import DefinitionsContract
 from support.contracts.deleted_jobs import DeletedJobsContract
 from support.contracts.expiry import ExpiryContract
 from support.contracts.filters import FiltersContract
+from support.contracts.future_runs import FutureRunsContract
 from support.contracts.history import HistoryContract
 from support.contracts.jobs import JobsContract
 from support.contracts.ledger import LedgerContract
@@ -44,6 +45,7 @@ __all__ = [
     "DeletedJobsContract",
     "ExpiryContract",
     "FiltersContract",
+    "FutureRunsContract",
     "HistoryContract",
     "JobsContract",
     "LedgerContract",

@@ -28,6 +28,7 @@ from everbell.engine.upkeep.retention import Retention
 from everbell.stores import expiry
 from everbell.stores.dialect import SQLITE
 from support.contracts.deleted_jobs import deleted_job
+from support.contracts.future_runs import later
 from support.contracts.history import chunk
 from support.contracts.making import (
     NOW,
@@ -132,6 +133,14 @@ class Filler:
         await self.store.add_links({key: RunKey(key.slot_us, key.job_id)})
         await self.store.request_cancel(key, TODAY)
         self._expect("run_links", partial(self.store.read_links, [key]), has_expired=offset_us < 0)
+
+    async def key_expires_with_its_run(self, offset_us):
+        job = await self._job()
+        new = later(job, "a", CUTOFF + offset_us + DAY_US)
+        await self.store.enqueue_keyed(new, "customer-7", CUTOFF - DAY_US)
+        await self.store.request_cancel(new.key, CUTOFF + offset_us)
+        read = partial(self.store.keys_with_prefix, job.id, "c", "", 1)
+        self._expect("keyed_runs", read, has_expired=offset_us < 0)
 
     async def dismissal_expires_by_its_time(self, offset_us):
         job = await self._job()
@@ -261,6 +270,7 @@ RULES = [
     Filler.slot_skipped_in_advance_expires_by_its_slot,
     Filler.cancelled_future_run_expires_by_its_end,
     Filler.link_expires_with_its_run,
+    Filler.key_expires_with_its_run,
     Filler.dismissal_expires_by_its_time,
     Filler.remembered_value_expires_by_its_time,
     Filler.answer_expires_by_its_time,

@@ -15,6 +15,7 @@ from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.lanes import ALERTS, lane_of
 from everbell.domain.runs.run_rules import is_delayed_follower
 from everbell.ports.cluster import NO_END_US
@@ -132,6 +133,8 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         data = self._data
         if run.key.job_id not in data.jobs:
             raise no_such("job", run.key.job_id)
+        if is_future(run.key, now_us) and data.run(run.key) is None:
+            data.future_requests[run.project_id] += 1
         return data.enqueue(run)
 
     async def take_queued(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, TypeVar
 
@@ -53,8 +54,12 @@ class Data:
         self.output: dict[tuple[RunKey, int], dict[int, OutputChunk]] = {}
         self.inputs: dict[RunKey, str] = {}
         self.links: dict[RunKey, RunKey] = {}
+        self.keyed: dict[tuple[int, str], tuple[RunKey, int]] = {}
+        self.future_requests: Counter[int] = Counter()
+        self.future_corrections: dict[int, tuple[int, int]] = {}
         self.asking_check: set[RunKey] = set()
         self.period_versions: dict[RunKey, int] = {}
+        self.passes = {}
         self.failed: dict[RunKey, FailedRow] = {}
         self.dismissals = set()
         self.expired: dict[int, int] = {}
@@ -198,8 +203,10 @@ class Data:
         self.kept_attempts.pop(key, None)
         self.inputs.pop(key, None)
         self.links.pop(key, None)
+        self.keyed = {name: row for name, row in self.keyed.items() if row[0] != key}
         self.asking_check.discard(key)
         self.period_versions.pop(key, None)
+        self.passes.pop(key, None)
         for at in [at for at in self.output if at[0] == key]:
             del self.output[at]
 
@@ -283,6 +290,8 @@ class Data:
             return found
         if run.work is not None:
             self.links[run.key] = run.work
+            if run.backfill_pass:
+                self.passes[run.key] = run.backfill_pass
             if run.asks_check:
                 self.asking_check.add(run.key)
             retried = RunKey(run.key.slot_us, run.key.job_id, run.retried_trigger_id)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError, UnstorableValue
 from everbell.domain.run import ACTIVE, FINAL, Attempt, Run, RunKey
+from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
 from everbell.ports.store import Finish, Finished, Verdict, WriteOutcome
 from support.memory_store.audit import noted
@@ -57,6 +58,7 @@ class MemoryLedger(MemoryWork):
         """See RunStore."""
         run = await self.get_run(key)
         if may_cancel(run):
+            self._data.future_requests[run.project_id] -= is_future(key, now_us)
             return self._data.put(
                 replace(
                     run,

@@ -4,6 +4,7 @@ CREATE TABLE keyed_runs (
     key text COLLATE "C" NOT NULL,
     slot_us bigint NOT NULL,
     trigger_id text COLLATE "C" NOT NULL,
+    changed_us bigint NOT NULL,  -- when the key was last requested or cancelled
     check_us bigint NOT NULL,  -- when this time leaves the history, the run may have left it too
     PRIMARY KEY (job_id, key)
 );

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.ports.store import Verdict, WriteOutcome
-from everbell.stores import conditions, rows
+from everbell.stores import conditions, future_counts, rows
 from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.history import get_run
 from everbell.stores.postgres.queries import arrays, lookups
@@ -81,6 +81,8 @@ async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int, reason: str
         if run.state in FINAL:
             return run
         if await _cancel_if_unchanged(sql, run, now_us, reason or cancel_reason(run)):
+            if may_cancel(run):
+                await future_counts.count_cancelled(sql, run, now_us)
             sql.affects_claims = True  # so that nodes check their runs at once
             return await get_run(sql, key)
 

@@ -4,6 +4,7 @@ CREATE TABLE keyed_runs (
     key TEXT NOT NULL,
     slot_us INTEGER NOT NULL,
     trigger_id TEXT NOT NULL,
+    changed_us INTEGER NOT NULL,  -- when the key was last requested or cancelled
     check_us INTEGER NOT NULL,  -- when this time leaves the history, the run may have left it too
     PRIMARY KEY (job_id, key)
 ) STRICT, WITHOUT ROWID;

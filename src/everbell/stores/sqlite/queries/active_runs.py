@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.ports.store import Verdict
-from everbell.stores import conditions, rows
+from everbell.stores import conditions, future_counts, rows
 from everbell.stores.history import get_run
 from everbell.stores.rows import key_of
 from everbell.stores.sqlite.queries import unclaimed
@@ -96,6 +96,7 @@ def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int, reason: str = "")
     if may_cancel(run):
         # It is queued, so there is no node that would have to stop it.
         sql.execute(_CANCEL, (now_us, reason or cancel_reason(run), *key_of(run)))
+        run_shared(sql, future_counts.count_cancelled, run, now_us)
     elif run.state not in FINAL:
         # Only its node can stop it. That node finds this flag through `cancel_flags`.
         sql.execute(f"UPDATE runs SET cancel_requested = 1 WHERE {HAS_KEY}", key_of(run))

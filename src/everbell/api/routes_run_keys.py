@@ -1,0 +1,51 @@
+"""Cancels future runs by an application's own key."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from starlette.responses import Response
+
+from everbell.api.call import PROJECT, Call, Endpoint, answer
+from everbell.domain.job import Job
+from everbell.shapes.records import RunOut
+from everbell.shapes.run_keys import CancelKeyIn, CancelledKeysOut, CancelPrefixIn
+from everbell.usecases import views
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import keyed_runs
+
+
+@Endpoint(
+    "POST /jobs/{id}/cancel-key",
+    "jobs_cancel_key",
+    "run",
+    query=(PROJECT,),
+    body=CancelKeyIn,
+    answer=RunOut,
+    errors=(409,),
+)
+async def cancel_key(call: Call) -> Response:
+    """Cancel the run that was requested with a key, and dismiss its failure."""
+    body = await call.body(CancelKeyIn)
+    job = await _find_job(call)
+    run = await keyed_runs.cancel(call.services, call.actor, job, body.key)
+    return answer(replace(views.run(run, job), key=body.key), **call.notes)
+
+
+@Endpoint(
+    "POST /jobs/{id}/cancel-prefix",
+    "jobs_cancel_prefix",
+    "run",
+    query=(PROJECT,),
+    body=CancelPrefixIn,
+    answer=CancelledKeysOut,
+)
+async def cancel_prefix(call: Call) -> Response:
+    """Cancel the runs whose key begins with a prefix, and dismiss their failures."""
+    body = await call.body(CancelPrefixIn)
+    job = await _find_job(call)
+    done = await keyed_runs.cancel_prefix(call.services, call.actor, job, body.prefix, body.after)
+    return answer(CancelledKeysOut(**done._asdict()))
+
+
+async def _find_job(call: Call) -> Job:
+    return await jobs.find(call.services, call.actor, call.key, call.typed("project"))

@@ -1,0 +1,75 @@
+"""Future runs with a Django project's own key, as part of its transactions.
+
+They travel like the changes of schedules (``schedule_changes``), which keeps the order for each
+key. The table of ``outbox`` would not do: it is read by time, and a runner of 1.13 would start its
+rows without their keys.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+
+from asgiref.sync import sync_to_async
+from django.utils import timezone
+from django.utils.crypto import get_random_string
+
+if TYPE_CHECKING:  # every process of the project imports this module
+    from everbell.django.schedule_changes import Method
+    from everbell.domain.run import Run
+    from everbell.integrations.job import AppJob
+
+
+class ProjectKeyedRun:
+    """The run of one job and key. A change is made when Django's transaction commits."""
+
+    def __init__(self, job: AppJob[..., Any], key: str, using: str | None) -> None:
+        self._job = job
+        self._keyed = job.keyed(key)
+        self._using = using
+
+    def run_at(self, when: datetime | timedelta, /, **kwargs: Any) -> None:
+        """Request the run, and replace the waiting one. Raises ValidationError at once."""
+        from everbell.integrations.declare import as_json
+        from everbell.usecases.runs.future_runs import check_time
+
+        now = timezone.now()
+        at_us = _as_us(now + when if isinstance(when, timedelta) else when)
+        check_time(at_us, _as_us(now))
+        self._keyed.check(**kwargs)
+        self._request("run_at", at_us=at_us, requested_us=_as_us(now), kwargs=as_json(kwargs))
+
+    def cancel(self) -> None:
+        """Cancel the run and dismiss its failure. It is no error if there is nothing to cancel."""
+        self._request("cancel_run")
+
+    def get(self) -> Run | None:
+        """Return the latest stored run with this key, or None."""
+        return self._keyed.get_sync()
+
+    def _request(self, method: Method, **fields: Any) -> None:
+        from everbell.django.schedule_changes import Change, request
+
+        change_id = get_random_string(16)
+        key = self._keyed.key
+        change = Change(id=change_id, job=self._job.name, key=key, method=method, **fields)
+        request(self._job.schedules, change, self._using)
+
+    arun_at = sync_to_async(run_at)
+    acancel = sync_to_async(cancel)
+    aget = sync_to_async(get)
+
+
+def keyed_run(job: Any, key: str, *, using: str | None = None) -> ProjectKeyedRun:
+    """Return the run with this key of a function with ``@scheduled``, or of a job by its name.
+
+    Changes follow the transactions of the database ``using``. Raises NotFoundError and
+    ValidationError.
+    """
+    from everbell.django.job_schedules import declared_job
+
+    return ProjectKeyedRun(declared_job(job), key, using)
+
+
+def _as_us(time: datetime) -> int:
+    return round(time.timestamp() * 1_000_000)
