@@ -195,6 +195,20 @@ async def test_a_failure_is_compared_with_the_last_success(world):
     assert since == "since then: same version and machine"
 
 
+async def test_a_secret_that_changed_since_the_last_success_is_named(world):
+    for name in ("TOKEN", "OLD", "UNUSED"):
+        await world.local.put(f"/secrets/{name}", {"value": "first value"})
+    headers = {"a": "${secret.TOKEN}", "b": "${secret.OLD}"}
+    await world.job(action={"kind": "http", "url": "https://example.com/", "headers": headers})
+    await store_run(world)
+    for name in ("TOKEN", "UNUSED"):
+        await world.local.put(f"/secrets/{name}", {"value": "second value"})
+
+    await store_run(world, **FAILED)
+
+    assert "since then: the secret `TOKEN` was changed" in (await why(world.local))["facts"]
+
+
 @pytest.fixture
 async def edited_and_moved(world):
     """The job succeeded and failed on web1. Then it was edited, and failed on web2."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from os.path import commonprefix
 from typing import NamedTuple
 
 from everbell.domain.errors import FieldProblem
@@ -68,6 +67,12 @@ def _shortened_forms(name: str) -> list[str]:
     return [folded[:at] + folded[at + 1 :] for at in range(len(folded) + 1)]
 
 
+def _common_length(first: str, second: str) -> int:
+    """Return with how many equal characters two strings begin."""
+    shorter = min(len(first), len(second))
+    return next((at for at in range(shorter) if first[at] != second[at]), shorter)
+
+
 def _is_typo(typed: str, name: str) -> bool:
     """Return whether one character is added, missing, replaced, or swapped with its neighbor."""
     first = _folded(typed)
@@ -78,10 +83,10 @@ def _is_typo(typed: str, name: str) -> bool:
         return False
 
     # Cut off what both begin and end with. The ends are easier to compare in reverse.
-    start = len(commonprefix([first, second]))
+    start = _common_length(first, second)
     first = first[start:][::-1]
     second = second[start:][::-1]
-    end = len(commonprefix([first, second]))
+    end = _common_length(first, second)
     first = first[end:]
     second = second[end:]
 

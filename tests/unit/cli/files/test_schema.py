@@ -36,7 +36,7 @@ def test_an_export_is_valid(cli, validator):
     options = ["--every", "5m", "--retries", "2", "--timeout", "1m", "--start-at", "2090-01-01"]
     assert cli("job", "create", "a", *options, "--env", "A=1", "--", "true") == 0
     assert cli("job", "create", "b", "--needs", "a", "--http", "https://example.com/") == 0
-    assert cli("alert", "create", "ops", "--to", "ops@example.com") == 0
+    assert cli("alert", "create", "ops", "--to", "https://example.com/hook") == 0
 
     assert cli("export", "--format", "json") == 0
 

@@ -143,18 +143,18 @@ def test_both_readings_of_a_payday_can_be_written_as_advised(cli):
     ("option", "first", "last"),
     [("--schedule", "@daily", "@weekly"), ("--every", "1h", "2h"), ("--at", "2091-01-01", START)],
 )
-def test_the_last_of_a_repeated_option_counts_with_a_warning(cli, option, first, last):
-    [warning] = notes(cli, f"job create a {option} {first} {option}={last} -- true", "warning:")
+def test_a_repeated_option_creates_no_job(cli, option, first, last):
+    assert cli("job", "create", "a", option, first, f"{option}={last}", "--", "true") == 2
 
-    assert option in warning
-    assert last in stored(cli)["schedule"]
+    assert option in cli.err
+    assert cli("job", "get", "a") == 5
 
 
 def test_repeated_schedules_can_be_joined_as_advised(cli):
-    create = f"job create a --schedule '0 8 * * 2' --schedule '0 10 * * 6' --start-at {START} true"
-    [warning] = notes(cli, create, "warning:")
+    assert cli("job", "create", "a", "--schedule", "0 8 * * 2", "--schedule", "0 10 * * 6") == 2
+    advised = quoted(cli.err)[-1]
 
-    assert notes(cli, f"job edit a {quoted(warning)[-1]}", "only the last") == []
+    assert notes(cli, f"job create a {advised} --start-at {START} true", "warning:") == []
 
     assert stored(cli)["schedule"] == "0 8 * * 2; 0 10 * * 6"
     assert stored(cli)["next_run"] == "2090-01-10T08:00:00Z"
