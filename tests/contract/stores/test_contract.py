@@ -23,6 +23,10 @@ class TestQueue(contracts.QueueContract):
     """See the contract."""
 
 
+class TestFutureRuns(contracts.FutureRunsContract):
+    """See the contract."""
+
+
 class TestWaiting(contracts.WaitingContract):
     """See the contract."""
 

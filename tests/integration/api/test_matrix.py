@@ -31,6 +31,8 @@ BODIES = {
     "failed_dismiss": {},
     "failed_scan": {},
     "jobs_restore": {"version": 1},
+    "jobs_cancel_key": {"key": "customer-7"},
+    "jobs_cancel_prefix": {"prefix": "customer-7"},
     "jobs_run_many": {"jobs": [1]},
     "jobs_change_many": {"action": "disable", "jobs": [1]},
     "crontabs_preview": {"text": "@daily true"},
@@ -44,6 +46,7 @@ BODIES = {
     "secrets_rotate": {"value": "x"},
     "schedules_preview": {"schedule": "@hourly"},
     "jobs_mark_done": {"slot": "2026-02-02T02:39:00Z"},
+    "jobs_cancel_backfill": {},
     "jobs_backfill": {"from": "2026-02-02T02:39:00Z", "to": "2026-02-02T02:40:00Z"},
 }
 OF_NO_PROJECT = frozenset({"nodes", "agents", "people"})

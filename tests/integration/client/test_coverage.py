@@ -191,10 +191,21 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     ),
     "jobs.next": ("jobs_next", lambda c: c.jobs.next("nightly", n=3, project="ops")),
     "jobs.why": ("jobs_why", lambda c: c.jobs.why("nightly", at=NOON, project="ops")),
+    "jobs.cancel_backfill": (
+        "jobs_cancel_backfill",
+        lambda c: c.jobs.cancel_backfill("nightly", dry_run=True, project="ops"),
+    ),
     "jobs.backfill": (
         "jobs_backfill",
         lambda c: c.jobs.backfill(
-            "nightly", start=NOON, end=NOON, max=3, dry_run=True, reason="x", project="ops"
+            "nightly",
+            start=NOON,
+            end=NOON,
+            max=3,
+            dry_run=True,
+            reason="x",
+            include=["upstream"],
+            project="ops",
         ),
     ),
     "jobs.simulate": (
@@ -210,10 +221,16 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             cursor="1",
         ),
     ),
+    "jobs.cancel_key": ("jobs_cancel_key", lambda c: c.jobs.cancel_key("a", "k", project="ops")),
+    "jobs.cancel_prefix": (
+        "jobs_cancel_prefix",
+        lambda c: c.jobs.cancel_prefix("a", "k", project="ops"),
+    ),
     "jobs.run": (
         "jobs_run",
         lambda c: c.jobs.run(
             "nightly",
+            key="customer-7",
             at=NOON,
             data={"month": 1},
             args=["-v"],
@@ -238,6 +255,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             running_at="2030-01-01T00:00:00Z",
             waiting=True,
             copies=True,
+            key="customer-7",
             late=True,
             parent="1-2",
             without_alerts=True,

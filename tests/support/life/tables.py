@@ -30,6 +30,11 @@ _EXCUSED = {
         "POST /jobs/{id}/mark-done",
         "POST /ui/runs/{id}/mark-done",
     ],
+    "it only chooses runs to cancel by their keys; test_run_keys.py covers that": [
+        "POST /jobs/{id}/cancel-key",
+        "POST /jobs/{id}/cancel-prefix",
+        "POST /ui/jobs/{id}/cancel-key",
+    ],
     "it never ends": ["GET /events"],
     "it needs an identity provider": [
         "GET /ui/sign-in/oidc",
