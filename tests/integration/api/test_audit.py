@@ -46,6 +46,9 @@ STEPS = [
     ("jobs_skip_next", "POST", "/jobs/j/skip-next", None, "job.skip_next"),
     ("jobs_run_instead", "POST", "/jobs/j/run-instead", None, "job.run_instead"),
     ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "run.backfill"),
+    ("runs_cancel", "POST", "/runs/{run}/cancel", None, "run.cancel"),
+    ("jobs_mark_done", "POST", "/jobs/j/mark-done", {"slot": PAST["from"]}, "run.mark_done"),
+    ("runs_mark_done", "POST", "/runs/{run}/mark-done", None, None),  # it is done already
     ("jobs_resolve", "POST", "/jobs/j/resolve", None, None),  # nothing to resolve
     ("jobs_run", "POST", "/jobs/j/runs", {"reason": "r"}, "run.start"),
     ("runs_cancel", "POST", "/runs/{run}/cancel", None, "run.cancel"),
@@ -121,6 +124,8 @@ async def take_all_steps(world):
         assert response.status < 300, (route, response.text)
         if route == "jobs_run":
             run_id = response.data["id"]
+        if route == "jobs_backfill":
+            run_id = response.data["slots"][0]["run"]["id"]
         earlier, log = log, await read_log(ann)
         assert whats(log[: len(earlier)]) == whats(earlier), f"{route} changed earlier entries"
         added += [(route, entry) for entry in log[len(earlier) :]]

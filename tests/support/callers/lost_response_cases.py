@@ -156,6 +156,26 @@ def backfill_job(scene: Scene) -> Case:
     return Case(key=scene.job, body={"from": time_in(-4), "to": time_in(-1)})
 
 
+def cancel_backfill(scene: Scene) -> Case:
+    case = backfill_job(scene)
+    scene.call("POST", f"/jobs/{case.key}/hold", {})
+    scene.call("POST", f"/jobs/{case.key}/backfill", case.body)
+    return Case(key=case.key, body={})
+
+
+def failed_slot(scene: Scene) -> dict[str, Any]:
+    """Return the failed backfill of a job's slot."""
+    case = backfill_job(scene)
+    scene.call("POST", f"/jobs/{case.key}/backfill", case.body)
+    path = f"/runs?job={scene.name}&state=failed"
+    return until(lambda: scene.call("GET", path), 20, "the run has failed")[0]
+
+
+def mark_slot(scene: Scene) -> Case:
+    slot = failed_slot(scene)["slot"]
+    return Case(key=scene.job, body={"slot": slot})
+
+
 def drain_node(scene: Scene) -> Case:
     resume = scene.later("POST", f"/nodes/{scene.node_id}/resume")
     return Case(key=scene.node_id, body={"reason": "new kernel"}, meanwhile=resume)
@@ -271,6 +291,8 @@ STATE_CHANGES: dict[str, Callable[[Scene], Case]] = {
         key=scene.changed_job, meanwhile=scene.later("PUT", scene.job_path, scene.definition)
     ),
     "jobs_delete_finished": lambda scene: Case(query={"search": scene.name}),
+    "runs_mark_done": lambda scene: Case(key=failed_slot(scene)["id"], body={}),
+    "jobs_mark_done": mark_slot,
     "runs_cancel": lambda scene: Case(key=scene.future_run),
     "failed_dismiss": lambda scene: Case(body={"ids": [scene.failed_run]}),
     "failed_scan": lambda scene: Case(body={"job": scene.job}),
@@ -318,6 +340,7 @@ OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "jobs_run_instead": lambda scene: Case(key=scene.job, body={"at": "2h"}),
     "jobs_hold": on_job({}),
     "jobs_backfill": backfill_job,
+    "jobs_cancel_backfill": cancel_backfill,
     "jobs_undelete": lambda scene: Case(key=scene.deleted_job),
     "jobs_restore": lambda scene: Case(
         key=scene.changed_job,

@@ -7,9 +7,10 @@ queued run and stores its result. Times are microseconds.
 
 import asyncio
 
+import pytest
 from msgspec.structs import replace
 
-from everbell.domain.run import RunKey
+from everbell.domain.run import BackfillPass, RunKey
 from everbell.domain.runs.owed import Dismissal
 from everbell.ports.store import RunFilter
 from everbell.ports.work import SlotEnd
@@ -23,6 +24,77 @@ async def add_ended_run(store, job, state, *, input="", finished_us=NOW + 2):
 
 
 class OwedSlotsContract:
+    async def test_a_mark_is_stored_once_as_a_linked_success(self, store):
+        job = await add_job(store)
+        await store.enqueue(new_run(job, ""), NOW)
+        slot = RunKey(NOW, job.id)
+        await ended(store, slot, failures="count")
+        mark = replace(new_run(job, "r1"), work=slot, reason="marked_done: by ann")
+
+        assert await store.add_mark(mark, NOW + 9, 1)
+        assert not await store.add_mark(mark, NOW + 10, 1)
+
+        [(_, stored)] = await store.stand_ins([slot])
+        assert stored.state == "succeeded"
+        assert stored.started_us is None
+        assert stored.finished_us == NOW + 9
+        assert stored.reason == "marked_done: by ann"
+        assert await store.list_runs(RunFilter(states=("succeeded",)), 5) == [stored]
+        assert (await store.get_job(job.id)).failures == 0
+
+    async def test_a_mark_keeps_failures_that_its_caller_has_not_seen(self, store):
+        job = await add_job(store)
+        await store.enqueue(new_run(job, ""), NOW)
+        slot = RunKey(NOW, job.id)
+        await ended(store, slot, failures="count")
+
+        await store.add_mark(replace(new_run(job, "r1"), work=slot), NOW + 9, 2)
+
+        assert (await store.get_job(job.id)).failures == 1
+
+    @pytest.mark.parametrize("unfinished", ["", "r1"], ids=["the slot", "its retry"])
+    async def test_work_with_an_unfinished_run_gets_no_mark(self, store, unfinished):
+        job = await add_job(store)
+        slot = RunKey(NOW, job.id)
+        await store.enqueue(replace(new_run(job, unfinished), work=slot), NOW)
+
+        assert not await store.add_mark(replace(new_run(job, "r2"), work=slot), NOW + 9, 0)
+
+    async def test_the_unfinished_runs_of_a_pass_are_found_through_any_of_its_jobs(self, store):
+        named, step, other = [await add_job(store, name) for name in ("named", "step", "other")]
+        of_pass = BackfillPass(named.id, NOW, "late orders", repeats=True)
+        other_pass = BackfillPass(other.id, NOW, "", repeats=False)
+        queued = []
+        for job, its_pass in ((step, of_pass), (other, other_pass)):
+            new = replace(new_run(job, "backfill1"), work=RunKey(NOW, job.id))
+            queued.append(await store.enqueue(replace(new, backfill_pass=its_pass), NOW))
+        of_step, of_other = queued
+
+        assert await store.read_passes([of_step.key, RunKey(NOW, step.id)]) == {
+            of_step.key: of_pass
+        }
+        assert await store.unfinished_pass_runs(named.id, 10) == [of_step]
+        assert await store.unfinished_pass_runs(step.id, 10) == [of_step]
+        cancelled = await store.request_cancel(of_other.key, NOW)
+        assert await store.unfinished_pass_runs(other.id, 10) == []
+        assert await store.undone_pass_runs([named.id, other.id], 10) == [cancelled]
+
+    async def test_requeueing_moves_only_the_due_backfills_of_one_job(self, store):
+        job = await add_job(store)
+        other_job = await add_job(store, "other")
+        news = [
+            new_run(job, "backfill1"),
+            replace(new_run(job, "backfill2"), due_us=NOW + 9),
+            new_run(job, "r1"),
+            new_run(other_job, "backfill1"),
+        ]
+        keys = [(await store.enqueue(new, NOW)).key for new in news]
+
+        await store.requeue_backfills(job.id, NOW + 5)
+
+        due_us = [(await store.get_run(key)).due_us for key in keys]
+        assert due_us == [NOW + 5, NOW + 9, NOW, NOW]
+
     async def test_runs_that_are_not_done_are_read_oldest_first(self, store):
         job = await add_job(store)
         skipped = (

@@ -221,7 +221,7 @@ async def test_a_silent_slot_fails_if_its_deadline_comes_after_the_release(
     assert ending.slot.state == "failed"
     assert ending.slot.error.startswith(f"no ping arrived within {grace}; if the nodes")
     assert bool(ending.separate_runs) is has_separate_run
-    assert ending.dependent_run.state != "succeeded"
+    assert (ending.dependent_run.state == "succeeded") is ("success" in pings)
 
 
 @pytest.mark.parametrize("seed", range(EFFORT))
@@ -244,7 +244,7 @@ async def test_a_silent_slot_is_skipped_if_its_deadline_passes_during_the_hold(
     assert ending.slot.state == "skipped"
     assert ending.slot.reason == "held"
     assert bool(ending.separate_runs) is has_separate_run
-    assert ending.dependent_run.state != "succeeded"
+    assert (ending.dependent_run.state == "succeeded") is ("success" in pings)
 
 
 @pytest.mark.parametrize("overlap", OVERLAPS)
