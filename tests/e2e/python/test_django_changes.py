@@ -186,6 +186,45 @@ def test_a_running_runner_stores_the_changes_of_a_killed_process(shop):
         until(lambda: "cat" in shop.billed(), 30, "cat is billed")
 
 
+def test_only_the_last_committed_request_of_a_key_runs(shop):
+    shop.run("""
+        from datetime import timedelta
+        from everbell.django import keyed_run
+
+        def request(key, customer):
+            keyed_run("bill", key).run_at(timedelta(), customer=customer)
+
+        def move_and_cancel():
+            keyed_run("bill", "a").run_at(timedelta(days=1), customer="stale")
+            request("a", "moved")
+            keyed_run("bill", "b").cancel()
+            keyed_run("bill", "unknown").cancel()
+
+        request("b", "cancelled")
+        with transaction.atomic():
+            request("c", "rolled-back")
+            transaction.set_rollback(True)
+        leave_to_runner(move_and_cancel)
+    """)
+
+    assert shop.customers_of_a_runner() == {"ann", "bob", "moved"}
+    assert shop.billed().count("moved") == 1
+
+
+def test_a_request_with_a_key_waits_for_the_runner_that_stores_its_job(tmp_path):
+    project = Project(tmp_path, sqlite("db.one"))
+    project.manage("migrate")
+
+    project.run("""
+        from datetime import timedelta
+        from everbell.django import keyed_run
+        keyed_run("bill", "a").run_at(timedelta(), customer="cat")
+    """)
+
+    with project.runner():
+        until(lambda: project.billed() == ["cat"], 40, "cat is billed")
+
+
 def test_a_savepoint_that_is_rolled_back_changes_nothing(on_postgres):
     on_postgres.run("""
         with transaction.atomic():

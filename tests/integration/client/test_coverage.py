@@ -224,7 +224,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "jobs.cancel_key": ("jobs_cancel_key", lambda c: c.jobs.cancel_key("a", "k", project="ops")),
     "jobs.cancel_prefix": (
         "jobs_cancel_prefix",
-        lambda c: c.jobs.cancel_prefix("a", "k", project="ops"),
+        lambda c: c.jobs.cancel_prefix("a", "k", project="ops", after="k1"),
     ),
     "jobs.run": (
         "jobs_run",

@@ -31,3 +31,25 @@ def test_calls_arrive_at_their_times_with_their_arguments():
         run = time.last(remind)
         assert run.slot == "2027-02-10T00:00:00Z"
         assert run.result == [0, "w"]
+
+
+@pytest.mark.system
+def test_a_key_moves_and_cancels_a_call_and_the_function_keeps_its_own_key():
+    app = Everbell("shop")
+
+    @app.job(overlap="allow")
+    def remind(key=""):
+        return key
+
+    with freeze(app, "2027-01-01T00:00:00Z") as time:
+        for own_key in ("moved", "cancelled", "customer-7:a"):
+            time.perform(remind.keyed(own_key).run_at("1h", key="stale"))
+        moved = time.perform(remind.keyed("moved").run_at("2h", key="fresh"))
+        time.perform(remind.keyed("cancelled").cancel())
+        assert time.perform(remind.cancel_prefix("customer-7:")) == 1
+        assert time.perform(remind.keyed("moved").get()).id == moved.id
+
+        time.advance(days=1)
+
+        assert time.ran(remind) == ["2027-01-01T02:00:00Z"]
+        assert time.last(remind).result == "fresh"

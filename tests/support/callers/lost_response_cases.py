@@ -141,6 +141,17 @@ def on_job(body: Any = None) -> Callable[[Scene], Case]:
     return build
 
 
+def on_keyed_run(body: Any) -> Callable[[Scene], Case]:
+    """Return the case of a request about a key that is then requested again."""
+
+    def build(scene: Scene) -> Case:
+        request = scene.later("POST", f"/jobs/{scene.job}/runs", {"at": "2h", "key": "customer-7"})
+        request()
+        return Case(key=scene.job, body=body, meanwhile=request)
+
+    return build
+
+
 def on_failed_run(scene: Scene) -> Case:
     return Case(key=scene.failed_run, meanwhile=scene.later("DELETE", scene.job_path))
 
@@ -339,6 +350,8 @@ OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "jobs_skip_next": lambda scene: Case(key=scene.job, body={}),
     "jobs_run_instead": lambda scene: Case(key=scene.job, body={"at": "2h"}),
     "jobs_hold": on_job({}),
+    "jobs_cancel_key": on_keyed_run({"key": "customer-7"}),
+    "jobs_cancel_prefix": on_keyed_run({"prefix": "customer-"}),
     "jobs_backfill": backfill_job,
     "jobs_cancel_backfill": cancel_backfill,
     "jobs_undelete": lambda scene: Case(key=scene.deleted_job),

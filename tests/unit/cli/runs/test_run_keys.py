@@ -103,3 +103,25 @@ def test_a_prefix_needs_a_confirmation(interfaces, cli):
     assert cli("run", "cancel", "--job", "remind", "--key-prefix", "customer-7:") == EXIT_USAGE
 
     assert waiting_keys(interfaces) == ["customer-7:a"]
+
+
+def test_the_dashboard_requests_and_finds_a_run_by_its_key(interfaces):
+    request(interfaces, "customer-8")
+    interfaces.open("/ui/jobs/1/run-later")
+    interfaces.press("Run later", at="2h", key="customer-7")
+
+    page = interfaces.open("/ui/runs?job=1&key=customer-7")
+
+    assert "<code>customer-7</code>" in page.html
+    assert "customer-8" not in page.html
+
+
+@pytest.mark.parametrize(("match", "left"), [("key", ["ab", "b"]), ("prefix", ["b"])])
+def test_the_dashboard_cancels_by_key(interfaces, match, left):
+    for key in ("a", "ab", "b"):
+        request(interfaces, key)
+
+    interfaces.open("/ui/jobs/1/cancel-key")
+    interfaces.press("Cancel runs", key="a", match=match)
+
+    assert sorted(waiting_keys(interfaces)) == left
