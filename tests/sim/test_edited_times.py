@@ -9,7 +9,8 @@ from everbell.domain.job import Needs
 from everbell.domain.schedule.base import to_us
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions
-from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.ledger.backfill import BackfillRequest
+from support.callers.backfills import backfill
 from support.virtual.calendar_life import WITH_DATE, WITH_PERIOD, in_calendar_life
 
 WEDNESDAY = "2027-03-03"

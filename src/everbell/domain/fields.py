@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from msgspec import Meta
 
@@ -45,6 +45,8 @@ class Count(NamedTuple):
 
 
 BACKFILL_RUNS = Count(default=100, maximum=1000)
+BackfillPart = Literal["upstream", "downstream", "succeeded"]
+"""What a backfill can include: the jobs that its job needs, those that need it, and done slots."""
 PLAN_DAYS = Count(default=7, maximum=366)
 NEXT_SLOTS = Count(default=5, maximum=100)
 NEXT_RUNS = Count(default=100, maximum=1_000)

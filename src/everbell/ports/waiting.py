@@ -54,7 +54,7 @@ class WaitingStore(Protocol):
         ...
 
     async def postpone(self, claim: Run, due_us: int) -> None:
-        """Store a later due time for a run that still has its token. Skip a locked row.
+        """Store a claim's reason and a later due time, if it has its token. Skip a locked row.
 
         The run keeps that time when it is returned to the queue.
         """

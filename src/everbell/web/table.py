@@ -18,6 +18,7 @@ _MODULES = (
     "everbell.web.holds",
     "everbell.web.jobs.job",
     "everbell.web.jobs.job_actions",
+    "everbell.web.jobs.backfill",
     "everbell.web.jobs.job_form",
     "everbell.web.runs.job_retry",
     "everbell.web.jobs.jobs",

@@ -15,9 +15,10 @@ from everbell.ports.store import RunFilter
 from everbell.testing.virtual import SimClock, SimEntropy
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL, Services
-from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from support.callers.backfills import backfill
 from support.contracts.making import NOW, SEC, add_job, decision, unclaimed
 from support.contracts.open_work import keep_failed_work
 from support.contracts.work import ALL, INPUT, ended, failed, listed, retry_id, succeeded

@@ -19,7 +19,7 @@ from everbell.testing.kit import freeze
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import job_warnings, jobs
-from everbell.usecases.ledger import backfill, explain_run, verify
+from everbell.usecases.ledger import backfill, backfill_pipeline, explain_run, verify
 from everbell.usecases.runs import skipping
 from everbell.usecases.schedule import preview
 
@@ -68,7 +68,8 @@ def why(time, job, at):
 
 def backfill_since(time, job, start):
     request = backfill.BackfillRequest(from_us=us(start), to_us=to_us(time.now))
-    return time.perform(backfill.backfill(time.services, LOCAL, job, request))
+    [filled] = time.perform(backfill_pipeline.run(time.services, LOCAL, job, request))
+    return filled
 
 
 def assert_verified(time):

@@ -440,6 +440,11 @@ async def backfill(step, route):
     await step.send(route, step.runner().id, body)
 
 
+@operation("POST /jobs/{id}/backfill/cancel", "POST /ui/jobs/{id}/cancel-backfill")
+async def cancel_backfill(step, route):
+    await step.send(route, step.runner().id, {})
+
+
 @operation(
     "POST /jobs/{id}/skip-next", "POST /jobs/{id}/run-instead", "POST /ui/jobs/{id}/skip", weight=2
 )

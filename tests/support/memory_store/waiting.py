@@ -35,7 +35,7 @@ class MemoryWaiting:
 
     async def postpone(self, claim, due_us):
         if stored := self._data.fenced(claim, ACTIVE):
-            self._data.put(replace(stored, due_us=due_us))
+            self._data.put(replace(stored, due_us=due_us, reason=claim.reason))
 
     async def claim_to_refuse(self, key, now_us):
         run = self._data.run(key)

@@ -6,8 +6,8 @@ import math
 
 from msgspec.structs import astuple, replace
 
-from everbell.domain.run import FINAL
-from everbell.domain.runs.keys import comes_from_later, is_future, is_retry
+from everbell.domain.run import FINAL, RunKey
+from everbell.domain.runs.keys import comes_from_later, is_backfill, is_future, is_retry
 from everbell.domain.runs.work import FailedCount, FailedWork, is_done
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
@@ -51,6 +51,26 @@ class MemoryWork(MemoryNeeds):
 
     async def asks_check(self, key):
         return key in self._data.asking_check
+
+    async def read_passes(self, keys):
+        return {key: self._data.passes[key] for key in keys if key in self._data.passes}
+
+    async def unfinished_pass_runs(self, job_id, limit):
+        passes = {key: (one.job_id, one.started_us) for key, one in self._data.passes.items()}
+        wanted = {one for key, one in passes.items() if job_id in {key.job_id, one[0]}}
+        runs = (self._data.run(key) for key in sorted(passes) if passes[key] in wanted)
+        return [run for run in runs if run and run.state not in FINAL][:limit]
+
+    async def undone_pass_runs(self, job_ids, limit):
+        keys = sorted(key for key in self._data.passes if key.job_id in job_ids)
+        runs = [run for run in map(self._data.run, keys) if run and not is_done(run)]
+        return sorted(runs, key=lambda run: -run.key.slot_us)[:limit]
+
+    async def requeue_backfills(self, job_id, due_us):
+        for run in list(self._data.open.get(job_id, {}).values()):
+            is_first_attempt = run.state == "queued" and run.attempt == 1
+            if is_first_attempt and is_backfill(run.key) and run.due_us < due_us:
+                self._data.put(replace(run, due_us=due_us))
 
     async def add_links(self, links):
         for key in filter(self._data.run, links):
@@ -148,11 +168,29 @@ class MemoryWork(MemoryNeeds):
         for new in retries:
             job = data.jobs.get(new.key.job_id)
             linked = [run for _, run in await self.stand_ins([new.work])]
-            is_taken = any(is_done(run) or run.state not in FINAL for run in linked)
+            retried = data.run(RunKey(new.key.slot_us, new.key.job_id, new.retried_trigger_id))
+            retried_us = (retried and retried.finished_us) or 0
+            is_taken = any(
+                run.state not in FINAL or (is_done(run) and run.finished_us >= retried_us)
+                for run in linked
+            )
             if job and job.version == new.version and not is_taken and not data.run(new.key):
                 data.enqueue(new)
                 queued += 1
         return queued
+
+    @noted
+    async def add_mark(self, new, ended_us, ended_failures):
+        data = self._data
+        job = data.jobs.get(new.key.job_id)
+        runs = [data.run(new.work), *(run for _, run in await self.stand_ins([new.work]))]
+        if not job or data.run(new.key) or any(run and run.state not in FINAL for run in runs):
+            return False
+        queued = data.enqueue(replace(new, version=job.version, due_us=ended_us))
+        data.put(replace(queued, state="succeeded", finished_us=ended_us))
+        if job.failures == ended_failures and not job.parked:
+            data.jobs[job.id] = replace(job, failures=0)
+        return True
 
     @noted
     async def add_dismissals(self, dismissals):

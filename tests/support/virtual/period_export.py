@@ -11,8 +11,9 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import runs
+from support.callers.backfills import backfill
 from support.virtual.engine_bench import BASE_US, passes
 
 URL = "https://shop.example/export?from=${run.previous_slot:unix}&to=${run.slot:unix}"

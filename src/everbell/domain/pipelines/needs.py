@@ -73,8 +73,8 @@ class Need(Record, frozen=True):
     slot_us: int | None = None
     """None = no slot was found, for example because the job is disabled."""
     run: Run | None = None
-    """The slot's *deciding run*. Of several, such as a failed run and its retry, that is a
-    successful one, else an unfinished one, else the last. None = the slot has no run."""
+    """The slot's *deciding run*. Of several, such as a failed run and its retry, that is the one
+    that ``work.deciding_run`` chooses. None = the slot has no run."""
     detail: str = ""
     """The error or the reason of that run."""
 

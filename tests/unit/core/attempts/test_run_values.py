@@ -25,9 +25,10 @@ from everbell.domain.times import DAY_US, iso
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
+from support.callers.backfills import backfill
 from support.effort import EFFORT
 from support.schedules.schedule_texts import ADDED
 from support.virtual.engine_bench import passes

@@ -25,11 +25,12 @@ from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from support.callers.backfills import backfill
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 

@@ -5,3 +5,4 @@ ALTER TABLE run_links
     ADD COLUMN pass_reason text,
     ADD COLUMN pass_repeats boolean;
 CREATE INDEX run_links_of_pass ON run_links (pass_job_id, pass_us) WHERE pass_us IS NOT NULL;
+CREATE INDEX run_links_in_passes ON run_links (job_id) WHERE pass_us IS NOT NULL;

@@ -4,3 +4,4 @@ ALTER TABLE run_links ADD COLUMN pass_job_id INTEGER;
 ALTER TABLE run_links ADD COLUMN pass_reason TEXT;
 ALTER TABLE run_links ADD COLUMN pass_repeats INTEGER;
 CREATE INDEX run_links_of_pass ON run_links (pass_job_id, pass_us) WHERE pass_us IS NOT NULL;
+CREATE INDEX run_links_in_passes ON run_links (job_id) WHERE pass_us IS NOT NULL;
