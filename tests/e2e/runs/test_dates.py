@@ -1,4 +1,4 @@
-"""The dates of a command, and marking a day as done, on real nodes and with the previous release."""
+"""The dates of a command, and marking a day as done, on real nodes of this and the last release."""
 
 import json
 import re

@@ -16,7 +16,7 @@ def is_mark(run: Run) -> bool:
     return run.state == "succeeded" and run.reason_parts.code == MARKED_DONE
 
 
-def mark_command(project: str, job: str, work: RunKey) -> str:
+def mark_command(project: str | None, job: str, work: RunKey) -> str:
     """Return the command that marks work as done. A slot needs no run of its own for it."""
     if not is_of_slot(work):
         return f"everbell run mark-done {work.id}"
