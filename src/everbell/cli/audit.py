@@ -14,6 +14,7 @@ from everbell.client.errors import NotFound
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
+    from everbell.cli.responses import AuditJson
 
 MAX_ENTRIES = 100_000
 _NAMED_JOBS_MAX = 100
@@ -65,7 +66,7 @@ def audit(job_key: str | None, project: str | None, limit: int, **query: Any) ->
         note(f"there are older entries; add `--cursor {cursor}`, or raise --limit")
 
 
-def _with_job_names(api: Api, entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _with_job_names(api: Api, entries: list[AuditJson]) -> list[dict[str, Any]]:
     job_ids = dict.fromkeys(entry["target"] for entry in entries if entry["kind"] == "job")
     names = {}
     for job_id in list(job_ids)[:_NAMED_JOBS_MAX]:
@@ -74,6 +75,6 @@ def _with_job_names(api: Api, entries: list[dict[str, Any]]) -> list[dict[str, A
         except NotFound:
             names[job_id] = "(deleted)"
     return [
-        entry | {"job": names.get(entry["target"], "")} if entry["kind"] == "job" else entry
+        {**entry, "job": names.get(entry["target"]) if entry["kind"] == "job" else None}
         for entry in entries
     ]

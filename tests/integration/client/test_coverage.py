@@ -127,6 +127,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             with_ended=True,
             is_part=True,
             remove=[7],
+            reason="a commit",
             format_version=1,
         ),
     ),

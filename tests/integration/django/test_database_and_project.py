@@ -11,7 +11,7 @@ from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.test import override_settings
 
 from everbell.config.secrets import Secrets, create_secrets
@@ -45,6 +45,14 @@ def use_database(monkeypatch, vendor, **settings):
     connection = SimpleNamespace(vendor=vendor, settings_dict=unset | settings)
     monkeypatch.setattr(conf, "connection", connection)
     monkeypatch.setattr(sharing, "connection", connection)
+
+
+def test_a_repeated_option_is_refused_before_the_command_runs(home):
+    with pytest.raises(CommandError) as refusal:
+        call_command("everbell", "init", "--output", "json", "--output", "yaml")
+
+    assert refusal.value.returncode == 2
+    assert not list(home.iterdir())
 
 
 def test_init_uses_the_database_of_the_settings_and_writes_no_files(home, capsys):

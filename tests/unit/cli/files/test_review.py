@@ -176,7 +176,8 @@ def test_short_forms_are_merged_with_defaults(cli):
     cli("job", "get", "b", "--json")
     job = json.loads(cli.out)["data"]
     assert job["needs"]["jobs"] == ["a"]
-    assert (job["misfire"]["policy"], job["misfire"]["max_catch_up"]) == ("all", 7)
+    assert job["misfire"]["policy"] == "all"
+    assert job["misfire"]["max_catch_up"] == 7
 
 
 def test_the_api_takes_the_short_forms(cli):
