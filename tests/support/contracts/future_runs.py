@@ -56,7 +56,8 @@ class FutureRunsContract:
 
         repeated = await request(store, job, "a")
 
-        assert (repeated.key, repeated.reason) == (first.key, f"replaced by {moved.id}")
+        assert repeated.key == first.key
+        assert repeated.reason == f"replaced by {moved.id}"
         assert await queued_keys(store) == [moved.key]
         assert await store.own_keys([first.key, moved.key]) == {moved.key: "customer-7"}
 

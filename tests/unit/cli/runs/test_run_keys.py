@@ -33,7 +33,9 @@ def test_a_second_request_with_a_key_moves_the_run(interfaces, cli):
 
     assert cli("run", "list", "--job", "remind", "--key", "customer-7", "--json") == EXIT_OK
     [found] = json.loads(cli.out)["data"]
-    assert (found["id"], found["key"], found["reason"]) == (moved["id"], "customer-7", "")
+    assert found["id"] == moved["id"]
+    assert found["key"] == "customer-7"
+    assert found["reason"] == ""
     assert waiting_keys(interfaces) == ["customer-7"]
 
 
