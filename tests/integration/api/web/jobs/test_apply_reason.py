@@ -9,6 +9,6 @@ JOB = {"name": "dump", "action": {"kind": "http", "url": "https://example.com/"}
 async def test_a_page_shows_the_reason_as_text(world, admin, page):
     await world.local.post("/apply", {"jobs": [JOB], "reason": "commit <b>4f2a"})
 
-    shown = await admin.get(page)
+    shown = await admin.open(page)
 
-    assert "commit &lt;b&gt;4f2a" in shown.text
+    assert "commit <b>4f2a" in shown.text
