@@ -53,7 +53,7 @@ class ProjectKeyedRun:
         change_id = get_random_string(16)
         key = self._keyed.key
         change = Change(id=change_id, job=self._job.name, key=key, method=method, **fields)
-        request(self._job.schedules, change, self._using)
+        request(self._job, change, self._using)
 
     arun_at = sync_to_async(run_at)
     acancel = sync_to_async(cancel)

@@ -25,7 +25,7 @@ ADD_TO_PART = (
 
 def part_of(key: RunKey) -> int:
     """Return the part that counts the request of a run."""
-    return 1 + zlib.crc32(key.trigger_id.encode()) % _PARTS
+    return 1 + zlib.crc32(key.id.encode()) % _PARTS
 
 
 async def add(sql: Sql, project_id: int, key: RunKey, amount: int) -> None:
