@@ -7,8 +7,9 @@ Days count back from today, so day 1 is yesterday. No scheduled run comes due du
 import pytest
 
 from everbell.core.ledger import note_deletion
+from everbell.core.pipelines.repair import repair_of
 from everbell.domain.errors import ConflictError, LimitError, ValidationError
-from everbell.domain.job import US, Definition, HttpAction, Needs
+from everbell.domain.job import US, Definition, HttpAction, Misfire, Needs
 from everbell.domain.times import DAY_US, HOUR_US
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft
@@ -18,6 +19,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import backfill_passes, backfill_pipeline
 from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import runs
+from everbell.usecases.runs.work_requests import WorkSelection
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.period_export import URL
@@ -337,6 +339,21 @@ async def test_retrying_failed_work_completes_an_older_day_of_a_pass(small):
 
     assert days_of(small, "extract") == [2, 1, 2]
     assert days_of(small, "report") == [1, 2]
+
+
+@on_small_cluster()
+async def test_the_advice_for_the_latest_day_of_a_pass_repairs_its_older_days_too(small):
+    _, transform, report = await done_pipeline(small, misfire=Misfire("all"))
+    small.script["transform", "work"] = [(5, FAILED), (5, FAILED), (5, DONE)]
+    await backfill(small, transform, 2, *AGAIN)
+    await passes(20)
+
+    latest = max(await small.rows(report), key=lambda run: run.key)
+    repair = await repair_of(small.store, report, latest)
+    await small.retry_failed(WorkSelection(from_us=repair.selection.since_us))
+    await passes(30)
+
+    assert days_of(small, "report") == [2, 1]
 
 
 @on_small_cluster()

@@ -290,11 +290,11 @@ def test_each_action_on_a_job_works_from_its_creation_to_its_deletion(visit, scr
     submit(page, "Erase for good")
     expect_status(page, "Erased")
 
-    # A request to catch up gets a response, which may be a refusal.
+    # A request to catch up on times before the history is refused.
     open_form(page, job_url, "Catch up on past runs…")
     fill(page, "From", "2020-01-01T00:00")
-    submit(page, "Start the runs")
-    expect(page.locator(".status:not(:empty), .problem")).to_be_visible()
+    submit(page, "Show the runs")
+    expect(page.locator(".problem")).to_be_visible()
 
     # Run it with a variable.
     open_form(page, job_url, "Run with parameters…")

@@ -437,7 +437,11 @@ async def scan_failed(step, route):
 @operation("POST /jobs/{id}/backfill", "POST /ui/jobs/{id}/backfill")
 async def backfill(step, route):
     body = {"from": iso(step.now - min(4 * step.duration(), 250_000)), "to": iso(step.now)}
-    await step.send(route, step.runner().id, body)
+    job_id = step.runner().id
+    answer = await step.send(route, job_id, body)
+    # The dashboard first shows the runs, and starts them when its form is sent again.
+    if answer and (shown := re.search(r'name="shown" value="(\w+)"', answer.text)):
+        await step.send(route, job_id, body | {"shown": shown[1]})
 
 
 @operation("POST /jobs/{id}/backfill/cancel", "POST /ui/jobs/{id}/cancel-backfill")

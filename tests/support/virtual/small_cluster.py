@@ -115,13 +115,13 @@ class Small:
         """Run a job manually."""
         return await runs.trigger(self.services, job)
 
-    async def retry_failed(self) -> None:
+    async def retry_failed(self, selection: WorkSelection | None = None) -> None:
         """Do what `failed retry --include scheduled --include never_ran` does."""
         include = ("scheduled", "never_ran")
         cursor = Cursor(self.clock.now_us())
         while cursor is not None:
             handled = await failed_work.retry(
-                self.services, LOCAL, WorkSelection(), cursor, include=include
+                self.services, LOCAL, selection or WorkSelection(), cursor, include=include
             )
             cursor = handled.next
 

@@ -345,7 +345,6 @@ async def open_dialog(world, admin, link):
     [
         ("Run with parameters…", "Run now", {"args": "-v 'a b'"}, "-v 'a b'"),
         ("Skip or move the next run…", "Skip the run", {"at": "18:00"}, "runs at 18:00 instead"),
-        ("Catch up on past runs…", "Start the runs", {"from": "2026-02-02T02:41"}, "Started 1 run"),
         ("Override the schedule…", "Save", {"override": "@every 7m"}, "Every 7 minutes"),
     ],
 )

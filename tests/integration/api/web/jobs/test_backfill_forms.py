@@ -1,0 +1,56 @@
+"""The forms that run a pipeline for past times, and cancel those runs."""
+
+import pytest
+
+ACTION = {"kind": "http", "url": "https://example.com/"}
+TWO_DAYS = {"from": "2026-01-31T00:00", "to": "2026-02-01T23:00"}
+
+
+@pytest.fixture
+async def form(world, admin):
+    """Open the form of `report`, which needs `extract`."""
+    await world.job(name="extract", schedule="0 1 * * *", action=ACTION)
+    await world.job(name="report", schedule="0 1 * * *", action=ACTION, needs=["extract"])
+    await admin.open("jobs/2")
+    await admin.click("Catch up on past runs…")
+
+
+async def states(world):
+    runs = (await world.local.get("/runs")).data
+    return sorted((run["job"], run["state"]) for run in runs)
+
+
+async def test_the_first_click_only_shows_the_runs(world, admin, form):
+    page = await admin.press("Show the runs", **TWO_DAYS, include="upstream")
+
+    assert "extract: 2 runs" in page.text
+    assert await states(world) == []
+
+
+async def test_the_second_click_queues_the_runs_of_all_steps(world, admin, form):
+    await admin.press("Show the runs", **TWO_DAYS, include="upstream")
+
+    page = await admin.press("Start 4 runs")
+
+    assert "Queued 4 runs" in page.text
+    assert await states(world) == [("extract", "queued")] * 2 + [("report", "queued")] * 2
+
+
+async def test_a_changed_range_is_shown_again_before_anything_starts(world, admin, form):
+    await admin.press("Show the runs", **TWO_DAYS, include="upstream")
+
+    page = await admin.press("Start 4 runs", **{"from": "2026-01-30T00:00"})
+
+    assert "Start 6 runs" in page.text
+    assert await states(world) == []
+
+
+async def test_a_backfill_is_cancelled_from_the_form_of_any_of_its_jobs(world, admin, form):
+    await admin.press("Show the runs", **TWO_DAYS, include="upstream")
+    await admin.press("Start 4 runs")
+
+    await admin.open("jobs/1/backfill")
+    await admin.click("Cancel it…")
+    await admin.press("Cancel the runs")
+
+    assert {state for _, state in await states(world)} == {"cancelled"}
