@@ -146,7 +146,7 @@ def test_a_correct_command_in_a_pipeline_is_accepted():
     [
         pytest.param("job run NAME --hurry", "--hurry", id="an unknown option"),
         pytest.param("hold release 1 --missed once|skip", "pipe", id="alternatives"),
-        pytest.param("backfill nightly", "--from", id="a missing option"),
+        pytest.param("node join HOST", "--address", id="a missing option"),
         pytest.param("job hurry NAME", "hurry", id="an unknown subcommand"),
         pytest.param("job get NAME OTHER", "OTHER", id="an extra argument"),
     ],

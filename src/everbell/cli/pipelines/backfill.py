@@ -34,18 +34,17 @@ CANCELLED: list[Column] = [("JOB", "job"), ("QUEUED", "queued"), ("ACTIVE", "act
 @job_argument
 @project_option
 @click.option("--from", "from_", metavar="TIME", help="First time, as in `2d ago`.")
-@click.option("--to", metavar="TIME", help="Last time; a date includes its day (default: now).")
+@click.option("--to", metavar="TIME", help="Last time or day (default: now).")
 @click.option(
     "--include",
     type=Choices(get_args(BackfillPart)),
     multiple=True,
-    help="Also the jobs that it needs (upstream), those that need it (downstream), or the times"
-    " that have succeeded or left the history (succeeded). Repeatable.",
+    help="Also the jobs that it needs, those that need it, or the times that have succeeded.",
 )
 @click.option(
     "--max", "most", metavar="N", **count_option(BACKFILL_RUNS), help="Maximum runs of a job."
 )
-@click.option("--cancel", is_flag=True, help="Cancel the job's unfinished backfills instead.")
+@click.option("--cancel", is_flag=True, help="Cancel the job's backfills instead.")
 @click.option("--dry-run", is_flag=True, help="Only list what would run.")
 @click.option("--reason", default="", help="Reason, stored with the runs.")
 @yes_option

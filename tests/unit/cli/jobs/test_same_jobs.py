@@ -250,13 +250,6 @@ WARNED = {
         restart=True,
         warnings=["set containers.socket on one"],
     ),
-    "a Perl script": action(
-        "--script perl.pl",
-        {"text": "#!/usr/bin/perl\r\n"},
-        kind="script",
-        text="#!/usr/bin/perl\n",
-        warnings=["runs with sh"],
-    ),
 }
 BAD = {
     "schedule": command(
@@ -286,6 +279,9 @@ BAD = {
         kind="container",
         container="a",
         user="b",
+    ),
+    "interpreter": action(
+        "--script perl.pl", {"text": "#!/usr/bin/perl\r\n"}, kind="script", text="#!/usr/bin/perl\n"
     ),
     "umask": action("--umask 9 -- true", {"argv": "true", "umask": "9"}, **TRUE, umask="9"),
     "secret": action(
