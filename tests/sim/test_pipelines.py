@@ -4,12 +4,14 @@ The pipeline is `extract`, `transform` and `report`. Each is daily, and needs th
 Days count back from today, so day 1 is yesterday. No scheduled run comes due during these tests.
 """
 
+from dataclasses import replace
+
 import pytest
 
 from everbell.core.ledger import note_deletion
 from everbell.core.pipelines.repair import repair_of
 from everbell.domain.errors import ConflictError, LimitError, ValidationError
-from everbell.domain.job import US, Definition, HttpAction, Misfire, Needs
+from everbell.domain.job import US, Definition, HttpAction, Misfire, Needs, Then
 from everbell.domain.times import DAY_US, HOUR_US
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft
@@ -18,7 +20,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import backfill_passes, backfill_pipeline
 from everbell.usecases.ledger.backfill import BackfillRequest
-from everbell.usecases.runs import runs
+from everbell.usecases.runs import marks, runs
 from everbell.usecases.runs.work_requests import WorkSelection
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import BASE_US, passes
@@ -216,6 +218,17 @@ async def test_a_scheduled_run_goes_before_the_waiting_runs_of_a_backfill(small,
 
 
 @on_small_cluster()
+async def test_a_job_that_may_read_its_period_in_its_own_code_keeps_the_order(small):
+    small.script["sync", "work"] = [(2, DONE)]
+    job = await small.job("sync", schedule=EVERY_10_S, misfire=Misfire("all"))
+
+    await backfill_last_minutes(small, job)
+    await passes(35)
+
+    assert slots_s(small, "sync") == list(range(-110, 40, 10))
+
+
+@on_small_cluster()
 async def test_the_periods_of_a_job_keep_their_order(small):
     small.script["export", "check"] = [(2, DONE)]
     export = Definition(
@@ -366,6 +379,48 @@ async def test_repeating_an_earlier_step_in_the_same_hour_repeats_the_later_ones
     await passes(30)
 
     assert [days_of(small, name) for name in STEPS] == [[1], [1, 1], [1, 1]]
+
+
+@on_small_cluster()
+async def test_a_day_that_was_marked_as_done_is_computed_again(small):
+    extract, transform, _ = await pipeline(small)
+    small.script["transform", "work"] = [(5, FAILED), (5, DONE)]
+    await backfill(small, extract, 1, "downstream")
+    await passes(15)
+    await marks.mark_slot(small.services, LOCAL, transform, LAST_SLOT_US)
+    await passes(10)
+    small.begun.clear()
+
+    await backfill(small, extract, 1, *AGAIN)
+    await passes(20)
+
+    assert [name for name, _ in small.begun] == list(STEPS)
+
+
+@on_small_cluster()
+async def test_the_plan_of_a_repeat_names_the_jobs_that_are_chained_to_a_step(small):
+    await small.job("mail", delivery="at_most_once")
+    small.script["mail", "work"] = [(1, DONE)]
+    extract, _, _ = await done_pipeline(small, days=1, then=(Then("mail"),))
+    notes = []
+    services = replace(small.services, warn=notes.append)
+
+    request = BackfillRequest(LAST_SLOT_US, LAST_SLOT_US, include=AGAIN, dry_run=True)
+    await backfill_pipeline.run(services, LOCAL, extract, request)
+
+    assert notes == ["each repeat of `report` also starts `mail` again, which is chained to it"]
+
+
+@on_small_cluster()
+async def test_a_cancelled_run_of_an_old_day_outlasts_the_purge_to_block_its_next_step(small):
+    extract, _, _ = await pipeline(small)
+    [queued, *_] = await backfill(small, extract, 60, *AGAIN, last_day=60)
+    await runs.cancel(small.services, LOCAL, queued.slots[0].run.id)
+    await passes(10)
+
+    await small.store.purge(small.clock.now_us() - 30 * DAY_US, 1000)
+
+    assert [run.state for run in await small.rows(extract)] == ["cancelled"]
 
 
 @on_small_cluster()

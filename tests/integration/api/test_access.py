@@ -167,8 +167,14 @@ async def my_admin(world, yours):
 
 def valid_body(endpoint, kind):
     """Return a body that the endpoint accepts, so that only the id can be refused."""
-    if endpoint.name == "credentials_change":
-        return {"scopes": ["read"]}
+    by_name = {
+        "credentials_change": {"scopes": ["read"]},
+        "jobs_cancel_key": {"key": "k"},
+        "jobs_cancel_prefix": {"prefix": "k"},
+        "jobs_mark_done": {"slot": "2026-01-01T00:00:00Z"},
+    }
+    if endpoint.name in by_name:
+        return by_name[endpoint.name]
     by_kind = {"projects": {"name": "x"}, "limits": {"most": 2}, "holds": {"missed": "skip"}}
     if kind in by_kind:
         return by_kind[kind]

@@ -20,6 +20,7 @@ APPLIED = {"jobs": [{**JOB, "project": "q", "description": "y"}], "take_over": T
 
 # One good request for every route that changes something, in an order that works.
 # The columns: route, method, path, body, and the entry that it leaves (None = it changes nothing).
+LATER = {"at": "2026-03-01T00:00:00Z"}
 STEPS = [
     ("projects_create", "POST", "/projects", {"name": "p"}, "project.create"),
     ("projects_change", "PATCH", "/projects/p", {"description": "d"}, "project.change"),
@@ -46,9 +47,15 @@ STEPS = [
     ("jobs_skip_next", "POST", "/jobs/j/skip-next", None, "job.skip_next"),
     ("jobs_run_instead", "POST", "/jobs/j/run-instead", None, "job.run_instead"),
     ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "run.backfill"),
+    ("jobs_cancel_backfill", "POST", "/jobs/j/backfill/cancel", {}, "run.cancel"),
+    ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "run.backfill"),
     ("runs_cancel", "POST", "/runs/{run}/cancel", None, "run.cancel"),
     ("jobs_mark_done", "POST", "/jobs/j/mark-done", {"slot": PAST["from"]}, "run.mark_done"),
     ("runs_mark_done", "POST", "/runs/{run}/mark-done", None, None),  # it is done already
+    ("jobs_run", "POST", "/jobs/j/runs", LATER | {"key": "a"}, "run.start"),
+    ("jobs_cancel_key", "POST", "/jobs/j/cancel-key", {"key": "a"}, "run.cancel"),
+    ("jobs_run", "POST", "/jobs/j/runs", LATER | {"key": "b1"}, "run.start"),
+    ("jobs_cancel_prefix", "POST", "/jobs/j/cancel-prefix", {"prefix": "b"}, "run.cancel"),
     ("jobs_resolve", "POST", "/jobs/j/resolve", None, None),  # nothing to resolve
     ("jobs_run", "POST", "/jobs/j/runs", {"reason": "r"}, "run.start"),
     ("runs_cancel", "POST", "/runs/{run}/cancel", None, "run.cancel"),

@@ -57,7 +57,7 @@ def backfill(key: str, project: str | None, *, cancel: bool, **options: Any) -> 
         hint = "it cancels whole backfills, so leave out --from, --to, --include and --reason"
         raise UsageError("--cancel takes only the job", hint=hint)
     if not cancel and options["from_"] is None:
-        raise UsageError("--from is missing", hint='give the first time, as in --from "2d ago"')
+        raise click.MissingParameter(param_hint="'--from'", param_type="option")
     api = connect(state(), changes=not options["dry_run"])
     job = get_job(api, key, project)
     if cancel:

@@ -25,5 +25,5 @@ def mark_done(
         raise UsageError("which run?", hint="give either its ID, or --job JOB and --slot TIME")
     api = connect(state(), changes=True)
     job = get_job(api, job_key, project)
-    at = for_server(slot, time_in(slot, job["timezone"], "--slot"))
+    at = for_server(slot, time_in(slot, job["timezone"], "--slot", past=True))
     return api.call("jobs_mark_done", job["id"], body={"slot": at, "reason": reason})

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from everbell.core.pipelines.deadlines import waits_until_us
 from everbell.domain.job import Job
-from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.pipelines.needs import Need, has_waited
 from everbell.domain.reasons import NEEDS, Reason
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_backfill
+from everbell.domain.runs.owed import needs_order
 from everbell.ports.store import RunFilter, Store
 
 SCHEDULED_RUNS_READ = 10
@@ -59,8 +59,7 @@ def _as_waiting(run: Run) -> Run:
 
 async def _overtaken_run(store: Store, job: Job, backfill: Run, now_us: int) -> Run | None:
     """Return a scheduled run that could start, but is behind this backfill in the queue."""
-    # Each period begins where the previous one has ended, so those must stay in order.
-    if has_periods(job.definition) or backfill.state != "claimed":
+    if needs_order(job.definition) or backfill.state != "claimed":
         return None
     where = RunFilter(job_id=job.id, states=("queued",), triggers=("schedule",), future=None)
     queued = await store.list_runs(where, SCHEDULED_RUNS_READ)

@@ -14,15 +14,23 @@ _SECRET_VARIABLE = re.compile(r"(?:key|pass|pwd?|pin|salt|pepper|seed|cookie|cre
 _LONG_WORD = re.compile(r"[A-Za-z0-9+=]{16,}")
 _HARMLESS_LONG_WORD = re.compile(r"[a-z]+|[A-Z]+")
 _PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]{0,30}PRIVATE KEY.*?(?:-----END|\Z)", re.DOTALL)
+_ASSIGNMENT = re.compile(
+    r"""(?<![\w$.{-])(?P<name>[\w.-]{1,64})(?:(?P<quoted>["']? ?[:=] ?["'])|=)"""
+    r"""(?!\$)(?P<value>(?(quoted)[^"']{1,512}|[^\s"'&;]{1,512}))"""
+)
+"""A name with a literal value, as in ``password = "x"``, ``"token": "x"`` and ``DBPASS=x``."""
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 
 def shown_variable(name: str, value: str) -> str:
     """Return a variable's value, or a mask if its name or its value suggests a password."""
-    has_secret_name = is_secret_name(name) or _SECRET_VARIABLE.search(name.lower())
-    if has_secret_name or _may_be_secret(value):
+    if _names_a_secret(name) or _may_be_secret(value):
         return masked_values({name: value})[name]
     return value
+
+
+def _names_a_secret(name: str) -> bool:
+    return is_secret_name(name) or _SECRET_VARIABLE.search(name.lower()) is not None
 
 
 def _may_be_secret(value: str) -> bool:
@@ -37,4 +45,11 @@ def shown_text(text: str) -> str:
     """Return a script, a command or a URL without what looks like a password."""
     without_keys = _PRIVATE_KEY.sub(MASK, text)
     # Each line alone, so that an apostrophe in a comment doesn't quote the lines after it.
-    return "\n".join(without_passwords(line) for line in without_keys.split("\n"))
+    lines = (without_passwords(line) for line in without_keys.split("\n"))
+    return "\n".join(_ASSIGNMENT.sub(_hide_secret_value, line) for line in lines)
+
+
+def _hide_secret_value(assignment: re.Match[str]) -> str:
+    if not _names_a_secret(assignment["name"]):
+        return assignment[0]
+    return assignment[0].removesuffix(assignment["value"]) + MASK

@@ -188,3 +188,14 @@ def test_the_api_takes_the_short_forms(cli):
 
     cli("job", "get", "b", "--json")
     assert json.loads(cli.out)["data"]["retry"]["max"] == 3
+
+
+@pytest.mark.parametrize(
+    "line",
+    ['password = "hunter2"', """post '{"user": "a", "api_key":"hunter2"}'""", "DBPASS=hunter2 x"],
+)
+def test_a_plan_hides_a_value_whose_name_suggests_a_password(cli, line):
+    apply(cli, "--plan", action=script(f"connect\n{line}"))
+
+    assert "connect" in cli.out
+    assert "hunter" not in cli.out

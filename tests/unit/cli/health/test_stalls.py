@@ -51,7 +51,7 @@ def test_a_retry_keeps_the_slot_and_fills_it(cli):
         assert last["trigger"] == "retry"
         assert cli("run", "list", "--json") == 0
         assert data(cli)[0]["id"] == last["id"]
-    sql("UPDATE runs SET state = 'succeeded' WHERE state = 'queued'")
+    sql(end, "succeeded", time.time_ns() // 1000)
     assert cli("backfill", "a", "--from", first["slot"], "--dry-run", "--json") == 0
     assert data(cli)["done"] == 1
 
