@@ -10,6 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from everbell.bootstrap.stored_run_times import StoredRunTimes
+from everbell.core.pipelines.chains import followers
 from everbell.domain.job import US, Then
 from everbell.engine.base.node_clock import DatabaseClock
 from everbell.ports.store_clock import StoreTime
@@ -160,6 +161,34 @@ async def test_a_follower_waits_its_delay_beside_a_node_that_is_behind(
 
     started_s = dict(small.begun)
     assert 14.9 <= started_s["follower"] - started_s["parent"] <= 15 + POLL_S
+
+
+@on_small_cluster()
+async def test_a_follower_without_a_delay_is_due_at_once_beside_a_node_that_is_ahead(small):
+    await small.job("follower")
+    parent = await small.job("parent", then=(Then("follower"),))
+    run = await small.start(parent)
+    now_us = small.clock.now_us()
+
+    [new] = await followers(
+        small.store, run, parent, "succeeded", now_us, shift_to_run_time=lambda _: 600 * US
+    )
+
+    assert new.due_us == now_us
+
+
+@on_small_cluster(nodes=0)
+async def test_a_follower_is_not_postponed_by_a_node_whose_clock_is_an_hour_ahead(small):
+    follower = await small.job("follower")
+    parent = await small.job("parent", run_on="host=m0", then=(Then("follower", delay_s=600),))
+    await begin(small, Clocks((-3600, 0)))
+
+    await small.start(parent)
+    await passes(4000)
+
+    [parent_run] = await small.rows(parent)
+    [run] = await small.rows(follower)
+    assert run.due_us - parent_run.finished_us < 601 * US
 
 
 @on_small_cluster(nodes=0)

@@ -128,11 +128,15 @@ const calls = [
   ['jobs.next', c => c.jobs.next('nightly', { project: 1, n: 3 })],
   ['jobs.why', c => c.jobs.why('nightly', { project: 1, at: noon })],
   ['jobs.backfill', c => c.jobs.backfill('n', { project: 1, ...full('BackfillIn') })],
+  ['jobs.cancelBackfill',
+    c => c.jobs.cancelBackfill('n', { project: 1, ...full('BackfillCancelIn') })],
+  ['jobs.cancelKey', c => c.jobs.cancelKey('n', 'k', { project: 1 })],
+  ['jobs.cancelPrefix', c => c.jobs.cancelPrefix('n', 'k', { project: 1 })],
   ['jobs.simulate', c => c.jobs.simulate({ down: '02:00-05:00', date: '2027-03-28', zone: 'UTC',
     job: 'a', project: 1, takes: 60, limit: 2, cursor: '1' })],
   ['jobs.run', c => c.jobs.run('n', { project: 1, idempotencyKey: 'k', ...full('RunNow') })],
   ['runs.list', c => c.runs.list({ job: { id: 3 }, project: 1, state: ['failed', 'lost'],
-    running_at: noon, waiting: true, copies: true,
+    running_at: noon, waiting: true, copies: true, key: 'k',
     late: true, parent: '1-2', grep: 'full', without_alerts: true, include: 'node_name',
     future: false,
     trigger: 'manual', from: noon, to: noon, node: 'n1', limit: 2, cursor: '1-2' }).first()],
@@ -309,7 +313,10 @@ def test_a_method_sends_every_body_field_of_its_operation(recorded: Any) -> None
 
         sent_fields = None if body is None else set(json.loads(body))
 
-        assert sent_fields == body_fields_of(operation_of(request)), request["method"]
+        fields = body_fields_of(operation_of(request))
+        if request["method"] == "jobs.cancelPrefix":
+            fields -= {"after"}  # only further pages have it
+        assert sent_fields == fields, request["method"]
 
 
 def test_the_types_declare_every_export(recorded: Any) -> None:

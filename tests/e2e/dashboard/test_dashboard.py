@@ -34,8 +34,13 @@ AXE_VIOLATIONS_AND_OVERFLOW = """async () => {
 IS_SEEN = "element => element.checkVisibility({ opacityProperty: true })"
 PHONE = {"width": 390, "height": 844}
 LAPTOP = {"width": 1366, "height": 768}
-NOT_VISITED = {"runs/{id}/output", "switch", "password"}
-"""A download, and pages that only people with several access rules, or with a password, have."""
+NOT_VISITED = {
+    "runs/{id}/output",  # a download
+    "switch",  # for people with several access rules
+    "password",
+    "jobs/{id}/cancel-backfill",  # only during a backfill
+    "jobs/{id}/cancel-key",  # only for a job with keyed runs
+}
 
 
 @pytest.fixture(scope="module")

@@ -14,11 +14,11 @@ _SECRET_VARIABLE = re.compile(r"(?:key|pass|pwd?|pin|salt|pepper|seed|cookie|cre
 _LONG_WORD = re.compile(r"[A-Za-z0-9+=]{16,}")
 _HARMLESS_LONG_WORD = re.compile(r"[a-z]+|[A-Z]+")
 _PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]{0,30}PRIVATE KEY.*?(?:-----END|\Z)", re.DOTALL)
-_ASSIGNMENT = re.compile(
-    r"""(?<![\w$.{-])(?P<name>[\w.-]{1,64})(?:(?P<quoted>["']? ?[:=] ?["'])|=)"""
-    r"""(?!\$)(?P<value>(?(quoted)[^"']{1,512}|[^\s"'&;]{1,512}))"""
-)
-"""A name with a literal value, as in ``password = "x"``, ``"token": "x"`` and ``DBPASS=x``."""
+_NAME = r"(?<![\w$.{-])(?P<name>[\w.-]{1,64})"
+_QUOTED_VALUE = re.compile(_NAME + r"""["']? ?[:=] ?["'](?!\$)(?P<value>[^"']{1,512})""")
+"""As in ``password = "x"`` and ``"token": "x"``."""
+_BARE_VALUE = re.compile(_NAME + r"""=(?!\$)(?P<value>[^\s"'&;]{1,512})""")
+"""As in ``DBPASS=x``."""
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 
@@ -45,8 +45,13 @@ def shown_text(text: str) -> str:
     """Return a script, a command or a URL without what looks like a password."""
     without_keys = _PRIVATE_KEY.sub(MASK, text)
     # Each line alone, so that an apostrophe in a comment doesn't quote the lines after it.
-    lines = (without_passwords(line) for line in without_keys.split("\n"))
-    return "\n".join(_ASSIGNMENT.sub(_hide_secret_value, line) for line in lines)
+    return "\n".join(map(_shown_line, without_keys.split("\n")))
+
+
+def _shown_line(line: str) -> str:
+    shown = without_passwords(line)
+    shown = _QUOTED_VALUE.sub(_hide_secret_value, shown)
+    return _BARE_VALUE.sub(_hide_secret_value, shown)
 
 
 def _hide_secret_value(assignment: re.Match[str]) -> str:
