@@ -128,6 +128,12 @@ class Filler:
         await self.store.request_cancel(key, ended_us)
         await self._expect_run(key, has_expired=offset_us < 0)
 
+    async def cancelled_backfill_expires_by_its_end(self, offset_us):
+        ended_us = CUTOFF + offset_us
+        key = await self._enqueue(ended_us - self._span_us(more_than_days=1), "backfill1")
+        await self.store.request_cancel(key, ended_us)
+        await self._expect_run(key, has_expired=offset_us < 0)
+
     async def link_expires_with_its_run(self, offset_us):
         key = await self._enqueue(CUTOFF + offset_us, "r1")
         await self.store.add_links({key: RunKey(key.slot_us, key.job_id)})
@@ -269,6 +275,7 @@ RULES = [
     Filler.range_expires_by_its_last_slot,
     Filler.slot_skipped_in_advance_expires_by_its_slot,
     Filler.cancelled_future_run_expires_by_its_end,
+    Filler.cancelled_backfill_expires_by_its_end,
     Filler.link_expires_with_its_run,
     Filler.key_expires_with_its_run,
     Filler.dismissal_expires_by_its_time,

@@ -6,11 +6,10 @@ from everbell.domain.fields import DAY_S
 from everbell.domain.job import US
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import Run, State
+from everbell.domain.runs.keys import is_backfill
 
 RESULTS: tuple[State, ...] = ("succeeded", "failed", "timed_out", "lost")
 """The states of runs that were tried, so that a person may want to read how they ended."""
-KEPT_IF_LATE: tuple[State, ...] = (*RESULTS, "cancelled")
-"""A cancelled backfill of an old day must stay too, or its next step would start without it."""
 LATE_RESULT_US = int(DAY_S) * US
 """A result is *late* if it came more than this after its slot. All others expire with their slot,
 so that a database can drop a whole day of slots at once."""
@@ -27,7 +26,9 @@ def kept_from_us(run: Run) -> int:
     is_requested = bool(run.key.trigger_id)
     if is_requested and run.finished_us < slot_us:
         return run.finished_us
-    if run.state in KEPT_IF_LATE and run.finished_us - slot_us > LATE_RESULT_US:
+    # A cancelled backfill of an old day must stay too, or its next step would start without it.
+    is_result = run.state in RESULTS or (run.state == "cancelled" and is_backfill(run.key))
+    if is_result and run.finished_us - slot_us > LATE_RESULT_US:
         return run.finished_us
     return slot_us
 
