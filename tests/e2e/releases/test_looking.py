@@ -68,7 +68,7 @@ LOOKS = (
     "import keiji db.db --dry-run", "import machine --dry-run",
     "import scheduler0 . --dry-run", "import systemd sync.timer --as-node --dry-run",
     "migrate --to sqlite:///other.db --plan", "restore copy.db --dry-run",
-    "project hosts default",
+    "project hosts default", "audit",
     "failed list", "failed retry --dry-run", "failed dismiss --job a --dry-run",
 )  # fmt: skip
 CHANGES = (
@@ -89,7 +89,7 @@ CHANGES = (
     "secret rekey --yes", "secret rotate A -f crontab", "secret set B -f crontab",
     "sign-in revoke ann", "failed retry --yes", "failed dismiss --job a --yes", "failed scan",
     "job delete-finished --yes", "project rotate-secret default", "job undelete a",
-    "project allow default app", "project disallow default app",
+    "project allow default app", "project disallow default app", "run mark-done 1-1",
 )  # fmt: skip
 NOT_RUN = (
     "start", "demo", "agent start", "node join", "config init", "credential init",
