@@ -255,12 +255,12 @@ async def test_a_missing_secret_in_the_text_of_an_alert_stops_no_report(small):
 
 
 @on_small_cluster()
-async def test_addresses_that_use_up_the_time_of_each_attempt_silence_no_other(small):
+async def test_addresses_that_hang_delay_another_only_by_seconds(small):
     receivers = Receivers(small)
     receivers.hanging = {B, f"{B}/2"}
     await receivers.alert(B, f"{B}/2", A)
 
-    await fail_job(receivers, wait_s=700)
+    await fail_job(receivers, wait_s=10)
 
     assert receivers.titles(A) == ["a failed"]
 
