@@ -345,6 +345,18 @@ def test_an_action_queues_the_selected_jobs(admin):
     assert "Queued: report, send_orders" in text(act_on_two_jobs(admin, "run_now"))
 
 
+@pytest.mark.parametrize(("pages", "runs"), [("aa", 1), ("bc", 2)], ids=["one page", "two pages"])
+def test_run_now_starts_one_run_for_each_page_that_it_was_pressed_on(admin, pages, runs):
+    report = job("report")
+    with connect() as client:
+        runs_before = len(list(client.runs.list(job=report.id)))
+
+        for page in pages:
+            admin.post(f"{HOME}{report.id}/run/", {"csrfmiddlewaretoken": page * 64})
+
+        assert len(list(client.runs.list(job=report.id))) == runs_before + runs
+
+
 def test_actions_hold_and_release_the_selected_jobs_after_a_form(admin):
     hold_form = act_on_two_jobs(admin, "hold")
     admin.post(address_of(hold_form), {"reason": "audit"})
