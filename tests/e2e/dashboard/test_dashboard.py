@@ -710,3 +710,17 @@ def test_a_refresh_of_failed_work_keeps_the_owed_slots_and_their_buttons(visit):
     page.evaluate("everbell.refresh('now')")
 
     assert page.get_by_role("main").inner_text() == before
+
+
+def test_back_does_not_put_the_ticks_on_the_jobs_that_are_now_in_their_rows(visit, demo):
+    for name in ("tick-b", "tick-c"):
+        demo.cli("job", "create", name, "--", "true")
+    page = visit("jobs?search=tick-")
+    page.get_by_label("Select tick-b").check()
+    page.goto(f"{demo.url}jobs/tick-b")
+    demo.cli("job", "delete", "tick-b", "--yes")
+
+    page.go_back()
+
+    expect(page.get_by_label("Select tick-c")).not_to_be_checked()
+    demo.cli("job", "delete", "tick-c", "--yes")

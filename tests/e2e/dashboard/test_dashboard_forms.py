@@ -84,6 +84,19 @@ def test_a_form_outlasts_a_reload_and_its_session_but_stores_no_secret(page, dem
     assert page.evaluate("sessionStorage.length") == 0
 
 
+def test_done_after_a_new_key_leads_to_the_list_of_keys(page, demo):
+    page.goto(demo.url + "credentials")
+    page.get_by_role("link", name="New API key").click()
+    page.get_by_label("Name", exact=True).fill("shown-once")
+    page.get_by_role("button", name="Create").click()
+    page.wait_for_url("**/credentials")
+    page.get_by_text("Copy the secret now").wait_for()
+
+    page.get_by_role("link", name="Done").click()
+
+    expect(page.get_by_role("row", name="shown-once")).to_have_count(1)
+
+
 def test_a_reload_creates_no_second_key(page, demo):
     page.goto(demo.url + "credentials")
     page.get_by_role("link", name="New API key").click()
