@@ -17,6 +17,8 @@ from everbell.domain.times import DAY_US
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
 
+SEARCHED_ENTRIES = 1000
+"""How many of the latest entries of a kind a search by name reads."""
 NAMESAKES_MAX = 200
 """How many deleted jobs of one name are checked for a project's administrator."""
 
@@ -130,6 +132,22 @@ async def names(
             elif kind in {"credential", "person"} and target.isdigit():
                 names_by_subject[kind, target] = (await store.get_credential(int(target))).name
     return names_by_subject
+
+
+async def subjects_named(services: Services, actor: Actor, name: str) -> set[tuple[str, str]]:
+    """Return the kind and id of the API keys, people and projects that have or had a name.
+
+    An API key is also found by its public key. Raises ForbiddenError.
+    """
+    actor.require("admin")
+    entries: list[AuditEntry] = []
+    for kind in ("credential", "person", "project"):
+        entries += await list_all(services, actor, SEARCHED_ENTRIES, None, AuditFilter(kind=kind))
+    name_by_subject = await names(services, actor, entries)
+    subjects = {subject for subject, its_name in name_by_subject.items() if its_name == name}
+    if credential := await services.store.find_credential(name):
+        subjects.add(("credential", str(credential.id)))
+    return subjects
 
 
 def subject_of(entry: AuditEntry) -> tuple[str, str]:

@@ -56,7 +56,7 @@ class ClusterStatus(Record, frozen=True):
     ``ratio`` is the load per capacity of the most loaded scheduler, divided by that of the least
     loaded one; None if it can't be computed. ``epoch`` counts the assignments of shards to nodes.
     ``assigned`` counts the ``shards`` that belong to a live node. A single scheduler needs no
-    assignment.
+    assignment. ``drained`` of the ``alive`` nodes take no new runs.
     """
 
     members: tuple[NodeStatus, ...]
@@ -66,6 +66,7 @@ class ClusterStatus(Record, frozen=True):
     alive: int
     load: float
     ratio: float | None
+    drained: int
 
 
 async def current_nodes(services: Services) -> list[Node]:
@@ -130,6 +131,7 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
         alive=sum(member.node.is_up for member in members),
         load=round(sum(loads.values()), 1),
         ratio=round(load_ratio, 3) if math.isfinite(load_ratio) else None,
+        drained=sum(member.node.is_up and bool(member.node.drained) for member in members),
     )
 
 
