@@ -53,8 +53,9 @@ async def start_backfill(visit: Visit) -> Response:
         notes = list(visit.warnings)
         visit.warnings.clear()
         run_count = sum(len(result.slots) for result in plan)
-        if not run_count or visit.text("shown") != _digest(plan):
-            visit.form["shown"] = _digest(plan)
+        digest = _digest(plan)
+        if not run_count or visit.text("shown") != digest:
+            visit.form["shown"] = digest
             button = f"Start {count(run_count, 'run')}" if run_count else sheet.button
             details = [*(_plan_line(visit, result) for result in plan), *notes]
             return await page(

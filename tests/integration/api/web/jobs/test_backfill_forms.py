@@ -54,3 +54,18 @@ async def test_a_backfill_is_cancelled_from_the_form_of_any_of_its_jobs(world, a
     await admin.press("Cancel the runs")
 
     assert {state for _, state in await states(world)} == {"cancelled"}
+
+
+@pytest.mark.parametrize(("length", "marks"), [(1000, 1), (1001, 0)])
+async def test_a_run_is_marked_as_done_unless_the_reason_is_too_long(
+    world, admin, form, length, marks
+):
+    await admin.press("Show the runs", **TWO_DAYS)
+    await admin.press("Start 2 runs")
+    run_id = (await world.local.get("/runs")).data[0]["id"]
+    await world.local.post(f"/runs/{run_id}/cancel")
+    await admin.open(f"runs/{run_id}/mark-done")
+
+    await admin.press("Mark as done", reason="x" * length)
+
+    assert (await states(world)).count(("report", "succeeded")) == marks
