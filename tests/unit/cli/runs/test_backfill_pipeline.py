@@ -1,6 +1,8 @@
 """`everbell backfill` with several jobs. No node is up, so the runs stay queued."""
 
 import json
+import re
+import shlex
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -55,6 +57,20 @@ def test_the_note_about_an_unmet_need_completes_the_backfill(cli, day):
     advised = cli.err.partition("include `")[2].partition("`")[0]
 
     assert cli("backfill", "report", *day, "--include", advised, "--yes") == 0
+
+    assert jobs_in(cli, "queued") == ["extract", "report", "transform"]
+
+
+def test_the_note_about_a_retry_of_a_success_repeats_its_pipeline(cli, day):
+    assert cli("backfill", "report", *day, "--include", "upstream", "--yes", "--json") == 0
+    run_ids = [slot["run"]["id"] for slot in json.loads(cli.out)["data"]["slots"]]
+    for run_id in run_ids:
+        assert cli("run", "cancel", run_id) == 0
+        assert cli("run", "mark-done", run_id) == 0
+    assert cli("run", "retry", run_ids[0], "--downstream", "--yes") == 0
+    advised = re.search(r"`everbell (backfill .*?)`", cli.err, re.DOTALL)[1]
+
+    assert cli(*shlex.split(advised), "--yes") == 0
 
     assert jobs_in(cli, "queued") == ["extract", "report", "transform"]
 
