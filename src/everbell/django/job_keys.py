@@ -40,7 +40,7 @@ class ProjectKeyedRun:
         self._request("run_at", at_us=at_us, requested_us=_as_us(now), kwargs=as_json(kwargs))
 
     def cancel(self) -> None:
-        """Cancel the run and dismiss its failure. It is no error if there is nothing to cancel."""
+        """Cancel the run and dismiss its failure. With nothing to cancel, this does nothing."""
         self._request("cancel_run")
 
     def get(self) -> Run | None:
