@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import difflib
+import sys
 from shlex import quote
 from typing import TYPE_CHECKING
 
 import click
 
-from everbell.cli.base import State
-from everbell.cli.messages import UsageError, note
+from everbell.cli.base import MAY_ASK, State
+from everbell.cli.messages import UsageError, can_ask, note
 from everbell.domain.errors import JOB_DELETED, NotFoundError
 from everbell.domain.projects.hints import DEFAULT_PROJECT, hint_project, project_flag
 
@@ -42,6 +43,9 @@ def connect(
 
     api = open_api(at, create=create, reads=reads, changes=changes, timeout=timeout)
     context = click.get_current_context()
+    # A script that was started on a terminal has it as stdin too, but usually reads the output.
+    has_person = can_ask() and sys.stdout.isatty()
+    api.asks = has_person and context.meta.get(MAY_ASK, False)
     context.call_on_close(api.close)
     refuse_ambiguous_project(api, context)
     return api

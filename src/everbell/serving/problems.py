@@ -17,6 +17,7 @@ from everbell.domain.errors import (
     StoreError,
     UserError,
 )
+from everbell.domain.questions import Question
 from everbell.serving.limits import RateLimited, retry_after
 from everbell.shapes.records import Problem, ProblemField
 
@@ -36,6 +37,7 @@ TITLES = {
     "idempotency_key_reused": "The idempotency key was used for another request",
     "not_found": "Not found",
     "conflict": "Conflict",
+    "confirmation_needed": "A person has to confirm this",
     "made_keys_remain": "Removed, but their API keys need a choice",
     "version_mismatch": "Changed by another request",
     "unauthenticated": "Authentication required",
@@ -156,7 +158,7 @@ def _problem(error: EverbellError, instance: str, request_id: str) -> Problem:
         # Include the first problem, so that the detail alone is enough for a log line or a
         # terminal.
         first = problems[0]
-        is_included = first.message in detail or isinstance(error, ScheduleError)
+        is_included = first.message in detail or isinstance(error, ScheduleError | Question)
         if not is_included:
             detail = f"{detail}: {first.pointer} {first.message}"
         hint = hint or first.hint
@@ -165,16 +167,16 @@ def _problem(error: EverbellError, instance: str, request_id: str) -> Problem:
         title=TITLES.get(error.code, "The request failed"),
         status=error.status,
         code=error.code,
-        detail=detail,
-        hint=hint,
+        detail=str(detail),
+        hint=str(hint),
         instance=instance,
         request_id=request_id,
         errors=tuple(
             ProblemField(
                 pointer=problem.pointer,
                 code=problem.code,
-                message=problem.message,
-                hint=problem.hint,
+                message=str(problem.message),
+                hint=str(problem.hint),
             )
             for problem in problems
         ),

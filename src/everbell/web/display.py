@@ -10,7 +10,7 @@ from everbell.web.shared.render import THEMES
 from everbell.web.shared.visit import Route, Visit, invalid
 
 
-@Route("POST", "display")
+@Route("POST", "display", is_repeatable=True)
 async def choose_display(visit: Visit) -> Response:
     """Remember the time zone and the colors in this browser."""
     zone = visit.text("zone")[:64] or "UTC"

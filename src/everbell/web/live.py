@@ -58,12 +58,13 @@ class Feed:
     async def refreshed(self, visit: Visit, handler: Handler) -> Response:
         """Return a page for a refresh. Tabs with the same URL, zone and rights can share one.
 
-        The page has no account menu and no CSRF tokens, which differ by session. The tab keeps its
-        own.
+        The page has no account menu and no CSRF tokens or id, which differ by tab. The tab keeps
+        its own.
         """
         clock = visit.services.clock
         actor = visit.actor
         visit.csrf = ""
+        visit.page_id = ""
         # The other value is "now": the tab needs a fresh page, as when it becomes visible again.
         if visit.request.headers["x-everbell-refresh"] != "shared":
             return await handler(visit)

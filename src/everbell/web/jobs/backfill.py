@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Sequence
 from typing import cast
 
 from msgspec.structs import replace
@@ -15,6 +13,7 @@ from everbell.domain.times import parse_past_end
 from everbell.usecases.ledger import backfill_passes, backfill_pipeline
 from everbell.usecases.ledger.backfill import BackfillRequest, Filled
 from everbell.web.jobs.job_actions import REASON, RUN_JOBS, reason
+from everbell.web.shared import shown
 from everbell.web.shared.render import page
 from everbell.web.shared.sheets import Field, Offer, Sheet, ask
 from everbell.web.shared.visit import Route, Visit, invalid
@@ -41,7 +40,7 @@ async def start_backfill(visit: Visit) -> Response:
             Field("to", "To", "datetime-local", visit.times.field(visit.times.now_us)),
             Field("include", "Also run", "checks", options=cast("dict[str, str]", _PARTS)),
             REASON,
-            Field("shown", "", "hidden"),
+            Field(shown.FIELD, "", "hidden"),
         ),
         offers=await _offer_to_cancel(visit, job),
     )
@@ -53,9 +52,9 @@ async def start_backfill(visit: Visit) -> Response:
         notes = list(visit.warnings)
         visit.warnings.clear()
         run_count = sum(len(result.slots) for result in plan)
-        digest = _digest(plan)
-        if not run_count or visit.text("shown") != digest:
-            visit.form["shown"] = digest
+        slots = [(result.job.id, slot.slot_us) for result in plan for slot in result.slots]
+        if not shown.has_seen(visit, slots) or not run_count:
+            visit.is_preview = True
             button = f"Start {count(run_count, 'run')}" if run_count else sheet.button
             details = [*(_plan_line(visit, result) for result in plan), *notes]
             return await page(
@@ -78,11 +77,6 @@ def _request(visit: Visit) -> BackfillRequest:
     to_us = parse_past_end(visit.text("to"), visit.times.now_us, visit.times.zone)
     include = [part for part in _PARTS if part in visit.form.getlist("include")]
     return BackfillRequest(from_us=from_us, to_us=to_us, reason=reason(visit), include=include)
-
-
-def _digest(plan: Sequence[Filled]) -> str:
-    slots = [(result.job.id, slot.slot_us) for result in plan for slot in result.slots]
-    return hashlib.blake2b(repr(slots).encode(), digest_size=8).hexdigest()
 
 
 def _plan_line(visit: Visit, result: Filled) -> str:

@@ -15,7 +15,8 @@ from everbell.ports.identity import Flow, IdentityProvider, ProviderUnavailable
 from everbell.usecases.rights import sessions
 from everbell.web.rights import sign_in
 from everbell.web.shared import cookies
-from everbell.web.shared.visit import Route, Visit, is_page
+from everbell.web.shared.navigation import is_page
+from everbell.web.shared.visit import Route, Visit
 
 log = logging.getLogger(__name__)
 FLOW_S = 600

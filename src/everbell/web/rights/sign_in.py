@@ -26,9 +26,10 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import origins, people, sessions
 from everbell.web.rights import proxy
 from everbell.web.shared import cookies
+from everbell.web.shared.navigation import is_page
 from everbell.web.shared.render import bare
 from everbell.web.shared.sheets import Field, Sheet, ask
-from everbell.web.shared.visit import Route, Visit, is_page
+from everbell.web.shared.visit import Route, Visit
 
 log = logging.getLogger(__name__)
 STAY = Field("stay", "This browser", "checks", options={"yes": "Stay signed in for 30 days"})
@@ -222,7 +223,7 @@ async def switch_project(visit: Visit) -> Response:
     )
 
 
-@Route("POST", "sign-out")
+@Route("POST", "sign-out", is_repeatable=True)
 async def sign_out(visit: Visit) -> Response:
     """End the session on every node, and then at the provider, if the settings say so."""
     services = visit.services

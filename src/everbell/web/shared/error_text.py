@@ -7,6 +7,7 @@ A form shows the problem below the field, where it needs a subject of its own.
 from __future__ import annotations
 
 from everbell.domain.errors import FieldProblem
+from everbell.web.shared.hints import worded
 from everbell.web.shared.words import sentence
 
 _VERBS = frozenset({
@@ -30,13 +31,13 @@ _ARTICLES = ("a ", "an ", "any ")
 
 def sentences(*texts: str) -> str:
     """Return the texts that aren't empty, each with a capital letter and a full stop."""
-    return " ".join(f"{sentence(text).rstrip('.')}." for text in texts if text)
+    return " ".join(f"{sentence(text).rstrip('.')}." for text in map(worded, texts) if text)
 
 
 def problem_text(problem: FieldProblem, *, is_below_field: bool) -> str:
     """Return a problem with its hint. Unless it ``is_below_field``, the text names the field."""
     message = _with_subject(problem, is_below_field=is_below_field)
-    hint = problem.hint
+    hint = worded(problem.hint)
     for start, lead in _LEAD_BY_START.items():
         if hint.startswith(start):
             return sentences(message, f"{lead} {hint}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import NamedTuple
 from urllib.parse import quote
 
 from starlette.requests import Request
@@ -12,14 +13,23 @@ from everbell.domain.amounts import count
 from everbell.domain.jobs.directory_notes import with_advice
 from everbell.domain.jobs.notes import NoteCode, code_of
 from everbell.web.shared import cookies
+from everbell.web.shared.hints import Link, link_of, worded
+from everbell.web.shared.navigation import is_page
 
 COOKIE_BYTES = 2000
 """By default, nginx refuses a response whose headers have more than 4 KB together."""
 
 
+class PageWarning(NamedTuple):
+    """A warning, and the control that its hint names."""
+
+    text: str
+    link: Link | None
+
+
 def write(request: Request, response: Response, warnings: Iterable[str]) -> None:
     """Pass warnings to the next page. Those that don't fit are only counted."""
-    lines = list(dict.fromkeys(map(_line, warnings)))
+    lines = _lines(warnings)
     if not lines:
         return
 
@@ -33,16 +43,33 @@ def write(request: Request, response: Response, warnings: Iterable[str]) -> None
     cookies.write(request, response, cookies.WARNINGS, "\n".join(shown), lasts_s=30)
 
 
-def read(request: Request) -> list[str]:
+def read(request: Request) -> list[PageWarning]:
     """Return the warnings that the previous request has left for this page."""
-    return cookies.read(request, cookies.WARNINGS).splitlines()
+    return list(map(_parsed, cookies.read(request, cookies.WARNINGS).splitlines()))
+
+
+def of(warnings: Iterable[str]) -> list[PageWarning]:
+    """Return the warnings of this request, for a page that follows without a redirect."""
+    return list(map(_parsed, _lines(warnings)))
+
+
+def _parsed(line: str) -> PageWarning:
+    text, _, link = line.partition("\t")
+    label, _, page = link.partition("\t")
+    # Another program on this host can set cookies, so it must not choose where a link leads.
+    return PageWarning(text, Link(label, page) if is_page(page) else None)
+
+
+def _lines(warnings: Iterable[str]) -> list[str]:
+    return list(filter(None, dict.fromkeys(map(_line, warnings))))
 
 
 def _line(warning: str) -> str:
-    """Return a warning on one line, with advice that suits the dashboard."""
+    """Return a warning on one line, in the dashboard's words. Tabs separate its link."""
     if code_of(warning) == NoteCode.EMPTY_DIRECTORY:
         warning = with_advice(warning, "edit the job, and fill in the Directory field")
-    return " ".join(warning.splitlines())
+    text = " ".join(worded(warning).split())
+    return "\t".join([text, *(link_of(warning) or ())])
 
 
 def _shortened(line: str) -> str:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from starlette.responses import Response
 
 from everbell.domain.errors import ForbiddenError, UserError
-from everbell.web.shared import edits
+from everbell.web.shared import edits, shown
 from everbell.web.shared.render import page
 from everbell.web.shared.visit import Visit
 
@@ -47,6 +47,8 @@ class Sheet(NamedTuple):
     """A list below the text."""
     offers: Sequence[Offer] = ()
     """Items with links, shown after ``details`` in the same list."""
+    shows: shown.Facts = ()
+    """What the form is about, beyond its address. If that changes, the form is shown again."""
 
 
 async def submit(
@@ -77,7 +79,16 @@ async def submit(
 
 async def ask(visit: Visit, sheet: Sheet, do: Callable[[], Awaitable[Response]]) -> Response:
     """Show a form, and call ``do`` when it is sent. After an error, it keeps what was typed."""
-    done = await submit(visit, do, [field.name for field in sheet.fields])
+    if sheet.shows:
+        digest = Field(shown.FIELD, "", "hidden", shown.digest(sheet.shows))
+        sheet = sheet._replace(fields=(*sheet.fields, digest))
+
+    async def do_as_shown() -> Response:
+        if sheet.shows:
+            shown.require(visit, sheet.shows)
+        return await do()
+
+    done = await submit(visit, do_as_shown, [field.name for field in sheet.fields])
     return done or await page(visit, "sheet.html", sheet=sheet)
 
 

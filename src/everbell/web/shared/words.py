@@ -16,6 +16,7 @@ from everbell.domain.job import US, Job
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.times import DAY_US, time_text
 from everbell.usecases.ledger.timeline import schedule_of
+from everbell.web.shared.hints import worded
 
 _HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")
 _TIME = re.compile(r"\b20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
@@ -29,11 +30,12 @@ def visible(text: str) -> str:
 
 def prose(text: str) -> Markup:
     """Return a message as HTML, with what it has in backticks as code."""
-    return Markup(_CODE.sub(r"<code>\1</code>", str(escape(visible(text)))))  # noqa: S704
+    return Markup(_CODE.sub(r"<code>\1</code>", str(escape(visible(worded(text))))))  # noqa: S704
 
 
 def sentence(text: str) -> str:
     """Return a message with a capital first letter."""
+    text = worded(text)
     return text[:1].upper() + text[1:]
 
 
@@ -118,7 +120,7 @@ class Times:
             except ValueError:  # part of a person's note
                 return match[0]
 
-        return _TIME.sub(written, message)
+        return _TIME.sub(written, worded(message))
 
     def field(self, at_us: int) -> str:
         """Return the value of a ``datetime-local`` field."""

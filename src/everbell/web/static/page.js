@@ -92,6 +92,7 @@
       location.href = href;
       return;
     }
+    if ($("dialog[open]")) return; // the first click of a double click has opened it
     form.setAttribute("action", new URL(form.getAttribute("action"), answer.url));
     const title = make("h2", { id: "dialog-h", textContent: $("h1", form).textContent });
     $("h1", form).replaceWith(title);
@@ -117,18 +118,25 @@
       if (!menu.contains(event.target) || on("[data-dialog]")) menu.open = false;
   });
 
-  // Forms that arrive with an update have no token. A second click must not send a form twice.
+  // Forms that arrive with an update have no token and no page id. The server ignores a form that
+  // is sent twice, but then can't show a new secret again. So a double click sends it only once.
   const token = $("[name=csrf]")?.value;
+  let pageId = $("[name=page_id]")?.value;
   let sentAt = 0;
   document.addEventListener("submit", event => {
     const field = $("[name=csrf]", event.target);
     if (!field || event.submitter?.formMethod === "dialog") return;
     field.value ||= token;
+    const idField = event.target.elements.page_id;
+    // A dialog has the id of the page that it was read from.
+    if (!event.target.closest("dialog")) idField.value = pageId;
     if (Date.now() - sentAt < 1500) event.preventDefault();
     else sentAt = Date.now();
   });
-  addEventListener("pageshow", () => {
+  addEventListener("pageshow", event => {
     sentAt = 0;
+    // After Back, a press of the same button is a new request.
+    if (event.persisted) pageId = crypto.getRandomValues(new Uint32Array(2)).join("-");
   });
 
   // A long change takes several requests. The pause lets a person read the progress, and stop.

@@ -1,0 +1,59 @@
+"""Words the hints of errors and warnings for the dashboard, which has no commands or options."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+from urllib.parse import quote
+
+from everbell.domain.errors import UserError
+from everbell.domain.hint_codes import HintCode, Hinted
+
+
+class Link(NamedTuple):
+    """The control that a hint names. ``page`` is its address, from ``Visit.base`` on."""
+
+    label: str
+    page: str
+
+
+class _Wording(NamedTuple):
+    """A hint's words, and its link. Each ``{0}`` or ``{1}`` stands for a subject of the hint."""
+
+    words: str
+    label: str = ""
+    page: str = ""
+
+
+WORDINGS = {
+    HintCode.NONE_ON_PAGES: _Wording(""),
+    HintCode.CANCEL_RUN: _Wording("you can cancel that run", "Cancel the run…", "runs/{0}/cancel"),
+    HintCode.OPEN_RUN: _Wording("", "Open the run", "runs/{0}"),
+    HintCode.RETRY_SCHEDULED_RUN: _Wording("", "Retry the scheduled run…", "runs/{0}/repair"),
+    HintCode.RUN_LATER: _Wording("you can request another run", "Run later…", "jobs/{0}/run-later"),
+    HintCode.UNDO_SKIP: _Wording("", "Undo the skip…", "jobs/{0}/unskip?slot={1}"),
+    HintCode.BACKFILL: _Wording("", "Catch up on past runs…", "jobs/{0}/backfill"),
+    HintCode.CHOOSE_MACHINE: _Wording("choose one of them", "Show its machines", "jobs?copies={0}"),
+}
+
+
+def worded(text: str) -> str:
+    """Return a text with the dashboard's words for its hint, if that has a code."""
+    if not isinstance(text, Hinted):
+        return text
+    words = WORDINGS[text.code].words.format(*text.subjects)
+    return "; ".join(filter(None, (text.statement, words)))
+
+
+def link_of(text: str) -> Link | None:
+    """Return the link to the control that a text's hint names; None = there is none."""
+    if not isinstance(text, Hinted):
+        return None
+    wording = WORDINGS[text.code]
+    subjects = [quote(str(subject), safe="") for subject in text.subjects]
+    return Link(wording.label, wording.page.format(*subjects)) if wording.page else None
+
+
+def links_of(error: UserError) -> list[Link]:
+    """Return the links of an error's hints, each once."""
+    texts = [error.hint, *(problem.hint for problem in error.problems)]
+    return list(dict.fromkeys(filter(None, map(link_of, texts))))
