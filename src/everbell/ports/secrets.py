@@ -65,11 +65,14 @@ class SecretStore(Protocol):
         """Replace the ciphertext of an earlier action, unless it has been erased."""
         ...
 
-    async def replace_salt(self, project_id: int, salt: int, old_until_us: int) -> None:
+    async def replace_salt(
+        self, project_id: int, salt: int, old_until_us: int, now_us: int | None = None
+    ) -> None:
         """Store a project's new salt, and keep its current one as the old salt.
 
         Callbacks are signed with the old one too, until ``old_until_us``. This counts as a change
-        for ``change_counter``. Raises NotFoundError (project).
+        for ``change_counter``. Raises NotFoundError (project), and StoreConflict if the stored old
+        salt still signs at ``now_us``; None = replace it anyway.
         """
         ...
 

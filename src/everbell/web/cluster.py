@@ -5,6 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.agents.agents import address_warning
+from everbell.domain.cluster.drains import stops_runs
 from everbell.domain.machines.machines import visible_labels
 from everbell.domain.records import LIVING
 from everbell.usecases import agents
@@ -54,6 +55,7 @@ async def list_nodes(visit: Visit) -> Response:
         visit,
         "nodes.html",
         cluster=cluster,
+        stops_runs=stops_runs([member.node for member in alive]),
         lost=await lost_machines.of_cluster(visit.services, visit.actor),
         shares=node_shares,
         visible_labels=visible_labels,
@@ -79,9 +81,18 @@ async def drain_node(visit: Visit) -> Response:
 
     text = "It starts no new runs, even after a restart, until you resume it. Active runs continue."
     fields = (Field("node", "", "hidden", name), Field("reason", "Reason"))
-    return await ask(
-        visit, Sheet(f"Drain {name}", text, "Drain", visit.url("nodes"), fields), drain
-    )
+    cluster = await nodes.survey(visit.services, visit.actor)
+    # A node's id changes with each start, but its machine stays.
+    hosts = sorted({member.node.host for member in cluster.members if member.node.name == name})
+    shows = (hosts, await _agents_named(visit, name))
+    sheet = Sheet(f"Drain {name}", text, "Drain", visit.url("nodes"), fields, shows=shows)
+    return await ask(visit, sheet, drain)
+
+
+async def _agents_named(visit: Visit, name: str) -> list[str]:
+    """Return the uuids of the agents with a name, which an agent that is added again changes."""
+    listed = await agents.list_all(visit.services, visit.actor)
+    return [agent.credential.uuid for agent in listed if agent.credential.name == name]
 
 
 @Route("POST", "nodes", Needs("change nodes", "admin", all_projects=True))
@@ -137,5 +148,6 @@ async def remove_agent(visit: Visit) -> Response:
 
     text = "It kills the commands that it is running, and exits. Its jobs and their history stay."
     fields = (Field("agent", "", "hidden", name),)
-    sheet = Sheet(f"Remove {name}?", text, "Remove", visit.url("nodes"), fields)
+    shows = [await _agents_named(visit, name)]
+    sheet = Sheet(f"Remove {name}?", text, "Remove", visit.url("nodes"), fields, shows=shows)
     return await ask(visit, sheet, remove)

@@ -8,9 +8,11 @@ import contextlib
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError
+from everbell.domain.records import Secret
 from everbell.usecases import secrets
 from everbell.web.shared.lists import project_field, project_of, show_list, wanted
 from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.shown import Facts
 from everbell.web.shared.visit import Needs, Route, Visit, invalid
 
 _VALUE = Field("value", "Value", "area", hint="It is stored encrypted, and never shown again.")
@@ -40,26 +42,39 @@ async def list_secrets(visit: Visit) -> Response:
     return await show_list(visit, "secrets.html", total, ids, secrets=listed_secrets, used=used)
 
 
-async def _put(visit: Visit, verb: str) -> Response:
-    name = visit.text("name")
-    hosts = visit.text("hosts").replace(",", " ").split()
-    value = visit.form.get("value", "").removesuffix("\n")
-    await secrets.put(visit.services, visit.actor, name, value, hosts, project=project_of(visit))
-    return visit.done(f"{verb} {name}", "secrets")
+def _take_value(visit: Visit) -> tuple[str, Field]:
+    """Return the typed value and its field. The form loses the value, so no page can show it."""
+    value: str = visit.form.pop("value", "")
+    visit.form["value"] = ""
+    hint = "Enter it again, because a page never shows the value of a secret."
+    return value.removesuffix("\n"), _VALUE._replace(hint=hint) if value else _VALUE
+
+
+def _hosts(visit: Visit) -> list[str]:
+    return visit.text("hosts").replace(",", " ").split()
+
+
+def _identity(secret: Secret) -> Facts:
+    """Return what tells a secret from a later one with the same name."""
+    return secret.project_id, secret.created_us
 
 
 @Route("GET POST", "secrets/new", Needs("create secrets", "write"), long_fields=("value",))
 async def create_secret(visit: Visit) -> Response:
     """Store a secret whose name is new."""
+    value, value_field = _take_value(visit)
 
     async def create() -> Response:
+        name = visit.text("name")
+        project = project_of(visit)
         with contextlib.suppress(NotFoundError):
-            await secrets.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
+            await secrets.get(visit.services, visit.actor, name, project)
             raise invalid("name", "a secret with this name exists", "rotate it to change it")
-        return await _put(visit, "Stored")
+        await secrets.put(visit.services, visit.actor, name, value, _hosts(visit), project=project)
+        return visit.done(f"Stored {name}", "secrets")
 
     name = Field("name", "Name", "code", hint="Jobs refer to it as `${secret.NAME}`.")
-    fields = (name, await project_field(visit), _VALUE, Field("hosts", "Hosts", hint=_HOSTS))
+    fields = (name, await project_field(visit), value_field, Field("hosts", "Hosts", hint=_HOSTS))
     return await ask(visit, Sheet("New secret", "", "Store", visit.url("secrets"), fields), create)
 
 
@@ -67,18 +82,19 @@ async def create_secret(visit: Visit) -> Response:
 async def rotate_secret(visit: Visit) -> Response:
     """Replace the value of the secret ``name``. Its hosts change only together with the value."""
     secret = await secrets.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
+    value, value_field = _take_value(visit)
 
     async def rotate(edited: set[str]) -> Response:
-        if "hosts" in edited:
-            return await _put(visit, "Rotated")
-        value = visit.form.get("value", "").removesuffix("\n")
-        await secrets.rotate(visit.services, visit.actor, secret.name, value, secret.project_id)
+        hosts = _hosts(visit) if "hosts" in edited else None
+        await secrets.rotate(
+            visit.services, visit.actor, secret.name, value, secret.project_id, hosts=hosts
+        )
         return visit.done(f"Rotated {secret.name}", "secrets")
 
     text = "Runs that start from now on use the new value."
-    fields = (_VALUE, Field("hosts", "Hosts", value=" ".join(secret.hosts), hint=_HOSTS))
+    fields = (value_field, Field("hosts", "Hosts", value=" ".join(secret.hosts), hint=_HOSTS))
     sheet = Sheet(f"Rotate {secret.name}", text, "Rotate", visit.url("secrets"), fields)
-    return await ask_for_edits(visit, sheet, rotate)
+    return await ask_for_edits(visit, sheet._replace(shows=_identity(secret)), rotate)
 
 
 @Route("GET POST", "secrets/delete", Needs("delete secrets", "write"))
@@ -96,8 +112,5 @@ async def delete_secret(visit: Visit) -> Response:
 
     force = Field("force", "If jobs use it", "checks", options={"yes": "Delete it anyway"})
     text = "Its value can't be restored, and runs of jobs that use it will fail."
-    return await ask(
-        visit,
-        Sheet(f"Delete {secret.name}?", text, "Delete", visit.url("secrets"), [force]),
-        delete,
-    )
+    sheet = Sheet(f"Delete {secret.name}?", text, "Delete", visit.url("secrets"), [force])
+    return await ask(visit, sheet._replace(shows=_identity(secret)), delete)

@@ -78,6 +78,16 @@ class SecretsContract:
         with pytest.raises(NotFoundError):
             await store.replace_salt(1, salt=8, old_until_us=NOW)
 
+    async def test_a_salt_stays_while_the_old_one_signs(self, store: Store) -> None:
+        await store.add_project(project())
+        await store.replace_salt(1, salt=7, old_until_us=NOW + 1, now_us=NOW)
+
+        with pytest.raises(StoreConflict):
+            await store.replace_salt(1, salt=8, old_until_us=NOW + 9, now_us=NOW)
+        await store.replace_salt(1, salt=9, old_until_us=NOW + 9, now_us=NOW + 1)
+
+        assert await store.signing_salts() == {1: SigningSalt(1, 9, 7, NOW + 9)}
+
     async def test_a_resealed_answer_leaves_its_old_key(self, store: Store) -> None:
         # Of three remembered values, only the first has the topic of an answer.
         for topic in (PLAIN_ANSWER.topic, "12 POST /jobs", "deleted job the answer"):

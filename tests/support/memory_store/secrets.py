@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import no_such, too_many_secrets
+from everbell.domain.errors import StoreConflict, no_such, too_many_secrets
 from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
 from everbell.domain.secrets.answers import PLAIN, plain_answer
 from everbell.domain.secrets.signing import SigningSalt
@@ -83,11 +83,13 @@ class MemorySecrets:
         found[:] = [action if it.key_id and it.version == action.version else it for it in found]
 
     @noted
-    async def replace_salt(self, project_id, salt, old_until_us):
+    async def replace_salt(self, project_id, salt, old_until_us, now_us=None):
         """See SecretStore."""
         if project_id not in self._data.projects:
             raise no_such("project", project_id)
         old = self._data.signing.get(project_id)
+        if old and now_us is not None and now_us < old.old_until_us:
+            raise StoreConflict("the project's old salt still signs")
         new = SigningSalt(project_id, salt, old.salt if old else 0, old_until_us)
         self._data.signing[project_id] = new
         self._data.own_changes += 1

@@ -18,6 +18,7 @@ from everbell.core.health.pauses import note_resumed
 from everbell.core.lookup import node_names
 from everbell.domain.agents.agents import latest_sessions, serves
 from everbell.domain.cluster.cluster_warnings import group_of, notices
+from everbell.domain.cluster.drains import drain_doubts
 from everbell.domain.cluster.placement import SHARDS, capacities_of, ratio
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import ConflictError
@@ -199,11 +200,12 @@ def _outline(member: NodeStatus) -> NodeStatus:
 async def drain(services: Services, actor: Actor, key: str, reason: str = "") -> NodeStatus:
     """Stop the nodes of a name from taking new runs until ``resume``; running ones finish.
 
-    Raises ForbiddenError, ValidationError, NotFoundError.
+    Raises ForbiddenError, ValidationError, NotFoundError, Question.
     """
     actor.require("admin")
     actor.require_all_projects("drain a node")
     name = (await _find(services, key)).name
+    services.confirm("drain", f"node {name}", drain_doubts(await current_nodes(services), name))
     store = audited_store(services, actor, "node.drain", target=name)
     await store.drain(name, reason.strip() or f"by {actor.name}", services.clock.now_us())
     services.hints.changed(Change(nodes=True))

@@ -6,8 +6,11 @@ replacing it means storing a new salt. A project has no salt until its first rot
 
 from __future__ import annotations
 
-from everbell.domain.errors import DatabaseOutdated
+from msgspec.structs import replace
+
+from everbell.domain.errors import DatabaseOutdated, StoreConflict
 from everbell.domain.job import US
+from everbell.domain.rights import grace
 from everbell.domain.secrets.secrets import webhook_secret_text
 from everbell.domain.secrets.signing import SALT_BYTES, signing_secrets
 from everbell.ports.observer import Change
@@ -40,24 +43,28 @@ async def rotate(
 ) -> SigningSecretOut:
     """Return a new secret. The one that it replaces signs callbacks too, for ``grace_s`` more.
 
-    Raises as ``get``.
+    Raises as ``get``, and ConflictError as ``domain.rights.grace`` describes.
     """
-    before = await get(services, actor, key)
-    project = await projects.find(services, actor, before.uuid)
+    actor.require("admin")
+    project = await projects.find(services, actor, key)
+    now_us = services.clock.now_us()
     # Never 0, which gives the secret that the project had before its first rotation.
     salt = 1 + int.from_bytes(services.entropy.token_bytes(SALT_BYTES))
-    until_us = services.clock.now_us() + int(grace_s * US) if grace_s else 0
+    until_us = now_us + int(grace_s * US) if grace_s else 0
     store = audited_store(
         services,
-        actor,
+        replace(actor, reason=grace.audit_reason(actor.reason, grace_s)),
         "project.rotate_secret",
         project,
         target=project.id,
         project_id=project.id,
         after=project,
     )
-    await store.replace_salt(project.id, salt, until_us)
+    try:
+        await store.replace_salt(project.id, salt, until_us, now_us if grace_s else None)
+    except StoreConflict:
+        salts = (await services.store.signing_salts() or {})[project.id]
+        if_lost = f"read it with `everbell project secret {project.id}`"
+        raise grace.still_running(salts.old_until_us, if_lost) from None
     services.hints.changed(Change())  # nodes cache the salts
-    if before.old_until:
-        services.warn("the secret that the previous rotation replaced no longer signs callbacks")
     return await get(services, actor, project.id)

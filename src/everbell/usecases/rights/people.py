@@ -25,6 +25,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import looks_like_id, name_problems
+from everbell.domain.questions import Doubt
 from everbell.domain.records import Creator, Credential, Scope
 from everbell.domain.remembered import topic
 from everbell.domain.rights import passwords
@@ -224,6 +225,9 @@ async def remove(services: Services, actor: Actor, key: int | str) -> Credential
     Interfaces call ``removal.remove_person``, which also decides about the person's API keys.
     """
     was = await get(services, actor, key)
+    if (await origins.of_actor(services, actor)).key == was.id:
+        text = "this is your own account, and only another administrator can let you back in"
+        services.confirm("remove", "yourself", [Doubt(f"removes own account {was.id}", text)])
     new = replace(was, archived=True, secret_hash="", expires_us=0)
     return await _change(services, actor, "person.remove", new, was)
 

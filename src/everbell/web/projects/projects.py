@@ -10,7 +10,7 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.times import parse_time
 from everbell.usecases.projects import projects, signing
 from everbell.usecases.projects.project_keys import credentials_of
-from everbell.web.shared.lists import GRACE, chosen_grace_s, show_list, wanted
+from everbell.web.shared.lists import chosen_grace_s, grace_field, show_list, wanted
 from everbell.web.shared.render import page
 from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
 from everbell.web.shared.visit import Needs, Route, Visit, invalid
@@ -108,7 +108,8 @@ async def rotate_secret(visit: Visit) -> Response:
         return visit.done("Replaced the signing secret", *place)
 
     text = "Callbacks have both signatures until the old secret expires."
-    if secret.old_until:
-        text += " The secret that you replaced last time expires at once."
+    until_us = parse_time(secret.old_until, 0, None) if secret.old_until else 0
+    fields = [grace_field(visit, until_us)]
     title = f"Replace the signing secret of {secret.name}"
-    return await ask(visit, Sheet(title, text, "Replace", visit.url(*place), [GRACE]), rotate)
+    sheet = Sheet(title, text, "Replace", visit.url(*place), fields, shows=[secret.webhook_secret])
+    return await ask(visit, sheet, rotate)

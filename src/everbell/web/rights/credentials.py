@@ -12,16 +12,16 @@ from everbell.domain.rights.creators import creator_text
 from everbell.usecases.rights import credentials, removal, sessions
 from everbell.web.rights.made_keys import ask_about_keys
 from everbell.web.shared.lists import (
-    GRACE,
     SHOWN,
     chosen_grace_s,
+    grace_field,
     project_field,
     project_of,
     show_list,
     wanted,
 )
 from everbell.web.shared.render import bare
-from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.sheets import Field, Offer, Sheet, ask, ask_for_edits
 from everbell.web.shared.visit import Needs, Route, Visit
 
 _SCOPES = {
@@ -131,7 +131,12 @@ async def rotate_credential(visit: Visit) -> Response:
         "The key stays, and gets a new secret.",
         "Rotate",
     )
-    return await ask(visit, _sheet(visit, words, GRACE), rotate)
+    sheet = _sheet(visit, words, grace_field(visit, credential.old_until_us))
+    sheet = sheet._replace(shows=(credential.uuid, credential.secret_hash))
+    if credential.old_until_us > visit.times.now_us:
+        text = "If the last new secret was lost, replace this key, and revoke it afterwards."
+        sheet = sheet._replace(offers=[Offer(text, "New API key", visit.url("credentials", "new"))])
+    return await ask(visit, sheet, rotate)
 
 
 @Route("GET POST", "credentials/{id}/revoke", Needs("revoke API keys", "admin"))

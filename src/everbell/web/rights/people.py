@@ -100,9 +100,9 @@ async def reset_person(visit: Visit) -> Response:
         return _show(visit, await people.reset(visit.services, visit.actor, person.id))
 
     text = "Their password, their sessions and any earlier link end at once."
-    return await ask(
-        visit, _sheet(visit, (f"New link for {person.name}?", text, "Create link")), reset
-    )
+    sheet = _sheet(visit, (f"New link for {person.name}?", text, "Create link"))
+    # The stamp is new for each person, link and password.
+    return await ask(visit, sheet._replace(shows=[person.session_stamp]), reset)
 
 
 @Route("GET POST", "people/{id}/remove", _MANAGE)
@@ -125,4 +125,5 @@ async def remove_person(visit: Visit) -> Response:
         "Their sessions end. Jobs and invitations that they created stay."
         " If they created API keys, the next page asks about those."
     )
-    return await ask(visit, _sheet(visit, (f"Remove {person.name}?", text, "Remove")), remove)
+    sheet = _sheet(visit, (f"Remove {person.name}?", text, "Remove"))
+    return await ask(visit, sheet._replace(shows=[person.uuid]), remove)

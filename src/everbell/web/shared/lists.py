@@ -8,6 +8,7 @@ from typing import Any
 from starlette.responses import Response
 
 from everbell.domain.records import ROTATION_GRACE_S
+from everbell.domain.times import iso
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
@@ -26,6 +27,20 @@ _GRACE = {
 # The radio buttons in forms that rotate a secret: how long the old one stays valid. The arguments
 # are name, label, kind and the preselected value.
 GRACE = Field("grace", "The old secret expires", "radio", next(iter(_GRACE)), options=_GRACE)
+
+
+def grace_field(visit: Visit, old_until_us: int) -> Field:
+    """Return the field GRACE. While an earlier grace runs, it can only end both secrets."""
+    times = visit.times
+    if old_until_us <= times.now_us:
+        return GRACE
+    hint = times.within(
+        f"The secret that was replaced last time is valid until {iso(old_until_us)}."
+        " Only two secrets can be valid, so wait until then to give the current one a grace."
+    )
+    return GRACE._replace(
+        label="Both earlier secrets expire", value="", hint=hint, options={"0": _GRACE["0"]}
+    )
 
 
 def chosen_grace_s(visit: Visit) -> float:

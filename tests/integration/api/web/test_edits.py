@@ -81,7 +81,7 @@ async def test_a_field_that_both_have_changed_is_saved_only_the_second_time(worl
     assert CHANGED in page.text
     assert "It is now" in page.text
     assert await shown(world, form) == theirs
-    assert (await admin.press(form.button)).status == 200
+    assert (await admin.press(form.button, **dict(form.typed))).status == 200
     assert form.mine in str(await shown(world, form))
 
 

@@ -45,8 +45,7 @@ async def has_access(person):
 
 
 @pytest.mark.parametrize("create_link", [link_from_api, link_from_session])
-@pytest.mark.parametrize("ending", ["grace time", "second rotation"])
-async def test_links_and_sessions_end_with_their_secret(world, site, create_link, ending):
+async def test_links_and_sessions_end_with_their_secret(world, site, create_link):
     old_key = (await world.local.post("/credentials", {})).data
     new_key = await rotate(world, old_key)
     with_old_secret = await signed_in(site, await create_link(world, old_key))
@@ -55,10 +54,7 @@ async def test_links_and_sessions_end_with_their_secret(world, site, create_link
     world.clock.us += (GRACE_S - 1) * US
     assert await has_access(with_old_secret)
 
-    if ending == "grace time":
-        world.clock.us += US
-    else:
-        await rotate(world, new_key)
+    world.clock.us += US
 
     assert not await has_access(with_old_secret)
     assert not await has_access(await signed_in(site, unused_link))
