@@ -155,6 +155,7 @@ export interface Jobs {
   /** Like `runs.markDone`, for a scheduled time that may have no run of its own. */
   markDone (job: JobRef, options: InProject & schemas.SlotDoneIn): Promise<schemas.RunOut>
   skipNext (job: JobRef, options?: InProject & IfMatch & schemas.SkipIn): Promise<schemas.SkippedOut>
+  unskip (job: JobRef, options?: InProject & IfMatch & schemas.UnskipIn): Promise<schemas.UnskippedOut>
   runInstead (job: JobRef, options?: InProject & IfMatch & schemas.InsteadIn): Promise<schemas.SkippedOut>
   hold (job: JobRef, options?: InProject & schemas.JobHoldIn): Promise<schemas.HoldOut>
   next (job: JobRef, options?: InProject & { n?: number }): Promise<schemas.SlotOut[]>

@@ -65,6 +65,7 @@ export const OPERATIONS = {
   jobs_disable: ['POST', '/jobs/{id}/disable', 'state'],
   jobs_resolve: ['POST', '/jobs/{id}/resolve', 'state'],
   jobs_mark_done: ['POST', '/jobs/{id}/mark-done', 'state'],
+  jobs_unskip: ['POST', '/jobs/{id}/unskip', 'never'],
   jobs_skip_next: ['POST', '/jobs/{id}/skip-next', 'never'],
   jobs_run_instead: ['POST', '/jobs/{id}/run-instead', 'never'],
   jobs_hold: ['POST', '/jobs/{id}/hold', 'never'],
@@ -644,6 +645,10 @@ class Jobs extends Group {
 
   runInstead (id, { project, ifMatch, ...body } = {}) {
     return this._data('jobs_run_instead', { id, query: { project }, body, ifMatch })
+  }
+
+  unskip (id, { project, ifMatch, ...body } = {}) {
+    return this._data('jobs_unskip', { id, query: { project }, body, ifMatch })
   }
 
   hold (id, { project, ...body } = {}) {

@@ -13,9 +13,8 @@ from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.shapes.records import HoldOut
 from everbell.usecases import views
-from everbell.usecases.jobs import batches, finished, job_warnings
+from everbell.usecases.jobs import batches, finished
 from everbell.usecases.ledger import hold_warnings
-from everbell.usecases.runs.repeats import after_storing
 
 _RESULTS = list[BatchResultOut]
 
@@ -27,14 +26,6 @@ async def run_many(call: Call) -> Response:
     outcomes = await batches.perform(
         call.services, call.actor, "run", body.jobs, reason=body.reason
     )
-    started_jobs = {
-        outcome.job.id: outcome.job for outcome in outcomes if outcome.job and outcome.made
-    }
-    for job in started_jobs.values():
-        with after_storing():
-            notes = await job_warnings.of_manual_run(call.services, call.actor, job)
-        for note in notes:
-            call.services.warn(f"`{job.name}`: {note}")
     return answer([_shown(outcome, {}) for outcome in outcomes], **call.notes)
 
 

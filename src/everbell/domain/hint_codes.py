@@ -14,12 +14,20 @@ class HintCode(Enum):
 
     NONE_ON_PAGES = auto()  # a page already shows what the hint leads to
     CANCEL_RUN = auto()  # run
+    CANCEL_FUTURE_RUNS = auto()
+    DISMISS_RUN = auto()  # run
     OPEN_RUN = auto()  # run
     RETRY_SCHEDULED_RUN = auto()  # run
     RUN_LATER = auto()  # job
     UNDO_SKIP = auto()  # job, slot (us)
     BACKFILL = auto()  # job
     CHOOSE_MACHINE = auto()  # job
+    RUN_HELD_SLOTS = auto()
+    PAUSE_RETRIES = auto()
+    CHOOSE_FOR_OLDER_NODE = auto()
+    CHOOSE_AT_RELEASE = auto()  # cause
+    LIST_MISSED_RUNS = auto()
+    LIST_NEXT_RUNS = auto()
 
 
 class Hinted(str):
@@ -44,6 +52,11 @@ def coded_hint(code: HintCode, text: str, *subjects: int | str) -> Hinted:
 def with_hint(statement: str, hint: Hinted) -> Hinted:
     """Return a statement and its hint as one text, for a warning or an explanation."""
     return _hinted(f"{statement}; {hint}", hint.code, statement, hint.subjects)
+
+
+def see_run(run_id: str) -> Hinted:
+    """Return the hint to look at a run."""
+    return coded_hint(HintCode.OPEN_RUN, f"see `everbell run get {run_id}`", run_id)
 
 
 def _hinted(text: str, code: HintCode, statement: str, subjects: tuple[int | str, ...]) -> Hinted:

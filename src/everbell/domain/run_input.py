@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import json
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, FieldProblem, LimitError, ValidationError
+from everbell.domain.finite import non_finite_places
 from everbell.domain.job import ContainerAction, Definition, HttpAction, Record
 from everbell.domain.jobs import shell_arguments
 from everbell.domain.jobs.action_rules import METHODS_WITH_BODY
@@ -68,6 +70,30 @@ class Received(NamedTuple):
 
 NO_INPUT = RunInput()
 NOTHING = Received(NO_INPUT, None)
+
+
+def keyword_arguments(texts: Iterable[str]) -> dict[str, Any]:
+    """Read typed ``NAME=VALUE`` pairs for a Python function. Raises ValueError.
+
+    A value is JSON, or else a string: ``count=3`` gives a number, and ``item=bell`` a string.
+    """
+    arguments: dict[str, Any] = {}
+    for text in texts:
+        name, separator, value = text.partition("=")
+        if not separator or not name.isidentifier():
+            raise ValueError(f"needs NAME=VALUE, not `{text:.80}`")
+        try:
+            arguments[name] = json.loads(value)
+        except json.JSONDecodeError:
+            arguments[name] = value
+        except RecursionError:
+            raise ValueError(f"has a value of `{name:.80}` that is nested too deeply") from None
+        if next(non_finite_places({name: arguments[name]}), ()):
+            raise ValueError(
+                f"has a number that is not finite in `{name:.80}`; put it in double quotes to pass"
+                " it as a string"
+            )
+    return arguments
 
 
 def encode_input(run_input: RunInput) -> str:

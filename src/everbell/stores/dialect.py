@@ -11,6 +11,8 @@ class Dialect(NamedTuple):
     is_sqlite: bool
     ledger: str
     """The table or view with all runs. On PostgreSQL, ``runs`` has only the unfinished ones."""
+    ended_runs: str
+    """The table that has the runs which have ended."""
     is_enabled: str
     """Whether a job is enabled, spelled as in the condition of the index ``jobs_due``."""
     is_agent: str
@@ -87,6 +89,7 @@ class Dialect(NamedTuple):
 SQLITE = Dialect(
     is_sqlite=True,
     ledger="runs",
+    ended_runs="runs",
     is_enabled="enabled = 1",
     is_agent="roles LIKE '%agent%'",  # the roles are one text, and no other contains this word
     lease_until="lease_until_us",
@@ -95,6 +98,7 @@ SQLITE = Dialect(
 POSTGRES = Dialect(
     is_sqlite=False,
     ledger="ledger",
+    ended_runs="ended_runs",
     is_enabled="enabled",
     is_agent="'agent' = ANY (roles)",
     # While another session locks its row, a node renews its lease in `spare_leases`.

@@ -19,6 +19,8 @@ _MODULES = (
     "everbell.web.jobs.job",
     "everbell.web.jobs.job_actions",
     "everbell.web.jobs.backfill",
+    "everbell.web.jobs.skipping",
+    "everbell.web.jobs.deleted",
     "everbell.web.jobs.job_form",
     "everbell.web.runs.job_retry",
     "everbell.web.jobs.jobs",

@@ -123,6 +123,7 @@ const calls = [
   ['jobs.markDone', c => c.jobs.markDone('nightly', { project: 1, ...full('SlotDoneIn') })],
   ['runs.markDone', c => c.runs.markDone('1-2', full('RunDoneIn'))],
   ['jobs.skipNext', c => c.jobs.skipNext('nightly', { ...where, ...full('SkipIn') })],
+  ['jobs.unskip', c => c.jobs.unskip('nightly', { ...where, ...full('UnskipIn') })],
   ['jobs.runInstead', c => c.jobs.runInstead('nightly', { ...where, ...full('InsteadIn') })],
   ['jobs.hold', c => c.jobs.hold('nightly', { project: 1, ...full('JobHoldIn') })],
   ['jobs.next', c => c.jobs.next('nightly', { project: 1, n: 3 })],

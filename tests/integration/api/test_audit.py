@@ -45,6 +45,7 @@ STEPS = [
     ("jobs_disable", "POST", "/jobs/j/disable", None, "job.disable"),
     ("jobs_enable", "POST", "/jobs/j/enable", None, "job.enable"),
     ("jobs_skip_next", "POST", "/jobs/j/skip-next", None, "job.skip_next"),
+    ("jobs_unskip", "POST", "/jobs/j/unskip", None, "job.unskip"),
     ("jobs_run_instead", "POST", "/jobs/j/run-instead", None, "job.run_instead"),
     ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "run.backfill"),
     ("jobs_cancel_backfill", "POST", "/jobs/j/backfill/cancel", {}, "run.cancel"),

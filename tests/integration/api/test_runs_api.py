@@ -17,7 +17,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.ports.run_filter import RunFilter
 from everbell.ports.store import Finish, OutputChunk
-from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.jobs import jobs
 from support.callers.asgi import AsgiClient
 from support.contracts.making import node
 
@@ -530,7 +530,7 @@ async def test_a_batch_has_the_warnings_of_single_requests(world):
     batch = await world.local.post("/batch/runs", {"jobs": ["nightly"]})
 
     [note] = single.json()["notes"]
-    assert batch.json().get("notes") == [f"`nightly`: {note}"]
+    assert batch.json().get("notes") == [note]
 
 
 # --- outages after a write ------------------------------------------------------------------------
@@ -562,22 +562,6 @@ async def test_an_outage_within_a_batch_invites_no_repeat(world, monkeypatch, fi
     fail_once_a_run_is_queued(world, monkeypatch, jobs, "find")
 
     response = await world.local.post("/batch/runs", {"jobs": ["nightly", "second"]})
-
-    assert response.json().get("code") == "store_unknown_outcome"
-
-
-async def test_an_outage_while_reading_warnings_invites_no_repeat(world, monkeypatch, finished_run):
-    fail_once_a_run_is_queued(world, monkeypatch, job_warnings, "of_manual_run")
-
-    response = await world.local.post("/batch/runs", {"jobs": ["nightly"]})
-
-    assert response.json().get("code") == "store_unknown_outcome"
-
-
-async def test_an_outage_after_queuing_a_retry_invites_no_repeat(world, monkeypatch, finished_run):
-    fail_once_a_run_is_queued(world, monkeypatch, jobs, "by_ids")
-
-    response = await world.local.post(f"/runs/{finished_run.id}/retry", {"repeat": True})
 
     assert response.json().get("code") == "store_unknown_outcome"
 

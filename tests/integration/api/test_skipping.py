@@ -81,7 +81,7 @@ async def test_a_slot_that_is_claimed_already_says_so(world):
     await world.store.decide("n1", [decision], world.clock.us)
     got = await world.local.post(f"/jobs/{job['id']}/skip-next")
     assert got.status == 409
-    assert "too late to skip" in got.json()["detail"]
+    assert "too late to change" in got.json()["detail"]
     assert f"everbell run cancel {job['id']}-{slot}" in got.json()["hint"]
     assert (await world.store.get_job(job["id"])).version == stored.version
 
@@ -166,12 +166,13 @@ async def test_a_time_that_holds_nothing_is_refused(world, body, pointer):
     assert got.json()["errors"][0]["pointer"] == pointer
 
 
-async def test_a_slot_that_is_already_skipped_can_not_be_moved(world):
+async def test_a_slot_that_is_already_skipped_can_be_moved(world):
     url = f"/jobs/{(await world.job())['id']}"
     await world.local.post(f"{url}/skip-next")
-    refused = await world.local.post(f"{url}/run-instead", {"slot": NEXT})
-    assert refused.status == 409
-    assert "already skipped" in refused.json()["detail"]
+
+    await world.local.post(f"{url}/run-instead", {"slot": NEXT})
+
+    assert len(await world.store.take_queued("n1", world.clock.us, 10)) == 1
 
 
 async def test_the_skipped_slot_of_another_job_does_not_count(world):

@@ -180,6 +180,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
         "jobs_skip_next",
         lambda c: c.jobs.skip_next("nightly", slot=NOON, reason="x", **WHOLE),
     ),
+    "jobs.unskip": ("jobs_unskip", lambda c: c.jobs.unskip("nightly", slot=NOON, **WHOLE)),
     "jobs.run_instead": (
         "jobs_run_instead",
         lambda c: c.jobs.run_instead("nightly", slot=NOON, at=NOON, reason="x", **WHOLE),

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
 from everbell.domain.job import Job, NotifyAction, Pin
-from everbell.domain.ledger.decision import Release, ReplacementRun, UndecidedSlots
+from everbell.domain.ledger.decision import Release, ReplacementRun, RevisedSkip, UndecidedSlots
 from everbell.domain.records import Hold
 from everbell.domain.run import NewRun, RunKey
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
@@ -154,6 +154,51 @@ class ChangesContract:
         # A node can take the run only once it is due.
         assert await store.take_queued("n1", NOW, 10) == []
         assert len(await store.take_queued("n1", NOW + SEC, 10)) == 1
+
+    async def _moved(self, store):
+        """Return a job whose slot AHEAD is moved to NOW, and the key of the moved run."""
+        job = await add_job(store, cursor=AHEAD)
+        instead = ReplacementRun(at_us=NOW, trigger_id=f"i{AHEAD}", reason="")
+        moved = UndecidedSlots(AHEAD, (unclaimed(AHEAD, "skipped"),), instead)
+        job = await store.change_job(replace(job, next_slot_us=None), 1, NOW, moved)
+        return job, RunKey(NOW, job.id, instead.trigger_id)
+
+    async def test_a_corrected_move_has_only_its_new_run(self, store: Store) -> None:
+        job, first = await self._moved(store)
+        later = ReplacementRun(at_us=NOW + SEC, trigger_id=first.trigger_id, reason="")
+        revised = RevisedSkip(AHEAD, (first,), "corrected")
+
+        await store.change_job(job, job.version, NOW, UndecidedSlots(None, (), later, revised))
+
+        row, run = await store.list_runs(RunFilter(), 10)
+        assert (row.state, row.reason) == ("skipped", "corrected")
+        assert (run.key.slot_us, run.state) == (NOW + SEC, "queued")
+        assert await store.stand_ins([row.key]) == [(row.key, run)]
+
+    @pytest.mark.parametrize("is_cancelled", [False, True])
+    async def test_an_undone_move_leaves_no_run(self, store: Store, is_cancelled) -> None:
+        job, moved = await self._moved(store)
+        if is_cancelled:
+            await store.request_cancel(moved, NOW)
+        undone = UndecidedSlots(None, (), revised=RevisedSkip(AHEAD, (moved,), None))
+
+        await store.change_job(replace(job, next_slot_us=AHEAD), job.version, NOW, undone)
+
+        assert await store.list_runs(RunFilter(), 10) == []
+        assert await store.read_links([moved]) == []
+
+    async def test_a_move_stays_once_a_node_has_taken_its_run(self, store: Store) -> None:
+        job, moved = await self._moved(store)
+        await store.take_queued("n1", NOW, 10)
+        undone = UndecidedSlots(None, (), revised=RevisedSkip(AHEAD, (moved,), None))
+
+        with pytest.raises(StoreConflict):
+            await store.change_job(job, job.version, NOW, undone)
+
+        assert [run.state for run in await store.list_runs(RunFilter(), 10)] == [
+            "skipped",
+            "claimed",
+        ]
 
     async def test_a_moved_run_waits_for_other_jobs(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)

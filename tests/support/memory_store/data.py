@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.errors import slots_decided
 from everbell.domain.job import US, Definition, Job, JobVersion
 from everbell.domain.jobs.deleted import DeletedJob
 from everbell.domain.jobs.kinds import kind_of
@@ -251,11 +252,26 @@ class Data:
 
     def store_undecided(self, job: Job, left: UndecidedSlots, now_us: int) -> None:
         """Mark slots of a job with its version, and queue the run that replaces one of them."""
+        if left.revised is not None:
+            self._revise_skip(job, left.revised)
         for unclaimed in left.unclaimed_slots:
             self.unclaimed(job, job.version, unclaimed, now_us)
         if left.instead is not None:
             self._queue(job, left.instead)
             self.links |= left.links(job.id)
+
+    def _revise_skip(self, job, revised):
+        for run in map(self.run, revised.replacements):
+            has_started = run is None or run.started_us is not None or run.attempt > 1
+            if has_started or run.state not in {"queued", "cancelled"}:
+                raise slots_decided(job.id)
+        for key in revised.replacements:
+            self.forget(key)
+        slot = RunKey(revised.slot_us, job.id)
+        if revised.reason is None:
+            self.forget(slot)
+        else:
+            self.put(replace(self.run(slot), reason=revised.reason))
 
     def _queue(self, job: Job, run: ReplacementRun) -> None:
         """Queue the run that replaces a slot, unless it exists."""

@@ -137,16 +137,27 @@ class ReplacementRun(Record, frozen=True):
         return self.at_us + self.wait_us
 
 
+class RevisedSkip(Record, frozen=True):
+    """A person's earlier skip or move of a slot, which a change of its job corrects or undoes."""
+
+    slot_us: int
+    replacements: tuple[RunKey, ...]
+    """The runs to delete, which were to run instead. None of them may have started."""
+    reason: str | None
+    """The new reason of the slot's skipped row; None = the row is deleted."""
+
+
 class UndecidedSlots(Record, frozen=True):
     """Undecided slots that a change of their job skips, and what is recorded for them.
 
     ``cursor_us``: the cursor of the job before the change. ``instead``: a run to queue in the same
-    batch.
+    batch, after the runs of ``revised`` are deleted.
     """
 
-    cursor_us: int
+    cursor_us: int | None
     unclaimed_slots: tuple[UnclaimedSlot, ...]
     instead: ReplacementRun | None = None
+    revised: RevisedSkip | None = None
 
     def links(self, job_id: int) -> dict[RunKey, RunKey]:
         """Map the key of the run ``instead`` to the key of the slot that it replaces.

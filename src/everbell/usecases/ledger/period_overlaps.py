@@ -25,9 +25,11 @@ from msgspec.structs import replace
 from everbell.core.attempts.periods import read_period, read_planned_period, rows_of_slot
 from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import ConflictError
+from everbell.domain.hint_codes import see_run, with_hint
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.jobs.slot_versions import schedule_of
+from everbell.domain.questions import Doubt
 from everbell.domain.run import FINAL, PLANNED, UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import OwedSlot
@@ -68,7 +70,7 @@ async def check_retry(services: Services, job: Job, run: Run, work: RunKey) -> N
     """Raise ConflictError if a caught-up run has covered the skipped slot that ``run`` belongs to.
 
     ``run`` is the run to retry, and may itself be a retry. ``work`` is the key of the original run.
-    ``services.warn`` receives any other overlap with the period of another slot.
+    Any other overlap with the period of another slot raises a Question.
     """
     # Only the runs of a slot are checked. An ordinary manual run, for example, isn't one.
     if not (_may_overlap(job) and is_of_slot(work)):
@@ -77,8 +79,10 @@ async def check_retry(services: Services, job: Job, run: Run, work: RunKey) -> N
     versions = await store.job_versions(job.id)
     slot_us = work.slot_us
     was_skipped = any(row.is_rescheduled for row in await rows_of_slot(store, job, slot_us))
+    what = f"the run of `{job.name:.80}`"
+    subject = f"overlaps {work.id}"
     if was_skipped and (cover := await refuse_covered(store, job, versions, slot_us)):
-        services.warn(cover.warning)
+        services.confirm("retry", what, [Doubt(subject, cover.warning)])
         return
 
     # Look for a sent slot inside this period, or a later one whose period reaches back into it.
@@ -86,7 +90,8 @@ async def check_retry(services: Services, job: Job, run: Run, work: RunKey) -> N
     sent = await sent_inside(store, job, start_us, slot_us)
     sent = sent or await sent_across(store, job, versions, slot_us)
     if sent is not None:
-        services.warn(f"this period overlaps that of run {sent.id}, so part of it is sent twice")
+        text = f"this period overlaps that of run {sent.id}, so part of it is sent twice"
+        services.confirm("retry", what, [Doubt(subject, text)])
 
 
 async def refuse_covered(
@@ -115,7 +120,7 @@ async def refuse_covered(
         raise ConflictError(
             f"an edit skipped the slot of {time_text(skipped_us)}, and run {run.id} covers its"
             f" period; that run {state}",
-            hint=f"this would send the period twice; see `everbell run get {run.id}`",
+            hint=with_hint("this would send the period twice", see_run(run.id)),
         )
     return cover
 

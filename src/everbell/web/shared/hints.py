@@ -27,11 +27,27 @@ class _Wording(NamedTuple):
 WORDINGS = {
     HintCode.NONE_ON_PAGES: _Wording(""),
     HintCode.CANCEL_RUN: _Wording("you can cancel that run", "Cancel the run…", "runs/{0}/cancel"),
+    HintCode.CANCEL_FUTURE_RUNS: _Wording(
+        "cancel some, or raise `api.max_future_runs`", "Show the future runs", "runs?show=future"
+    ),
+    HintCode.DISMISS_RUN: _Wording(
+        "you can take it off the list of failed work", "Dismiss it…", "failed/dismiss?id={0}"
+    ),
     HintCode.OPEN_RUN: _Wording("", "Open the run", "runs/{0}"),
     HintCode.RETRY_SCHEDULED_RUN: _Wording("", "Retry the scheduled run…", "runs/{0}/repair"),
     HintCode.RUN_LATER: _Wording("you can request another run", "Run later…", "jobs/{0}/run-later"),
     HintCode.UNDO_SKIP: _Wording("", "Undo the skip…", "jobs/{0}/unskip?slot={1}"),
     HintCode.BACKFILL: _Wording("", "Catch up on past runs…", "jobs/{0}/backfill"),
+    HintCode.RUN_HELD_SLOTS: _Wording("to keep these runs, choose “Run every one”"),
+    HintCode.PAUSE_RETRIES: _Wording(
+        "to prevent that, release it, and hold again with “Also pause retries”"
+    ),
+    HintCode.CHOOSE_FOR_OLDER_NODE: _Wording(
+        "upgrade it before the hold ends, or release the hold yourself", "Show the nodes", "nodes"
+    ),
+    HintCode.CHOOSE_AT_RELEASE: _Wording("run the latest, run every one or skip them, because {0}"),
+    HintCode.LIST_MISSED_RUNS: _Wording("", "Show the missed runs", "runs?show=missed"),
+    HintCode.LIST_NEXT_RUNS: _Wording("", "Show the next runs", "next"),
     HintCode.CHOOSE_MACHINE: _Wording("choose one of them", "Show its machines", "jobs?copies={0}"),
 }
 

@@ -185,11 +185,11 @@ def test_an_external_job_cannot_get_a_future_run(interfaces, cli):
     assert interfaces.api("GET", "/runs").data == []
 
 
-def test_a_time_in_the_past_gives_a_warning_and_a_run_that_is_due(interfaces, cli):
-    assert cli("job", "run", "remind", "--at", "1900-01-01") == EXIT_OK
+def test_a_time_in_the_past_is_refused(interfaces, cli):
+    assert cli("job", "run", "remind", "--at", "1900-01-01") == EXIT_USAGE
 
-    assert "that time has passed" in cli.err
-    assert len(json_of(cli, "status")["waiting"]) == 1
+    assert "is in the past" in cli.err
+    assert interfaces.api("GET", "/runs").data == []
 
 
 def test_the_form_needs_a_time(interfaces):
