@@ -31,6 +31,8 @@ class RunFilter(Record, frozen=True):
     """The ids of the nodes that have claimed the runs."""
     late: bool = False
     """Only runs that were planned in time, but started more than a second late."""
+    of_slots: bool = False
+    """Only the rows of planned slots, as in a count: no manual runs, retries or followers."""
     parent: str | None = None
     """The id of the run that they follow in a chain."""
     without_alerts: bool = False

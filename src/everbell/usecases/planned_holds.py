@@ -8,6 +8,7 @@ from everbell.ports.observer import Change
 from everbell.usecases import holds
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, missing
+from everbell.usecases.ledger import hold_warnings
 
 
 async def add(  # noqa: PLR0913 - those of a hold, and the start
@@ -21,17 +22,18 @@ async def add(  # noqa: PLR0913 - those of a hold, and the start
     from_us: int,
     end: holds.End | None,
     pause_retries: bool = False,
+    is_confirmed: bool = False,
 ) -> Hold:
     """Plan to hold everything, a project or a job from ``from_us`` until ``end``.
 
-    Raises ForbiddenError, ValidationError, NotFoundError, and ConflictError if another plan of
-    this target overlaps.
+    ``is_confirmed``: as for ``holds.add``. Raises ForbiddenError, ValidationError, NotFoundError,
+    Question, and ConflictError if another plan of this target overlaps.
     """
     actor.require("write")
     if end is None:
         hint = "a planned hold needs an end"
         raise ValidationError.of(FieldProblem("/until", "is missing", hint=hint))
-    _check_window(from_us, end.until_us, services.clock.now_us())
+    check_window(from_us, end.until_us, services.clock.now_us())
     plan = Hold(
         id=0,
         scope=scope,
@@ -43,6 +45,8 @@ async def add(  # noqa: PLR0913 - those of a hold, and the start
         then=end.then,
         pause_retries=pause_retries,
     )
+    if not is_confirmed:
+        await hold_warnings.confirm(services, actor, [plan])
     project_id = await holds.project_of(services, plan)
     store = audited_store(services, actor, "hold.plan", project_id=project_id)
     stored = await store.add_planned_hold(plan)
@@ -52,7 +56,8 @@ async def add(  # noqa: PLR0913 - those of a hold, and the start
     return stored
 
 
-def _check_window(from_us: int, until_us: int, now_us: int) -> None:
+def check_window(from_us: int, until_us: int, now_us: int) -> None:
+    """Raise ValidationError unless a plan can have this start and end."""
     if from_us <= now_us:
         hint = "leave it out to start the hold now"
         raise ValidationError.of(FieldProblem("/from", "is in the past", hint=hint))

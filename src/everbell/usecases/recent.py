@@ -124,6 +124,17 @@ class Recent:
         value: T | None = entry.value
         return value if now_s - entry.ended_s <= max_age_s else None
 
+    def renew(self, clock: Clock, key: Hashable, *, older_than_s: float) -> None:
+        """End the fresh time of an old result, so that the next ``get`` starts a computation."""
+        entry = self._entries.get(key)
+        if entry is not None and clock.monotonic() - entry.ended_s > older_than_s:
+            entry.fresh_until_s = float("-inf")
+
+    def is_computing(self, key: Hashable) -> bool:
+        """Return whether a new result is being computed."""
+        entry = self._entries.get(key)
+        return entry is not None and entry.task is not None
+
     def expire(self) -> None:
         """Compute quick results again when they are next wanted, because something has changed."""
         for entry in self._entries.values():

@@ -513,7 +513,11 @@ def _matches(job: Job, where: JobFilter) -> bool:
         and (where.name is None or job.name == where.name)
         and (where.enabled is None or job.enabled == where.enabled)
         and (where.parked is None or bool(job.parked or job.quarantined) == where.parked)
-        and (not where.failing or job.failures > 0 or job.id in where.also_failing)
+        and (
+            not where.failing
+            or (job.failures > 0 and (job.enabled or not where.without_disabled_failures))
+            or job.id in where.also_failing
+        )
         and (where.tag is None or where.tag in job.definition.tags)
         and (where.without_tag is None or where.without_tag not in job.definition.tags)
         and (not where.with_exclusions or bool(job.definition.exclude))

@@ -76,5 +76,12 @@ class UndoneSlots(Record, frozen=True):
         return f"{prefix}{number:,} {singular if number == 1 else plural}"
 
 
+def replaceable_text(amount: int) -> str:
+    """Return how many slots a list has beyond an ``UndoneSlots``, in words."""
+    if amount == 1:
+        return "1 latest run of another job is not done; the job's next success makes up for it"
+    return f"{amount:,} latest runs of other jobs are not done; their next successes make up for it"
+
+
 CountUndone = Callable[[Job, int], Awaitable[UndoneSlots]]
 """Counts the undone slots of one job from a time (us) on. Raises StoreError."""

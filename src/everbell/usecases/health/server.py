@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from everbell.core.clones import second_instances
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, node_runs
+from everbell.domain.cluster.drains import stops_runs
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import Record
 from everbell.domain.machines.machines import host_in
@@ -57,6 +58,9 @@ async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
 
     nodes = await services.store.list_nodes()
     online = [node for node in nodes if is_online(node, now_us)]
+    if stops_runs(online):
+        detail = "jobs miss their runs until you resume a drained node or start another"
+        node_problems = [*node_problems, ServerProblem("drained", "", detail)]
     # Each start of a node or agent has its own row, so take the latest one of each machine. The
     # machine is offline if none of its rows is online. That is fine if a person drained it.
     machines = {_machine(node): node for node in sorted(nodes, key=lambda node: node.heartbeat_us)}

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections import Counter, defaultdict
+from collections.abc import Collection, Hashable
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
@@ -24,7 +25,13 @@ from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger import ledger
 from everbell.usecases.ledger.timeline import Stretch
-from everbell.usecases.ledger.verify import JobFinding, Verified, VerifyRequest, verify
+from everbell.usecases.ledger.verify import (
+    JobFinding,
+    Verified,
+    VerifyRequest,
+    refuse_unknown_range,
+    verify,
+)
 from everbell.usecases.recent import Pause
 from everbell.usecases.schedule.outlook import Outlook, outlook
 
@@ -33,6 +40,21 @@ PERIODS_S: dict[Period, int] = {"hour": 3600, "day": 86_400, "week": 604_800, "m
 STEPS = 75
 """A period is divided into this many equal steps. A chart adds a third as many for the future."""
 FINDINGS = 100
+CURRENT_S = 5.0
+"""A check counts as current for this long after its end."""
+CHECK_WAIT_S = 2.0
+"""How long a person who asks for a check waits for a new one."""
+
+
+class CheckRange(NamedTuple):
+    """What to check: the last ``period``, or two times. None = all jobs, and the whole history."""
+
+    period: Period | None
+    job_id: int | None = None
+    from_us: int | None = None
+    to_us: int | None = None
+    typed: str = ""
+    """Identifies the two times, because a time such as ``2h`` differs in each request."""
 
 
 @dataclass(slots=True)
@@ -129,6 +151,11 @@ class Totals(NamedTuple):
         rows = self.counted.marks if self.counted else Counter[Mark]()
         return rows + self.check.marks if self.check else rows
 
+    def has_rows_for(self, marks: Collection[Mark]) -> bool:
+        """Return whether there are slots with these marks, and ``rows_of`` selects them all."""
+        has_others = self.check is not None and any(self.check.marks[mark] for mark in marks)
+        return not has_others and any(self.marks[mark] for mark in marks)
+
 
 async def check(services: Services, actor: Actor, request: VerifyRequest, pause: Pause) -> Check:
     """Verify all jobs of a request, part by part. Raises ForbiddenError."""
@@ -148,11 +175,47 @@ async def check(services: Services, actor: Actor, request: VerifyRequest, pause:
 async def latest_check(services: Services, actor: Actor, period: Period) -> Check | None:
     """Return the last check of a period; None = none has finished yet. Raises ForbiddenError."""
     actor.require("read")
-    request = VerifyRequest(from_us=services.clock.now_us() - PERIODS_S[period] * US)
-    key = ("check", actor.project_id, period)
+    key, request = _check_of(services, actor, CheckRange(period))
     return await services.recent.get(
         services.clock, key, lambda pause: check(services, actor, request, pause)
     )
+
+
+async def current_check(
+    services: Services, actor: Actor, wanted: CheckRange, *, renews: bool = True
+) -> tuple[Check | None, bool]:
+    """Return the last check of a range, if any, and whether a newer one is being computed.
+
+    With ``renews``, a check that isn't current is computed again, whatever that costs. A slow one
+    may have seen a node that was catching up. Raises as ``verify``.
+    """
+    actor.require("read")
+    key, request = _check_of(services, actor, wanted)
+    await refuse_unknown_range(services, request)
+    if renews:
+        services.recent.renew(services.clock, key, older_than_s=CURRENT_S)
+    latest = await services.recent.get(
+        services.clock,
+        key,
+        lambda pause: check(services, actor, request, pause),
+        wait_s=CHECK_WAIT_S if renews else None,
+    )
+    return latest, services.recent.is_computing(key)
+
+
+def _check_of(
+    services: Services, actor: Actor, wanted: CheckRange
+) -> tuple[Hashable, VerifyRequest]:
+    """Return the key of a check in the cache, and its request."""
+    request = VerifyRequest(job_id=wanted.job_id, from_us=wanted.from_us, to_us=wanted.to_us)
+    if wanted.period is not None:
+        request = replace(request, from_us=rows_of(wanted.period, services.clock.now_us()).from_us)
+    return ("check", actor.project_id, wanted.period, wanted.job_id, wanted.typed), request
+
+
+def rows_of(period: Period, now_us: int) -> RunFilter:
+    """Return the filter of the rows that a period's totals count, for the list of them too."""
+    return RunFilter(from_us=now_us - PERIODS_S[period] * US, to_us=now_us, of_slots=True)
 
 
 def _counted(at_us: int, counts: list[RunCount], step_us: int) -> Counted:
@@ -175,8 +238,7 @@ async def totals(services: Services, actor: Actor, period: Period) -> Totals:
     step_us = length_us // STEPS
 
     async def count(pause: Pause) -> Counted:
-        where = RunFilter(from_us=now_us - length_us, to_us=now_us)
-        counts = await ledger.count(services, actor, where, step_us, pause)
+        counts = await ledger.count(services, actor, rows_of(period, now_us), step_us, pause)
         return await services.background().run(_counted, now_us, counts, step_us)
 
     async def look_ahead(pause: Pause) -> Outlook:

@@ -22,13 +22,14 @@ from types import MappingProxyType
 from msgspec.structs import replace
 
 from everbell.core.ledger import deleted_until_us
+from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import US, Job, JobVersion, Record
 from everbell.domain.ledger.account import Account, Finding, Slots, periods_of, set_back
 from everbell.domain.ledger.why import blocked_text, no_node_text, no_scheduler_text
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
-from everbell.domain.times import DAY_US
+from everbell.domain.times import DAY_US, time_text
 from everbell.ports.bulk import BulkStore
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.usecases.context import Actor, Services
@@ -112,13 +113,34 @@ class Verified(Record, frozen=True):
     """The part of ``states`` that comes from ranges which began before ``from_us``."""
 
 
-async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Verified:
-    """Compare the stored runs with the slots of the schedules, up to the limits of one request."""
-    actor.require("read")
-    engine = services.settings.engine
+async def refuse_unknown_range(services: Services, request: VerifyRequest) -> None:
+    """Raise ValidationError if the history has no part of a range, so that nothing is checked."""
+    if request.cursor is not None:  # a check that has begun must be able to end
+        return
     now_us = services.clock.now_us()
-    look_ahead_us = int(engine.look_ahead * US)
-    history_us = int(engine.history_days * DAY_US)
+    if request.from_us is not None and request.from_us > now_us:
+        raise ValidationError.of(FieldProblem("/from", "is in the future"))
+    if request.to_us is None:
+        return
+    if request.from_us is not None and request.to_us < request.from_us:
+        raise ValidationError.of(FieldProblem("/to", "is before `from`"))
+    history_us = int(services.settings.engine.history_days * DAY_US)
+    oldest_us = max(now_us - history_us, await deleted_until_us(services.store))
+    if request.to_us < oldest_us:
+        message = f"is before the history, which begins at {time_text(oldest_us)}"
+        raise ValidationError.of(FieldProblem("/to", message))
+
+
+async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Verified:
+    """Compare the stored runs with the slots of the schedules, up to the limits of one request.
+
+    Raises ForbiddenError, and ValidationError for a range outside the history.
+    """
+    actor.require("read")
+    await refuse_unknown_range(services, request)
+    now_us = services.clock.now_us()
+    look_ahead_us = int(services.settings.engine.look_ahead * US)
+    history_us = int(services.settings.engine.history_days * DAY_US)
     deleted_us = await deleted_until_us(services.store)
     to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
     cluster = _Cluster(

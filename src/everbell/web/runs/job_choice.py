@@ -38,6 +38,13 @@ async def named_jobs(visit: Visit, field: str, project: str | None = None) -> li
     return matching
 
 
+async def chosen_jobs(visit: Visit) -> list[Job]:
+    """Return the jobs that ``job`` or ``name`` chooses; none = all jobs. Raises UserError."""
+    if key := visit.text("job"):
+        return [await jobs.get(visit.services, visit.actor, key)]
+    return await named_jobs(visit, "name") if visit.text("name") else []
+
+
 async def linked_job_name(visit: Visit, project: str | None = None) -> str:
     """Return the name of the job that a link has chosen with ``job``; "" = it has chosen none."""
     key = visit.text("job")

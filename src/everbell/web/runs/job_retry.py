@@ -16,6 +16,7 @@ from everbell.domain.health.facts import Problem
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import SCHEDULED
 from everbell.domain.runs.work import has_surely_failed
+from everbell.usecases.context import missing
 from everbell.usecases.health import job_health
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, Handled, WorkSelection
@@ -28,12 +29,23 @@ from everbell.web.shared.visit import Needs, Route, Visit
 async def retry_job(visit: Visit) -> Response:
     """Retry the run beside the button, or ask first if the job has more undone work."""
     job = await visit.job()
-    # The button sends the code of the job's problem, such as "failed" or "missed", and no run id.
+    # The button sends the code of the job's problem, such as "failed" or "missed", and its run.
+    # The job may have failed again since, but the person has chosen that run.
     for problem in await job_health.problems_of(visit.services, visit.actor, job):
         if problem.run is not None and problem.code == visit.text("problem"):
-            return await _repair(visit, problem, problem.run)
+            return await _repair(visit, problem, await _shown_run(visit, problem.run))
     # The page was old: another person may have pressed the same button.
     return visit.done("Nothing was started: the job no longer has this problem", "jobs", job.id)
+
+
+async def _shown_run(visit: Visit, latest: Run) -> Run:
+    """Return the run beside the button, given the problem's latest. Raises UserError."""
+    if visit.text("run") == latest.id:
+        return latest
+    run = await runs.get(visit.services, visit.actor, visit.text("run"))
+    if run.key.job_id != latest.key.job_id:
+        raise missing("run", run.id)
+    return run
 
 
 async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
@@ -53,7 +65,10 @@ async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
     dry_run = partial(failed_work.retry, without_warnings, actor, include=include, dry_run=True)
     owed = await some_pages(partial(dry_run, WorkSelection(job=job_id)), cursor)
     shown = await some_pages(partial(dry_run, shown_work), cursor)
-    if _needs_confirmation(owed, shown):
+    # Beside "Failed 10 times", the person may mean all ten. For missed slots, the job's misfire
+    # policy has already said that the latest is enough.
+    has_earlier_failures = problem.code != "missed" and bool(owed.earlier)
+    if has_earlier_failures or _needs_confirmation(owed, shown):
         risk = "never_ran" if problem.code == "missed" else None
         return visit.go(visit.url("failed", "retry", job=job_id, include=risk))
 

@@ -58,7 +58,8 @@ async def test_one_button_repairs_an_outage(world, admin, monkeypatch):
     question = await admin.click("Retry all…")
     await admin.press("Retry")
 
-    assert "4 scheduled runs are not done" in listing.text
+    assert "3 scheduled runs are not done" in listing.text
+    assert "1 latest run of another job is not done" in listing.text
     assert "export: 3 slots, from" in question.text
     assert "sync: 1 slot, at" in question.text
     assert await run_retries(world) == {"export": failed_exports, "sync": [last_sync]}
@@ -75,6 +76,18 @@ async def test_the_question_leads_to_the_earlier_slots_of_one_job(world, admin):
 
     assert "sync: 2 earlier runs not retried" in question.text
     assert await run_retries(world) == {"sync": since_the_success}
+
+
+@pytest.mark.parametrize("query", ["name=sync", "from=1d", "name=sync&from=1d"])
+@pytest.mark.parametrize("link", ["Retry all…", "Retry earlier runs…"])
+async def test_failures_before_a_success_can_be_found_and_sent_again(world, admin, query, link):
+    *failed, _ = await add_job(world, "sync", "failed", "failed", "succeeded", fields=OWES_LATEST)
+
+    await admin.open(f"failed?{query}")
+    await admin.click(link)
+    await admin.press("Retry")
+
+    assert await run_retries(world) == {"sync": failed}
 
 
 async def test_a_reader_sees_how_many_slots_never_ran(world, with_key):
@@ -162,9 +175,45 @@ async def test_the_overview_asks_before_several_runs(world, admin, state, button
     assert await run_retries(world) == {"export": slots}
 
 
-@pytest.mark.parametrize(("state", "button"), [("failed", "Retry"), ("missed", "Run now")])
-async def test_the_button_of_an_old_overview_runs_one_slot_once(world, admin, state, button):
-    *_, latest = await add_job(world, "sync", state, state, state, state, fields=OWES_LATEST)
+async def test_the_overview_asks_beside_several_failures_of_a_job_that_owes_one(world, admin):
+    slots = await add_job(world, "sync", "failed", "failed", "failed", fields=OWES_LATEST)
+    await admin.open()
+
+    await admin.press("Retry: sync")
+    assert await run_retries(world) == {}
+
+    await admin.click("Retry earlier runs…")
+    await admin.press("Retry")
+    assert await run_retries(world) == {"sync": slots}
+
+
+async def fail_by_hand(world, name):
+    world.clock.us += SEC
+    now_us = world.clock.us
+    await world.local.post(f"/jobs/{name}/runs")
+    [run] = await world.store.take_queued("n1", now_us, 1)
+    failure = end(run, state="failed", failures="count", started_us=now_us, finished_us=now_us)
+    await world.store.finish([failure], now_us)
+    return run
+
+
+async def test_the_overview_retries_the_run_that_it_showed(world, admin):
+    await add_job(world, "export", "succeeded")
+    shown = await fail_by_hand(world, "export")
+    await admin.open()
+    await fail_by_hand(world, "export")
+
+    await admin.press("Retry: export")
+
+    [retry] = await world.store.take_queued("n1", world.clock.us, 5)
+    assert shown.id in retry.reason
+
+
+@pytest.mark.parametrize(
+    ("states", "button"), [(["failed"], "Retry"), (["missed", "missed", "missed"], "Run now")]
+)
+async def test_the_button_of_an_old_overview_runs_one_slot_once(world, admin, states, button):
+    *_, latest = await add_job(world, "sync", *states, fields=OWES_LATEST)
     overview = await admin.open()
 
     await press_twice(admin, overview, f"{button}: sync")
@@ -198,11 +247,7 @@ async def test_the_overview_asks_if_its_search_is_incomplete(world, admin, monke
 
 async def test_the_overview_retries_a_manual_run_that_is_not_owed(world, admin):
     await add_job(world, "export", "missed", "succeeded")
-    now_us = world.clock.us
-    await world.local.post("/jobs/export/runs")
-    [run] = await world.store.take_queued("n1", now_us, 1)
-    failure = end(run, state="failed", failures="count", started_us=now_us, finished_us=now_us)
-    await world.store.finish([failure], now_us)
+    await fail_by_hand(world, "export")
     await admin.open()
 
     page = await admin.press("Retry: export")
