@@ -66,10 +66,32 @@ async def test_environment_is_an_allow_list(command, monkeypatch):
     assert env["EVERBELL_PROJECT"] == "ops"
     assert env["EVERBELL_JOB_UUID"].endswith("17")
     assert set(env) <= {
-        *("PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "MINE"),
+        *("PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "PYTHONUNBUFFERED", "MINE"),
         *("EVERBELL_RUN_ID", "EVERBELL_JOB", "EVERBELL_JOB_UUID", "EVERBELL_PROJECT"),
         *("EVERBELL_SLOT", "EVERBELL_ATTEMPT", "EVERBELL_TOKEN", "EVERBELL_WORK_ID"),
     }
+
+
+@pytest.mark.parametrize(
+    ("line", "env", "output"),
+    [
+        ("{}", {}, "started\n"),
+        ("{} 2>&1", {}, "started\n"),
+        ("{} || true", {}, "started\n"),
+        ("{}", {"PYTHONUNBUFFERED": ""}, ""),
+        ("{} | cat", {}, ""),
+        ("{} > rows; cat rows", {}, ""),
+    ],
+)
+async def test_python_buffers_only_what_the_log_does_not_get(command, tmp_path, line, env, output):
+    # `os._exit` loses the buffer, as a timeout does.
+    (tmp_path / "sync.py").write_text("import os; print('started'); os._exit(0)")
+    argv = ("sh", "-c", line.format(f"{sys.executable} sync.py"))
+    sink = ListSink()
+
+    await go(command, CommandAction(argv=argv, env=env, cwd=str(tmp_path)), sink)
+
+    assert sink.text() == output
 
 
 async def test_arguments_meet_no_shell(command):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import stat
-import sys
 from collections.abc import Callable
 
 import pytest
@@ -41,18 +40,6 @@ def test_everyday_scripts_get_hints(new_node: Callable[..., NodeProcess]) -> Non
     script = node.directory / "windows.sh"
     script.write_bytes(b"#!/bin/sh\r\ntrue\r\n")
     script.chmod(0o755)
-    sleeper = (
-        "--timeout",
-        "1s",
-        "--",
-        sys.executable,
-        "-c",
-        "import time; print(); time.sleep(99)",
-    )
-    for name, words, hint in (
-        ("silent", sleeper, "PYTHONUNBUFFERED=1"),
-        ("windows", ("--", str(script)), "Windows line ends"),
-    ):
-        node.cli("job", "create", name, *words)
-        node.cli("job", "run", name, "--wait", check=False)
-        assert hint in program.run(["logs", name], node.directory).stderr
+    node.cli("job", "create", "windows", "--", str(script))
+    node.cli("job", "run", "windows", "--wait", check=False)
+    assert "Windows line ends" in program.run(["logs", "windows"], node.directory).stderr

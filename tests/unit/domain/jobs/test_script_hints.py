@@ -2,27 +2,28 @@ import pytest
 
 from everbell.compat.crontab.names import slug
 from everbell.domain.attempts.cause import cause_in
-from everbell.domain.job import CommandAction, HttpAction, ScriptAction
+from everbell.domain.job import CommandAction, ContainerAction, HttpAction, ScriptAction
 from everbell.domain.jobs.script_hints import silence_hint
 
 
-def shell(text, **fields):
-    return CommandAction(argv=("sh", "-c", text), **fields)
+def in_container(text, **fields):
+    return ContainerAction(container="shop", argv=("sh", "-c", text), **fields)
 
 
 @pytest.mark.parametrize(
     ("action", "is_buffered"),
     [
-        (CommandAction(argv=("/srv/venv/bin/python3.11", "-m", "sync")), True),
-        (shell("cd /srv && ./sync.py 2>&1"), True),
-        (ScriptAction(text="#!/usr/bin/env python3\nprint(2 > 1)"), True),
-        (shell("python3 -u sync.py"), False),
-        (shell("./sync.py", env={"PYTHONUNBUFFERED": "1"}), False),
-        (shell("sleep 9"), False),
+        (in_container("/srv/venv/bin/python3.11 -m sync"), True),
+        (in_container("cd /srv && ./sync.py 2>&1"), True),
+        (in_container("python3 -u sync.py"), False),
+        (in_container("./sync.py", env={"PYTHONUNBUFFERED": "1"}), False),
+        (in_container("sleep 9"), False),
+        (CommandAction(argv=("python3", "sync.py")), False),
+        (ScriptAction(text="#!/usr/bin/env python3\nprint(2 > 1)"), False),
         (HttpAction(url="http://example.com/a.py"), False),
     ],
 )
-def test_a_stopped_python_script_may_have_lost_its_buffer(action, is_buffered):
+def test_python_in_a_container_may_have_lost_its_buffer(action, is_buffered):
     assert ("PYTHONUNBUFFERED=1" in silence_hint(action, "timed_out")) == is_buffered
     assert not silence_hint(action, "succeeded")
 
