@@ -1,4 +1,4 @@
-"""Deleting, tagging and releasing the jobs that are selected in the list."""
+"""Deleting, disabling, tagging and releasing the jobs that are selected in the list."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ from everbell.domain.records import ReleaseChoice
 from everbell.domain.remembered import FOREVER_US
 from everbell.ports.store import Page, RunFilter
 from everbell.usecases import holds
+from everbell.usecases.health import overview
 from everbell.usecases.jobs import batches, finished, job_pages, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS, refuse_too_many
 from everbell.web.jobs.job_actions import offer_undo
+from everbell.web.jobs.job_names import all_names, done_message
 from everbell.web.jobs.jobs import job_filter
 from everbell.web.shared.render import page
 from everbell.web.shared.sheets import Field, Sheet, ask
@@ -46,10 +48,6 @@ async def _selected(visit: Visit) -> list[Job]:
     return selected_jobs
 
 
-def _names(named_jobs: Sequence[Job]) -> str:
-    return ", ".join(f"`{job.name}`" for job in named_jobs[:MAX_JOBS])
-
-
 def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
     """Return a confirmation form for ``ask``; ``words`` are its title, text and button label."""
     return Sheet(*words, visit.back or visit.url("jobs"), fields)
@@ -58,7 +56,7 @@ def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
 def _done(visit: Visit, verb: str, results: Sequence[Result]) -> Response:
     """Say what was done. If nothing was, raise the first error, so that the form shows it."""
     failed = [(result.job.name, result.error) for result in results if result.job and result.error]
-    message = f"{count(len(results) - len(failed), 'job')} {verb}."
+    done = [result.job for result in results if result.job and not result.error]
     if failed:
         name, error = failed[0]
         if len(failed) == len(results):
@@ -66,7 +64,7 @@ def _done(visit: Visit, verb: str, results: Sequence[Result]) -> Response:
         others = f" and {len(failed) - 1} more" if len(failed) > 1 else ""
         why = error.problems[0].message if error.problems else error.message
         visit.warnings.append(f"not {verb}: {name:.80}{others}: {why}")
-    return visit.done(message, "jobs")
+    return visit.done(done_message(verb, done) if done else "", "jobs")
 
 
 @Route("GET POST", "selected/delete", Needs("delete jobs", "write"))
@@ -79,24 +77,43 @@ async def delete_jobs(visit: Visit) -> Response:
     async def delete() -> Response:
         results = await batches.delete(services, actor, selected_jobs, keep=True)
         response = _done(visit, "deleted", results)
-        if len(selected_jobs) == 1:
-            await offer_undo(visit, response, selected_jobs[0])
+        await offer_undo(visit, response, selected_jobs)
         return response
 
     referring_jobs = {}
     for job in selected_jobs:
         for referrer in await referrers.of_job(services, actor, job):
             referring_jobs[referrer.id] = referrer
-    text = f"This deletes {_names(selected_jobs)}, with all runs and their output."
+    text = f"This deletes {await all_names(visit, selected_jobs)}, with all runs and their output."
     job_ids = tuple(job.id for job in selected_jobs)
     future_count = await future_runs.count(services, actor, RunFilter(job_ids=job_ids, future=True))
     if future_count:
         text += f" It cancels {count(future_count, 'future run')}."
     staying = [referring_jobs[job_id] for job_id in sorted(referring_jobs.keys() - job_ids)]
     if staying:
-        text += f" These jobs and alerts refer to them: {_names(staying)}."
+        text += (
+            f" These jobs and alerts refer to them: {await all_names(visit, staying[:MAX_JOBS])}."
+        )
     label = f"Delete {count(len(selected_jobs), 'job')}"
     return await ask(visit, _sheet(visit, (f"{label}?", text, label)), delete)
+
+
+@Route("GET POST", "selected/disable", Needs("disable jobs", "write"))
+async def disable_jobs(visit: Visit) -> Response:
+    """Disable jobs, after naming them."""
+    selected_jobs = await _selected(visit)
+
+    async def disable() -> Response:
+        job_ids = [job.id for job in selected_jobs]
+        results = await batches.perform(visit.services, visit.actor, "disable", job_ids)
+        return _done(visit, "disabled", results)
+
+    text = (
+        f"This disables {await all_names(visit, selected_jobs)}. Their planned runs are left out"
+        " until you enable them. To catch up afterwards, hold the jobs instead."
+    )
+    label = f"Disable {count(len(selected_jobs), 'job')}"
+    return await ask(visit, _sheet(visit, (f"{label}?", text, label)), disable)
 
 
 @Route("GET POST", "finished/delete", Needs("delete jobs", "write"))
@@ -113,7 +130,8 @@ async def delete_finished(visit: Visit) -> Response:
     if not visit.is_post:
         first, total, _, is_cut = await job_pages.read(services, actor, where, Page(limit=10))
         more = " and more" if total > len(first) else ""
-        text = f"This deletes {_names(first) or 'no job'}{more}, with all runs and their output."
+        names = await all_names(visit, first) or "no job"
+        text = f"This deletes {names}{more}, with all runs and their output."
         at_least = "at least " if is_cut else ""
         words = (f"Delete {at_least}{count(total, 'finished job')}?", text, "Delete")
         sheet = _sheet(visit, words, Field("before", "", "hidden", str(before_us)))
@@ -155,7 +173,8 @@ async def tag_jobs(visit: Visit) -> Response:
         fields.append(
             Field("remove", "Remove tags", "checks", options={name: name for name in used})
         )
-    words = (f"Tags of {count(len(selected_jobs), 'job')}", f"{_names(selected_jobs)}.", "Save")
+    names = await all_names(visit, selected_jobs)
+    words = (f"Tags of {count(len(selected_jobs), 'job')}", f"{names}.", "Save")
     return await ask(visit, _sheet(visit, words, *fields), tag)
 
 
@@ -176,5 +195,13 @@ async def release_jobs(visit: Visit) -> Response:
 
     label = "What should happen to the runs that were planned meanwhile?"
     field = Field("missed", label, "radio", "auto", options=dict(_MISSED.items()))
-    words = (f"Release {count(len(held_jobs), 'job')}", f"On hold: {_names(held_jobs)}.", "Release")
-    return await ask(visit, _sheet(visit, words, field), release)
+    names = await all_names(visit, held_jobs)
+    selected_ids = {job.id for job in held_jobs}
+    staying = [hold for hold in held if hold.scope != "job" or hold.target_id not in selected_ids]
+    kept = [job for job in held_jobs if holds.held_by(job, staying)]
+    text = f"On hold: {names}."
+    if kept:
+        text += f" {overview.kept_text(kept)}."
+    words = (f"Release {count(len(held_jobs), 'job')}", text, "Release")
+    hold_ids = sorted(hold.id for hold in held if any(map(hold.covers, held_jobs)))
+    return await ask(visit, _sheet(visit, words, field)._replace(shows=hold_ids), release)

@@ -76,7 +76,7 @@
     }
     while (oldChild) {
       const next = oldChild.nextSibling;
-      oldChild.remove();
+      if (!oldChild.matches?.(".copy > button")) oldChild.remove(); // page.js has added that one
       oldChild = next;
     }
   };

@@ -162,6 +162,42 @@
       for (const box of $$("[name=job][type=checkbox]")) box.checked = all.checked;
     count();
   });
+
+  // The ticks survive one step: to another page of the list, or to a confirmation and back.
+  const selection = $("[data-selection]");
+  const carryTicks = () => {
+    const ticks = $$("[name=job]:checked").map(box => [box.value, box.getAttribute("aria-label")]);
+    sessionStorage.setItem("ticks", JSON.stringify({ list: listOf(location), ticks }));
+  };
+  const listOf = ({ search }) => {
+    const query = new URLSearchParams(search);
+    for (const name of ["offset", "size"]) query.delete(name);
+    return query.toString();
+  };
+  const restoreTicks = () => {
+    const carried = JSON.parse(sessionStorage.getItem("ticks"));
+    sessionStorage.removeItem("ticks");
+    // A message means that the action was done.
+    if (carried?.list !== listOf(location) || status.textContent.trim()) return;
+    const elsewhere = $("[data-elsewhere]");
+    for (const [value, ariaLabel] of carried.ticks) {
+      let box = $$("[name=job]").find(listed => listed.value === value);
+      if (!box) {
+        box = make("input", { type: "checkbox", name: "job", value });
+        box.setAttribute("aria-label", ariaLabel);
+        const label = make("label");
+        label.append(box, ariaLabel.replace("Select ", ""));
+        elsewhere.append(label);
+        elsewhere.hidden = false;
+      }
+      box.checked = true;
+    }
+  };
+  if (selection) {
+    restoreTicks();
+    selection.addEventListener("submit", carryTicks);
+    selection.addEventListener("click", ({ target }) => target.closest("#pages a") && carryTicks());
+  }
   count();
 
   if (navigator.clipboard) {

@@ -318,7 +318,8 @@ async def test_selected_jobs_are_changed_together(world, admin):
     await admin.open("jobs")
 
     # Disable a and c.
-    assert "2 jobs disabled" in (await admin.press("Disable", job=["1", "3"])).text
+    await admin.press("Disable", job=["1", "3"])
+    assert "2 jobs disabled" in (await admin.press("Disable 2 jobs")).text
     assert (await admin.open("jobs?show=disabled")).html.count('<tr id="job-') == 2
 
     # Hold a and b.

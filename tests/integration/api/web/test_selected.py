@@ -33,7 +33,7 @@ async def test_tags_change_on_the_jobs_that_the_person_controls(world, with_key)
     await select(person, "Tag…", 1, 2)
     assert (await person.press("Save", tags="x" * 500)).invalid == ["tags"]
     page = await person.press("Save", tags="#new, kept", remove="old")
-    assert "1 job changed." in page.text
+    assert "a changed." in page.text
     assert "Warning: not changed: b:" in page.text
     assert await tags(world) == {"a": ["kept", "new"], "b": []}
 
@@ -88,7 +88,7 @@ async def test_running_a_held_job_says_that_it_waits(world, admin):
 
 async def test_the_message_counts_the_errors_that_it_leaves_out(admin):
     await admin.open("jobs")
-    assert "3 more jobs not disabled" in (await admin.press("Disable", job=list("123456"))).text
+    assert "3 more jobs not enabled" in (await admin.press("Enable", job=list("123456"))).text
 
 
 async def test_deleted_jobs_can_be_brought_back(world, admin):

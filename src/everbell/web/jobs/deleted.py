@@ -1,0 +1,73 @@
+"""The list of deleted jobs, from which several can be undeleted at once."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from starlette.responses import Response
+
+from everbell.domain.digits import whole_number
+from everbell.domain.errors import UserError
+from everbell.domain.jobs.deleted import KEPT_DAYS, KeptJob
+from everbell.usecases.jobs import undelete
+from everbell.usecases.projects import projects
+from everbell.web.holds import MAX_JOBS, refuse_too_many
+from everbell.web.jobs.job_names import done_message, some_names
+from everbell.web.shared.render import page
+from everbell.web.shared.visit import MAX_NUMBER, Needs, Route, Visit
+
+
+async def matching(visit: Visit) -> list[KeptJob]:
+    """Return the deleted jobs that match the project and the search of the address."""
+    kept = await undelete.list_all(visit.services, visit.actor, visit.text("project") or None)
+    search = visit.text("search").casefold()
+    return [job for job in kept if search in job.name.casefold()]
+
+
+@Route("GET", "jobs/deleted")
+async def list_deleted_jobs(visit: Visit) -> Response:
+    """List the deleted jobs that are kept, newest first."""
+    kept = await matching(visit)
+    offset = visit.number("offset") or 0
+    listed = kept[offset : offset + MAX_JOBS]
+    return await page(
+        visit,
+        "deleted-jobs.html",
+        listed=listed,
+        owners=await projects.by_ids(visit.services, {job.project_id for job in listed}),
+        next_offset=offset + MAX_JOBS if len(kept) > offset + MAX_JOBS else 0,
+        kept_days=KEPT_DAYS,
+    )
+
+
+@Route("POST", "jobs/deleted", Needs("undelete jobs", "write"))
+async def undelete_jobs(visit: Visit) -> Response:
+    """Bring back the selected jobs, and go to the disabled jobs, where they can be enabled."""
+    outcomes = await undelete.undelete_many(visit.services, visit.actor, _selected_ids(visit))
+
+    names_by_error = defaultdict[str, list[str]](list)
+    names_by_note = defaultdict[str, list[str]](list)
+    for name, _, notes, error in outcomes:
+        if error is not None:
+            why = error.problems[0].message if error.problems else error.message
+            names_by_error[why].append(name)
+        for note in notes:
+            names_by_note[note].append(name)
+    for why, names in names_by_error.items():
+        visit.warnings.append(f"not undeleted: {some_names(names)}: {why}")
+    visit.warnings += [f"{some_names(names)}: {note}" for note, names in names_by_note.items()]
+
+    undeleted = [outcome.job for outcome in outcomes if outcome.job is not None]
+    if not undeleted:
+        return visit.done("", "jobs", "deleted")
+    return visit.done(done_message("undeleted", undeleted), "jobs", show="disabled")
+
+
+def _selected_ids(visit: Visit) -> list[int]:
+    """Return the ids of the ticked boxes, or of a field such as ``3,7``. Raises UserError."""
+    keys = ",".join(visit.texts("job")).split(",")
+    refuse_too_many(keys)
+    job_ids = [job_id for job_id in map(whole_number, keys) if job_id and job_id <= MAX_NUMBER]
+    if not job_ids:
+        raise UserError("no job is selected", hint="tick the box in front of a job")
+    return job_ids
