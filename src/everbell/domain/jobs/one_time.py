@@ -35,6 +35,8 @@ class Kept(NamedTuple):
 
     pins: tuple[Pin, ...] = ()
     note: str = ""
+    is_doubtful: bool = False
+    """Whether the note says that the job runs again, or loses its run."""
 
 
 def _schedule(job: Job, **fields: object) -> Schedule | None:
@@ -96,7 +98,9 @@ def keep_run(old: Job, new: Job, now_us: int, skipped: Collection[int]) -> Kept:
         if not next_us:
             return Kept()
         again = local_text(next_us, zone)
-        return Kept(note=f"{the_job} was planned for {was}, and runs again on {again}")
+        return Kept(
+            note=f"{the_job} was planned for {was}, and runs again on {again}", is_doubtful=True
+        )
     # The edit doesn't affect the timing, so an existing pin stays.
     if not reschedules(old.definition, new.definition):
         return Kept(old.definition.pins)
@@ -132,10 +136,11 @@ def keep_run(old: Job, new: Job, now_us: int, skipped: Collection[int]) -> Kept:
 
     # A pin is only needed if the new calendar alone would give another time.
     first_us = _only_slot(new, pins=())
+    is_lost = at_us is None
     if at_us == first_us:
-        return Kept(note=note)
+        return Kept(note=note, is_doubtful=is_lost)
     pin = Pin(name=name, at_us=at_us, calendar_us=first_us)
-    return Kept((pin,), note)
+    return Kept((pin,), note, is_doubtful=is_lost)
 
 
 def _occurrence(old: Job, new: Job, slot_us: int, now_us: int) -> tuple[str, int | None]:

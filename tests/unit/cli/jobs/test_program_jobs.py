@@ -2,6 +2,7 @@
 
 import asyncio
 import html
+import io
 import json
 import re
 from datetime import date
@@ -18,6 +19,11 @@ from support.callers.interfaces import Interfaces
 TRIAL = "daily at 08:00 starting 2090-01-05 until 2090-01-06"
 DAYS = ["2090-01-05", "2090-01-06"]
 WARNING = "overwrites this change"
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
 
 
 def remind():
@@ -204,9 +210,51 @@ def test_a_command_warns_of_the_program_once(cli):
     assert cli.err.count(WARNING) == 1
 
 
-def test_the_form_warns_of_the_program_only_after_an_edit(cli):
+def test_the_form_offers_only_what_a_restart_keeps(cli):
+    start_program()
+    with Interfaces(cli, ()) as interfaces:
+        form = interfaces.open("jobs/1/edit")
+        interfaces.press("Save", enabled="no", mails_output="yes")
+        edited = interfaces.api("GET", "/jobs/1").data
+
+        start_program()
+
+        assert interfaces.api("GET", "/jobs/1").data["version"] == edited["version"]
+    assert (edited["enabled"], edited["tags"]) == (False, [OUTPUT_TAG])
+    assert "the program school" in words(form)
+    assert "jobs/1/override" in form.html
+    assert 'name="retries"' not in form.html
+
+
+def test_tagging_asks_once_before_any_job_is_changed(cli):
+    cli("job", "create", "plain", "--", "true")
+    start_program()
+    with Interfaces(cli, ()) as interfaces:
+        interfaces.open("selected/tag?job=1,2")
+
+        assert WARNING in interfaces.press("Save", tags="new").html
+        assert interfaces.api("GET", "/jobs/1").data["tags"] == []
+        interfaces.press("Tag anyway")
+
+        assert interfaces.api("GET", "/jobs/2").data["tags"] == ["new"]
+
+
+def test_a_new_name_does_not_last_either(cli):
     start_program()
 
-    with Interfaces(cli, ()) as interfaces:
-        assert WARNING not in interfaces.open("jobs/2/edit").html
-        assert WARNING in interfaces.press("Save", end="2091-01-01").html
+    assert cli("job", "edit", "remind", "--name", "other") == 0
+
+    assert WARNING in cli.err
+
+
+@pytest.mark.parametrize(("answer", "version"), [("n\n", 1), ("y\n", 2)])
+def test_a_terminal_asks_before_an_edit_that_will_not_last(cli, monkeypatch, answer, version):
+    start_program()
+    monkeypatch.setattr("sys.stdin", Terminal(answer))
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+
+    cli("job", "edit", "remind", "--timeout", "5m")
+
+    assert cli.err.count(WARNING) == 1
+    cli("job", "get", "remind", "--json")
+    assert json.loads(cli.out)["data"]["version"] == version
