@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from everbell.domain.errors import UserError
 from everbell.domain.fields import FOLDED_ABOVE
+from everbell.domain.jobs.schedule_zone import schedule_zone
 from everbell.usecases.projects import projects
 from everbell.usecases.schedule import next_runs
 from everbell.web.shared.render import page
@@ -32,6 +33,7 @@ async def list_next_runs(visit: Visit) -> Response:
         "next.html",
         period=period,
         owners=await projects.by_ids(visit.services, {run.job.project_id for run in runs}),
-        shows_zones=len({zone_name(run.job.definition.timezone) for run in runs}) > 1,
+        shows_zones=len({zone_name(schedule_zone(run.job.definition)) for run in runs}) > 1,
+        schedule_zone=schedule_zone,
         folded_above=FOLDED_ABOVE,
     )

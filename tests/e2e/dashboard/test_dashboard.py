@@ -724,3 +724,48 @@ def test_back_does_not_put_the_ticks_on_the_jobs_that_are_now_in_their_rows(visi
 
     expect(page.get_by_label("Select tick-c")).not_to_be_checked()
     demo.cli("job", "delete", "tick-c", "--yes")
+
+
+def test_ticks_survive_another_page_and_a_confirmation(visit, demo):
+    for name in ("carry-a", "carry-b"):
+        demo.cli("job", "create", name, "--", "true")
+    page = visit("jobs?search=carry-&sort=name&offset=1")
+    page.get_by_label("Select carry-b").check()
+
+    page.get_by_role("link", name="Previous page").click()
+    page.get_by_label("Select carry-a").check()
+    click(page, "Disable")
+    page.get_by_role("link", name="Back").click()
+
+    expect(page.locator("[data-bulk] output")).to_have_text("2 selected")
+    demo.cli("job", "delete", "carry-a", "carry-b", "--yes")
+
+
+def test_a_refused_form_keeps_what_was_typed(visit, demo):
+    demo.cli("job", "create", "taken", "--", "true")
+    page = visit("jobs/new")
+    page.get_by_label("Command", exact=True).fill("echo typed")
+    page.get_by_label("Name", exact=True).fill("taken")
+    click(page, "Create job")
+    page.get_by_text("Check the marked field").wait_for()
+    page.get_by_label("Name", exact=True).fill("free")
+    page.goto(f"{demo.url}secrets")
+
+    page.go_back()
+
+    expect(page.get_by_label("Command", exact=True)).to_have_value("echo typed")
+    expect(page.get_by_label("Name", exact=True)).to_have_value("free")
+    demo.cli("job", "delete", "taken", "--yes")
+
+
+def test_an_open_page_shows_a_replaced_start_url(visit, demo):
+    demo.cli("job", "create", "hooked", "--start-url", "--", "true")
+    page = visit("jobs/hooked")
+    url = page.locator("#start-url code")
+    old_url = url.inner_text()
+
+    demo.cli("job", "edit", "hooked", "--new-start-url")
+
+    expect(url).not_to_have_text(old_url)
+    expect(page.locator("#start-url").get_by_role("button", name="Copy")).to_be_visible()
+    demo.cli("job", "delete", "hooked", "--yes")
