@@ -47,6 +47,7 @@ from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import US, Record
 from everbell.domain.run import FINAL, Attempt, Run
 from everbell.domain.run_input import RunInput, decode_input, encode_input
+from everbell.ports.store import Store
 
 try:
     from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
@@ -374,12 +375,29 @@ async def _read(result_id: str) -> Recorded | None:
         run_input = await opened.store.read_input(run.key)
         if not run_input:
             return None  # without input, a person has run the job
-        attempts: list[Attempt | Run] = [*await opened.store.attempts(run.key), run]
-        results = [
-            await read_result(opened, msgspec.structs.replace(run, attempt=attempt.attempt))
-            for attempt in attempts
-        ]
-        return Recorded(Call.decode(run_input), run, attempts, results)
+        runs = await _with_retries(opened.store, run)
+        attempts: list[Attempt | Run] = []
+        results = []
+        for each in runs:
+            its_attempts: list[Attempt | Run] = [*await opened.store.attempts(each.key), each]
+            for attempt in its_attempts:
+                attempts.append(attempt)
+                at_attempt = msgspec.structs.replace(each, attempt=attempt.attempt)
+                results.append(await read_result(opened, at_attempt))
+        return Recorded(Call.decode(run_input), runs[-1], attempts, results)
+
+
+async def _with_retries(store: Store, run: Run) -> list[Run]:
+    """Return the run of a task and its manual retries. The state of the last one is the task's."""
+    from everbell.core.runs import read_work
+
+    if run.state == "succeeded" or run.state not in FINAL:
+        return [run]
+    work = await read_work(store, run)
+    deciding = work.deciding
+    earlier = [other for other in work.runs if other.state in FINAL and other.key != deciding.key]
+    failed = [other for other in earlier if other.state != "succeeded"]
+    return [*sorted(failed, key=lambda other: other.finished_us or 0), deciding]
 
 
 def _recorded(recorded: Recorded, result_id: str) -> TaskResult:

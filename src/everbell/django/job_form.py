@@ -24,6 +24,7 @@ from everbell.client.errors import Invalid
 from everbell.client.records import Job as Record
 from everbell.client.records import Preview, Slot
 from everbell.client.sync.client import Client
+from everbell.django.advice import advised
 from everbell.django.conf import local_now
 from everbell.django.job_facts import (
     TASKS_STILL_RUN,
@@ -171,7 +172,7 @@ class JobForm(forms.ModelForm):
         try:
             self._preview()
         except Invalid as error:
-            return f"{error.message} ({error.hint})" if error.hint else error.message
+            return advised(f"{error.message} ({error.hint})" if error.hint else error.message)
         return ""
 
     def explain(self) -> Explained | None:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
 from django.utils import timezone
-from django.utils.crypto import get_random_string
 
 if TYPE_CHECKING:  # every process of the project imports this module
     from everbell.django.schedule_changes import Method
@@ -48,12 +47,9 @@ class ProjectKeyedRun:
         return self._keyed.get_sync()
 
     def _request(self, method: Method, **fields: Any) -> None:
-        from everbell.django.schedule_changes import Change, request
+        from everbell.django.schedule_changes import request
 
-        change_id = get_random_string(16)
-        key = self._keyed.key
-        change = Change(id=change_id, job=self._job.name, key=key, method=method, **fields)
-        request(self._job, change, self._using)
+        request(self._job, self._keyed.key, method, self._using, **fields)
 
     arun_at = sync_to_async(run_at)
     acancel = sync_to_async(cancel)

@@ -22,7 +22,7 @@ from django.test import Client, override_settings
 from everbell.django.client import connect
 from everbell.django.registry import ProjectJobs
 from support.schedules.schedule_texts import ADDED
-from support.shop import shop_in
+from support.shop import admin_forms, shop_in
 
 HOME = "/admin/everbell/job/"
 DAY_US = 86_400 * 10**6
@@ -264,7 +264,7 @@ def test_a_job_is_queued_and_the_page_says_what_it_waits_for(admin):
 @pytest.fixture
 def release_afterwards():
     yield
-    visitor().post(f"{HOME}release/", {"missed": "skip"})
+    admin_forms.release(visitor(), f"{HOME}release/", "skip")
 
 
 def test_all_jobs_are_held_with_a_reason_and_released_with_a_choice(admin):
@@ -282,7 +282,7 @@ def test_all_jobs_are_held_with_a_reason_and_released_with_a_choice(admin):
     assert "on hold" in text(admin.get(HOME))
 
     # With a choice, the hold ends.
-    said = text(admin.post(f"{HOME}release/", {"missed": "skip"}, follow=True))
+    said = text(admin_forms.release(admin, f"{HOME}release/", "skip"))
     assert "Released: all jobs" in said
     assert "on hold since" not in said
 
@@ -317,7 +317,7 @@ def test_a_named_project_shows_a_global_hold_without_a_link_to_release_it(admin,
 def test_the_default_project_can_release_a_global_hold(admin, global_hold):
     assert "maintenance. Release" in text(admin.get(HOME))
 
-    admin.post(f"{HOME}release/", {"missed": "skip"})
+    admin_forms.release(admin, f"{HOME}release/", "skip")
 
     assert "on hold since" not in text(admin.get(HOME))
 
@@ -365,7 +365,7 @@ def test_actions_hold_and_release_the_selected_jobs_after_a_form(admin):
     assert text(admin.get(f"{HOME}?state=held")).count("on hold") == 2
 
     release_form = act_on_two_jobs(admin, "release")
-    said = text(admin.post(address_of(release_form), {"missed": "once"}, follow=True))
+    said = text(admin_forms.release(admin, address_of(release_form), "once"))
 
     assert "Released: report, send_orders" in said
 
@@ -476,7 +476,7 @@ def overdue_count(admin, monkeypatch):
     """Return a function that reads the list's banner. Work of the next two days is overdue."""
     monkeypatch.setattr("everbell.usecases.health.status.UNSTARTED_US", -2 * DAY_US)
     # The banner appears only if a runner is connected.
-    monkeypatch.setattr("everbell.django.job_pages.runners", lambda _: ["a runner"])
+    monkeypatch.setattr("everbell.django.situation.runners", lambda _: ["a runner"])
     return lambda: int(re.search(r"(\d+) jobs? (is|are) overdue", text(admin.get(HOME)))[1])
 
 
@@ -485,7 +485,7 @@ def test_a_job_does_not_count_as_overdue_while_it_is_on_hold(admin, overdue_coun
 
     admin.post(f"{HOME}hold/?job={job('report').id}")
     during_hold = overdue_count()
-    admin.post(f"{HOME}release/?job={job('report').id}", {"missed": "skip"})
+    admin_forms.release(admin, f"{HOME}release/?job={job('report').id}", "skip")
 
     assert during_hold == before - 1
     assert overdue_count() == before

@@ -8,10 +8,12 @@ Everbell's Django modules are imported inside functions, after Django has been s
 """
 
 import asyncio
+import re
 import threading
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
+from html import unescape
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
@@ -22,7 +24,7 @@ from msgspec.structs import replace
 
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK
 from support.processes.nodes import until
-from support.shop import shop_in
+from support.shop import admin_forms, shop_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
@@ -401,8 +403,9 @@ def test_the_admin_repeats_a_task_with_its_arguments(tasks):
 
     # Its work is done, so the page offers to repeat it. The new run gets the same argument.
     assert "Repeat the work" in admin.get(note_page).text
-    assert "has already done this work" in admin.post(retry_url, follow=True).text
-    assert "Queued: " in admin.post(retry_url, {"repeat": "yes"}, follow=True).text
+    question = admin.post(retry_url, follow=True)
+    assert "has already done this work" in question.text
+    assert "Queued: " in admin_forms.send(admin, question).text
     until(lambda: tasks.STARTED == ["again", "again"], 20, "the second run")
 
     # The task's job is listed under its Django application.
@@ -650,3 +653,63 @@ def test_a_task_of_an_unknown_backend_waits_and_the_runner_continues(tasks, runn
     assert next_task.return_value == 1
     still_waiting, _ = request.delete()
     assert still_waiting == 1
+
+
+# --- failed tasks in the admin --------------------------------------------------------------------
+
+
+@pytest.fixture
+def superuser():
+    from django.contrib.auth.models import User
+    from django.test import Client
+
+    user, _ = User.objects.get_or_create(username="root", is_staff=True, is_superuser=True)
+    browser = Client()
+    browser.force_login(user)
+    return browser
+
+
+@pytest.fixture
+def repaired(tasks):
+    """Three tasks have failed. Return the result and the run of the one that a retry has done."""
+    with connect() as client:
+        client.failed.dismiss()
+        results = [ended(tasks.fail_until_fixed.enqueue(name)) for name in ("a", "b", "c")]
+        tasks.MAY_END.set()
+        run = next(iter(client.failed.list(job=tasks.fail_until_fixed.module_path))).run
+        retry = client.runs.retry(run)
+        until(lambda: client.runs.get(retry).ended, 20, "the end of the retry")
+    return results[0], run
+
+
+def test_the_result_of_a_task_is_that_of_its_successful_retry(repaired):
+    result, _ = repaired
+
+    result.refresh()
+
+    assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", "a", 2)
+    assert [error.exception_class for error in result.errors] == [ConnectionError]
+
+
+def test_the_list_counts_the_tasks_that_its_link_shows(superuser, repaired):
+    _, run = repaired
+
+    jobs = superuser.get(f"{ADMIN_JOBS}?state=failed").text
+    link = re.search(r'href="([^"]+)">2 tasks not done<', jobs)[1]
+    undone = superuser.get(unescape(link)).text
+
+    assert undone.count(">Retry<") == 2
+    assert run.id not in undone
+
+
+def test_the_admin_asks_before_it_repeats_a_task_that_is_done(superuser, tasks, repaired):
+    _, run = repaired
+    failed = superuser.get(f"{ADMIN_JOBS}runs/?job={run.job_id}&state=failed").text
+    assert "Done by a retry" in failed
+
+    question = superuser.post(f"{ADMIN_JOBS}runs/{run.id}/retry/")
+    assert "has already done this work" in question.text
+    assert tasks.STARTED == ["a"]
+
+    admin_forms.send(superuser, question)
+    until(lambda: tasks.STARTED == ["a", "a"], 20, "the repeat")

@@ -79,3 +79,11 @@ def second_try_works(context):
 @task(takes_context=True)
 def describe(context, *_):
     return [context.attempt, context.task_result.args]
+
+
+@task
+def fail_until_fixed(number):
+    if not MAY_END.is_set():
+        raise ConnectionError(number)
+    STARTED.append(number)
+    return number

@@ -1,0 +1,57 @@
+"""What keeps jobs from starting, for the banners and messages of Django's admin."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import NamedTuple
+
+from everbell.client.records import Hold
+from everbell.client.records import Job as Record
+from everbell.client.sync.client import Client
+from everbell.django.client import (
+    can_release,
+    held_by,
+    runners,
+)
+from everbell.django.models import Job
+
+
+class Situation(NamedTuple):
+    """Whether jobs start. ``late`` jobs are overdue although nothing prevents their start."""
+
+    runners: int
+    holds: list[Hold]
+    late: int = 0
+    last_run: datetime | None = None
+
+    @property
+    def held(self) -> set[str]:
+        """What is on hold: ``all``, the ``project``, the ``job``."""
+        return {hold.scope for hold in self.holds}
+
+    @property
+    def releasable(self) -> set[str]:
+        """The kinds of these holds that people of this project can end."""
+        return {hold.scope for hold in self.holds if can_release(hold)}
+
+    @property
+    def waiting(self) -> str:
+        """Why queued runs don't start at once; empty = they do."""
+        if self.holds:
+            return "On hold: queued runs start after the release."
+        return "" if self.runners else "Queued runs start when a runner is connected."
+
+
+def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = None) -> Situation:
+    """Return whether ``jobs`` start, or one ``job``."""
+    connected = len(runners(client))
+    holds = held_by(client, job)
+    records = [listed_job.record for listed_job in jobs]
+    overdue = [record for record in records if record.overdue]
+    return Situation(
+        runners=connected,
+        holds=holds,
+        late=len(overdue) if connected else 0,
+        last_run=max((record.last_run for record in records if record.last_run), default=None),
+    )
