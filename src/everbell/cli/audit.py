@@ -34,7 +34,11 @@ _COLUMNS: list[Column] = [
 @click.command("audit", cls=Command)
 @click.option("--who", metavar="NAME", help="Only changes by this person or API key.")
 @click.option("--kind", metavar="KIND", help="Only this kind of thing: job, run, secret, hold, ...")
-@click.option("--target", metavar="ID", help="Only the thing with this id; a secret has its name.")
+@click.option(
+    "--target",
+    metavar="ID",
+    help="Only the thing with this id or name; for a job's name, use --job.",
+)
 @click.option("--job", "job_key", metavar="JOB", help="Only changes of this job.")
 @project_option
 @click.option(

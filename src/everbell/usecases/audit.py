@@ -19,6 +19,8 @@ from everbell.usecases.context import Actor, Services
 
 SEARCHED_ENTRIES = 1000
 """How many of the latest entries of a kind a search by name reads."""
+NAMED_MAX = 100
+"""How many API keys, people and projects of one name are searched."""
 NAMESAKES_MAX = 200
 """How many deleted jobs of one name are checked for a project's administrator."""
 
@@ -134,12 +136,26 @@ async def names(
     return names_by_subject
 
 
-async def subjects_named(services: Services, actor: Actor, name: str) -> set[tuple[str, str]]:
-    """Return the kind and id of the API keys, people and projects that have or had a name.
+async def search(
+    services: Services, actor: Actor, limit: int, before: int | None, where: AuditFilter
+) -> list[AuditEntry]:
+    """Like ``list_all``, but the target may also be the name of an API key, person or project.
 
-    An API key is also found by its public key. Raises ForbiddenError.
+    An API key is also found by its public key.
     """
-    actor.require("admin")
+    entries = set(await list_all(services, actor, limit, before, where))
+    name = where.target
+    if name and name.isprintable() and not name.isdigit():
+        subjects = await _subjects_named(services, actor, name)
+        for kind, target in sorted(subjects)[:NAMED_MAX]:
+            if where.kind in {kind, None}:
+                about = replace(where, kind=kind, target=target)
+                entries.update(await list_all(services, actor, limit, before, about))
+    return sorted(entries, key=lambda entry: -entry.id)[:limit]
+
+
+async def _subjects_named(services: Services, actor: Actor, name: str) -> set[tuple[str, str]]:
+    """Return the kind and id of the API keys, people and projects that have or had a name."""
     entries: list[AuditEntry] = []
     for kind in ("credential", "person", "project"):
         entries += await list_all(services, actor, SEARCHED_ENTRIES, None, AuditFilter(kind=kind))

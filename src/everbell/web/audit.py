@@ -30,8 +30,6 @@ KINDS = (
 )
 NAMESAKES = 10
 """How many deleted jobs of one name are searched."""
-NAMED_MAX = 100
-"""How many API keys, people and projects of one name are searched."""
 _PLURALS = {
     "host": "Private hosts",
     "person": "People",
@@ -59,14 +57,9 @@ async def list_changes(visit: Visit) -> Response:
             if kind and not ids:
                 visit.errors["target"] = sentences(error.message)
         filters += [AuditFilter(who=who, kind="job", target=str(job_id)) for job_id in ids]
-    if target:
-        subjects = await audit.subjects_named(services, actor, target)
-        for its_kind, its_id in sorted(subjects)[:NAMED_MAX]:
-            if kind in {its_kind, None}:
-                filters.append(AuditFilter(who=who, kind=its_kind, target=its_id))
     matching = set()
     for where in filters:
-        matching.update(await audit.list_all(services, actor, SHOWN + 1, before, where))
+        matching.update(await audit.search(services, actor, SHOWN + 1, before, where))
     entries = sorted(matching, key=lambda entry: -entry.id)
     return await show_list(
         visit,

@@ -62,6 +62,12 @@ class Client:
         """Send a form, and open the page that follows. Return the response to the form."""
         fields = {"csrf": token or (await self.page("form-token")).text, **fields}
         answer = await self._browse("POST", f"/ui/{path}", urlencode(fields, doseq=True))
+        # This user hasn't opened the form. It comes back with what it shows, and then any question.
+        for name in ("shown", "accepted"):
+            asked = re.search(rf'name="{name}" value="([^"]+)"', answer.text)
+            if answer.status == 409 and asked:
+                fields[name] = asked[1]
+                answer = await self._browse("POST", f"/ui/{path}", urlencode(fields, doseq=True))
         if answer.status == 303 and self.role != "admin":
             await self._browse("GET", urljoin(f"/ui/{path}", answer.headers["location"]))
         return answer

@@ -10,7 +10,7 @@ one scheduler. A scheduler's *capacity* says how much of the load it should get.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -125,7 +125,7 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
         processes.append(status)
     members = _by_machine(processes)
     return ClusterStatus(
-        members=members if actor.project_id is None else tuple(map(_outline, members)),
+        members=members if actor.project_id is None else _outlines(members),
         epoch=assignment.epoch,
         assigned=sum(count for owner, count in shards.items() if owner in alive_ids),
         shards=SHARDS,
@@ -183,6 +183,16 @@ def _without_old_sessions(nodes: list[Node], actor: Actor) -> list[Node]:
     sessions = latest_sessions(nodes).values()
     session_ids = {session.id for session in sessions if serves(session.labels, actor.project_id)}
     return [node for node in nodes if not node.is_agent or node.id in session_ids]
+
+
+def _outlines(members: Sequence[NodeStatus]) -> tuple[NodeStatus, ...]:
+    """Return the nodes for an actor of one project, who can't tell earlier starts by their name."""
+    latest = {member.node.name: member for member in sorted(members, key=lambda it: _rank(it.node))}
+    return tuple(
+        _outline(member)
+        for member in members
+        if member.node.state not in _GONE or member is latest[member.node.name]
+    )
 
 
 def _outline(member: NodeStatus) -> NodeStatus:

@@ -147,14 +147,12 @@ async def delete(
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
     # The store has archived the credentials with the project. To give each an entry in the audit
-    # log, write it again unchanged. With the target "", that entry names a key by its id.
+    # log, write it again unchanged. With the target "", that entry has the credential's id.
     for credential in credentials:
-        if credential.kind == "key":
-            action = "credential.revoke"
-            target = ""
-        else:
-            action = f"{credential.kind}.remove"
-            target = credential.name
+        action = "credential.revoke" if credential.kind == "key" else f"{credential.kind}.remove"
+        target = credential.name if credential.kind == "agent" else ""
+        if credential.kind == "person":
+            await keep_name(services, "person", credential.id, credential.name)
         archived = await services.store.get_credential(credential.id)
         store = audited_store(services, actor, action, credential, target=target)
         await store.change_credential(archived, archived)

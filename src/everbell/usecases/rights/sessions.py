@@ -36,7 +36,7 @@ from everbell.domain.records import Credential, CredentialKind
 from everbell.domain.rights.access import ROLES, AccessRule, Person, rules_for
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.ports.store import Page
-from everbell.usecases.audit import audited_store
+from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
 from everbell.usecases.rights import credentials, origins, users
@@ -115,6 +115,8 @@ async def _archive(services: Services, person: Actor, session: Credential) -> bo
         await store.change_credential(replace(session, archived=True), session)
     except (StoreConflict, NotFoundError):
         return False
+    if session.kind == "session":  # its row will be purged
+        await keep_name(services, "session", session.id, session.name)
     return True
 
 

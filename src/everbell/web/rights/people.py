@@ -86,7 +86,8 @@ async def edit_person(visit: Visit) -> Response:
             await people.set_role(visit.services, visit.actor, person.id, visit.text("role"))
         return visit.done(f"Saved the role of {person.name}", "people")
 
-    words = (f"Role of {person.name}", "A change signs them out.", "Save")
+    text = "A change signs them out. For another project, remove them and invite them again."
+    words = (f"Role of {person.name}", text, "Save")
     sheet = _sheet(visit, words, _role_field(people.role_of(person)))
     return await ask_for_edits(visit, sheet, save)
 

@@ -142,3 +142,23 @@ async def test_removing_oneself_asks_first(world, site):
 
     await visitor.press("Remove anyway")
     assert (await world.local.get("/people")).data == []
+
+
+async def test_a_viewer_of_one_project_sees_no_earlier_starts_of_a_node(world, with_key):
+    await world.job()  # creates the default project
+    await start_node(world, "n1", id="earlier", lease_until_us=world.clock.us - 1)
+    await start_node(world, "n1", id="current")
+    viewer = await with_key(scopes=["read"], project="default")
+
+    page = await viewer.open("nodes")
+
+    assert 'id="node-current"' in page.html
+    assert 'id="node-earlier"' not in page.html
+
+
+async def test_the_reason_of_a_drain_is_not_that_of_a_later_shutdown(world, admin):
+    await start_node(world, "n1")
+    await world.local.post("/nodes/n1/drain", {})
+    await start_node(world, "n1", state="left")
+
+    assert "Shut down Drained: by local" in (await admin.open("nodes")).text

@@ -60,8 +60,8 @@ async def test_the_page_names_the_project_and_the_kind_of_address(admin):
 
     page = await admin.press("Create", **ALERT)
 
-    assert "Project shop Sends to Webhook" in page.text
-    assert "a.example" not in page.html
+    assert "Project shop Sends to Webhook at a.example" in page.text
+    assert "//a.example" not in page.html
 
 
 async def test_quiet_hours_accept_twelve_hour_times(world, admin):

@@ -41,13 +41,13 @@ async def test_the_audit_log_has_no_token(world, alert):
     assert "swordfish" not in audit.text
 
 
-async def test_the_dashboard_takes_them_and_names_only_their_services(admin):
+async def test_the_dashboard_takes_them_and_names_only_their_services_and_hosts(admin):
     await admin.open("alerts/new")
 
     page = await admin.press("Create", name="ops", to="\n".join(SHORT))
 
-    assert "ntfy (address hidden)" in page.text
-    assert "Gotify (address hidden)" in page.text
+    assert "ntfy at push.example (address hidden)" in page.text
+    assert "Gotify at push.example (address hidden)" in page.text
     assert "swordfish" not in page.text
 
 
