@@ -31,6 +31,8 @@ from __future__ import annotations
 
 from typing import Self
 
+from everbell.domain.hint_codes import HintCode, command_only, not_on_pages, restated
+
 OLDER_NODE = "older_node"
 """The code of a problem with something that a live node of an earlier release can't read."""
 JOB_DELETED = "deleted"
@@ -307,14 +309,16 @@ def too_many_secrets(max_secrets: int) -> LimitError:
 
 def no_such(kind: str, key: object) -> NotFoundError:
     """Return the error for a record that doesn't exist."""
-    return NotFoundError(f"no {kind} {key!r}", hint=f"`everbell {kind} list` shows them")
+    return NotFoundError(
+        f"no {kind} {key!r}", hint=not_on_pages(f"`everbell {kind} list` shows them")
+    )
 
 
 def already_held(scope: str, target_id: int) -> ConflictError:
     """Return the error for a second hold of the same scope."""
     subject = "everything" if scope == "all" else f"{scope} {target_id}"
     return ConflictError(
-        f"{subject} is already on hold", hint="`everbell hold list` shows the hold"
+        f"{subject} is already on hold", hint=not_on_pages("`everbell hold list` shows the hold")
     )
 
 
@@ -322,7 +326,12 @@ def plans_overlap(other_id: int) -> ConflictError:
     """Return the error for two planned holds of one target at the same time."""
     return ConflictError(
         f"this time overlaps the planned hold {other_id}",
-        hint=f"choose another time, or cancel that plan with `everbell hold release {other_id}`",
+        hint=restated(
+            f"choose another time, or cancel that plan with `everbell hold release {other_id}`",
+            "choose another time, or cancel that plan",
+            HintCode.CANCEL_PLAN,
+            other_id,
+        ),
     )
 
 
@@ -376,11 +385,13 @@ def project_in_use() -> ConflictError:
 def node_alive(name: str, node_id: str) -> ConflictError:
     """Return the error for removing a live node."""
     message = f"node {name} ({node_id}) is alive"
-    return ConflictError(message, hint="stop it first: `everbell stop` on its machine")
+    return ConflictError(
+        message, hint=command_only("stop it first: `everbell stop` on its machine")
+    )
 
 
 def unreadable_definition() -> ConflictError:
     """Return the error for changing only a part of an unreadable definition."""
     message = "the stored definition of this job can't be read"
     hint = "upgrade Everbell, replace the whole definition with `everbell apply`, or delete the job"
-    return ConflictError(message, hint=hint)
+    return ConflictError(message, hint=command_only(hint))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, FieldProblem, LimitError, ValidationError
 from everbell.domain.finite import non_finite_places
+from everbell.domain.hint_codes import joined_text, restated
 from everbell.domain.job import ContainerAction, Definition, HttpAction, Record
 from everbell.domain.jobs import shell_arguments
 from everbell.domain.jobs.action_rules import METHODS_WITH_BODY
@@ -20,9 +21,11 @@ from everbell.domain.run import State
 
 MAX_BYTES = 262_144
 """Maximum length of a run's input, as JSON."""
-_HOW_TO_READ = (
-    'a shell line receives arguments as "$@", so add that with `everbell job edit`, as in'
-    """ sh -c 'backup "$@" | gzip' sh (keep the last word: the shell takes it as its own name)"""
+_HOW_TO_READ = joined_text(
+    'a shell line receives arguments as "$@", so add that ',
+    restated("with `everbell job edit`", "to the job"),
+    ", as in",
+    """ sh -c 'backup "$@" | gzip' sh (keep the last word: the shell takes it as its own name)""",
 )
 
 
@@ -169,7 +172,9 @@ def input_warnings(definition: Definition, run_input: RunInput) -> Iterator[str]
     if unread := delivery_of(definition, run_input).unread:
         argument = unread[0]
         why = "the job's shell line doesn't read it"
-        yield f"the argument `{argument:.80}` has no effect, because {why}; {_HOW_TO_READ}"
+        yield joined_text(
+            f"the argument `{argument:.80}` has no effect, because {why}; ", _HOW_TO_READ
+        )
 
 
 def data_problems(definition: Definition, run_input: RunInput) -> Iterator[FieldProblem]:

@@ -9,6 +9,7 @@ from typing import Any, Literal, TypeVar, get_args, get_origin
 import msgspec
 
 from everbell.domain.errors import FieldProblem, ValidationError, invalid_fields_text
+from everbell.domain.hint_codes import STORE_AS_SECRET, not_on_pages
 from everbell.domain.spelling import similar_names
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -36,10 +37,10 @@ _EXAMPLES = {
     "url": "an address such as https://example.com/callback",
     "token_url": "the OAuth provider's address for tokens, such as https://login.example.com/token",
     "client_id": "the id that the OAuth provider has given the client",
-    "client_secret": "store it with `everbell secret set NAME`, and write ${secret.NAME}",
+    "client_secret": STORE_AS_SECRET,
 }
 """Hints for missing fields, by name."""
-_DESCRIBED = "/openapi.json describes it"
+_DESCRIBED = not_on_pages("/openapi.json describes it")
 _JSON_WORDS = {
     "str": "a string",
     "int": "a whole number",

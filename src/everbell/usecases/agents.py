@@ -41,6 +41,7 @@ from everbell.domain.errors import (
     StoreConflict,
     ValidationError,
 )
+from everbell.domain.hint_codes import HintCode, coded_hint, joined_text, restated
 from everbell.domain.job import US, Definition, Record
 from everbell.domain.machines.machines import CONTAINER_JOBS_LABEL, label_wanted, matches
 from everbell.domain.records import Credential, Node, name_scope
@@ -101,7 +102,10 @@ async def add(
     # The name must be free. An agent that was invited but never joined gives it up.
     nodes = await store.list_nodes()
     if any(name in {node.host, node.name} for node in nodes if not node.is_agent):
-        hint = "choose another name; if that node is gone, see `everbell node remove`"
+        hint = joined_text(
+            "choose another name; if that node is gone, ",
+            restated("see `everbell node remove`", "remove it", HintCode.LIST_NODES),
+        )
         raise ConflictError(f"a node already has the name {name!r}", hint=hint)
     for other in existing:
         if other.name != name:
@@ -138,9 +142,9 @@ async def add(
 
 
 def _name_taken(name: str) -> ConflictError:
-    hint = (
-        "choose another name, or remove that agent first, which kills its commands:"
-        f" everbell agent remove {name}"
+    hint = joined_text(
+        "choose another name, or remove that agent first, which kills its commands",
+        coded_hint(HintCode.LIST_NODES, f": everbell agent remove {name}"),
     )
     return ConflictError(f"there is already an agent named {name!r}", hint=hint)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+from everbell.domain.hint_codes import command_only
+
 GUIDE = "docs/reference/other-schedulers.md"
 _START = 20_000
 """Characters that are examined."""
@@ -37,5 +39,5 @@ def foreign_format(text: str) -> tuple[str, str] | None:
     """Return the name of another scheduler's format and a hint, or None if the text has none."""
     for name, section, patterns in _FORMATS:
         if all(re.search(pattern, text[:_START], re.MULTILINE) for pattern in patterns):
-            return name, f'{_IMPORTS.get(section, "")}see "{section}" in {GUIDE}'
+            return name, command_only(f'{_IMPORTS.get(section, "")}see "{section}" in {GUIDE}')
     return None

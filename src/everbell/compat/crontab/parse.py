@@ -28,6 +28,7 @@ from everbell.compat.crontab.names import Names
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_TEXT
+from everbell.domain.hint_codes import joined_text, not_on_pages, restated
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.parse import added_syntax
@@ -57,6 +58,8 @@ _END_OF_TEMPLATE = "For more information see the manual pages of crontab(5) and 
 """Ends the introduction that Debian's ``crontab -e`` writes into a new crontab."""
 # A line of a diagram or a ruler in a comment, such as `| | |` or `-----`.
 _ART = re.compile(r"[.|┌│*]\s?[-|.─*\s]|-{3}|={3}|#{3}")
+_ADD_SYSTEM = restated("add --system", "tick “Each line names a user”")
+_OMIT_SYSTEM = restated("omit --system", "untick “Each line names a user”")
 _SYSTEM_USERS = frozenset({"root", "www-data", "nobody", "daemon"})
 # Cronie sets these from the passwd file, whatever a crontab says.
 _FIXED = frozenset({"LOGNAME", "USER"})
@@ -421,7 +424,9 @@ class _Reader:
             )
         user = word[1].partition(":")[0]
         if not _USER.match(user):
-            hint = "a line has 5 time fields, a user and a command; without a user, omit --system"
+            hint = joined_text(
+                "a line has 5 time fields, a user and a command; without a user, ", _OMIT_SYSTEM
+            )
             if "*" in user:
                 hint = "a crontab has 5 time fields, no seconds and no year"
             raise _Refused("bad_user", f"{word[1][:40]!r} is not a valid user name", at + 1, hint)
@@ -433,7 +438,10 @@ class _Reader:
                 "six_fields",
                 "more than 5 time fields",
                 at + 1,
-                "cron has no seconds and no year; remove a field, or add --dialect supercronic",
+                joined_text(
+                    "cron has no seconds and no year; remove a field",
+                    not_on_pages(", or add --dialect supercronic"),
+                ),
             )
         flags = _FLAGS.match(line, at)
         if flags is not None:
@@ -448,7 +456,7 @@ class _Reader:
         command = line[at:].rstrip()
         if not command:
             message = "no command after the user" if self.source.system else "no command"
-            hint = "a user's crontab has no user column: omit --system"
+            hint = joined_text("a user's crontab has no user column: ", _OMIT_SYSTEM)
             raise _Refused("no_command", message, len(line) + 1, hint if self.source.system else "")
         first_word, *rest = command.split(None, 1)
         if not self.source.system and first_word in _SYSTEM_USERS and rest:
@@ -456,7 +464,7 @@ class _Reader:
                 "system_crontab",
                 f"{first_word!r} looks like the user of a system crontab",
                 at + 1,
-                "add --system",
+                _ADD_SYSTEM,
             )
         # Only a warning: the program may be missing here, but installed where the job runs.
         is_user = first_word in self.source.users and rest and not rest[0].startswith("-")
@@ -470,7 +478,9 @@ class _Reader:
         # No cron runs such a line, so importing it would start a command that has never run.
         if syntax := added_syntax(text):
             message = f"cron doesn't support a schedule with {syntax[0]}"
-            hint = "import a plain schedule, then change it with `everbell job edit`"
+            hint = joined_text(
+                "import a plain schedule, then change it", not_on_pages(" with `everbell job edit`")
+            )
             raise _Refused("bad_schedule", message, when.start(1) + 1, hint)
         # Parse the fields with their original spacing, so that an error's column fits the line.
         added = "0 " if len(text.split()) > len(when[1].split()) else ""

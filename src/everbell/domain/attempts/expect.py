@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator
 from msgspec.structs import fields, replace
 
 from everbell.domain.errors import FieldProblem
+from everbell.domain.hint_codes import joined_text, not_on_pages
 from everbell.domain.job import Action, Definition, Expect, ExternalAction
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.reasons import EXPECT
@@ -157,14 +158,18 @@ def expect_warnings(job: Definition, timeout_s: float) -> Iterator[str]:
         return
     name = f"job `{job.name:.80}`"
     if job.expect.codes and 0 not in job.expect.codes:
-        yield f"{name} fails with exit code 0; to accept it too, add 0 to its codes (--ok-code 0)"
+        yield joined_text(
+            f"{name} fails with exit code 0; to accept it too, add 0 to its codes",
+            not_on_pages(" (--ok-code 0)"),
+        )
     if pattern := next(filter(_PATTERN.search, job.expect.no_text or ()), ""):
         yield (
             f"{name} fails only on the exact text `{pattern:.80}`, which is not read as a pattern;"
             " give each text on its own"
         )
     if (job.expect.min_duration_s or 0) >= timeout_s:
-        yield (
+        yield joined_text(
             f"{name} can't succeed: its min_duration is not below the default timeout of"
-            f" {duration_text(timeout_s)}; give it a longer one (--timeout)"
+            f" {duration_text(timeout_s)}; give it a longer one",
+            not_on_pages(" (--timeout)"),
         )

@@ -12,6 +12,7 @@ from typing import Literal, NamedTuple
 
 from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.errors import FieldProblem
+from everbell.domain.hint_codes import joined_text, not_on_pages, restated
 from everbell.domain.job import Action, Definition, ScriptAction
 from everbell.domain.jobs.directory_needs import directory_need
 from everbell.domain.jobs.job_rules import actions_of
@@ -51,11 +52,13 @@ class Trap(NamedTuple):
         """Return what to do about a stored job. ``project`` is a ``hint_project``."""
         edit = f"everbell job edit {shlex.quote(job_name)}{project_flag(project)}"
         if self.kind == "directory" and self.pointer.startswith("/action"):
-            return f"give it a directory with `{edit} --cwd DIR`"
+            return joined_text("give it a directory", not_on_pages(f" with `{edit} --cwd DIR`"))
         command = shlex.join(self.command or ())
         # People paste such advice into bug reports. And its own backticks must enclose it.
         is_showable = without_passwords(command) == command and not set("`\n") & set(command)
-        return f"fix it with `{edit} -- {command}`" if command and is_showable else self.advice
+        if not (command and is_showable):
+            return self.advice
+        return restated(f"fix it with `{edit} -- {command}`", f"change its command to `{command}`")
 
 
 def new_traps(

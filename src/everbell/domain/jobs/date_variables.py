@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem
+from everbell.domain.hint_codes import joined_text, restated
 from everbell.domain.job import Action, CommandAction, ContainerAction, Definition, ScriptAction
 from everbell.domain.jobs.run_values import NAMES, VALUE_OF_VARIABLE
 
@@ -81,7 +82,10 @@ def set_variable_problems(new: Definition, stored: Definition | None) -> Iterato
 
 def run_variable_problems(definition: Definition, env: Mapping[str, str]) -> Iterator[FieldProblem]:
     """Yield the variables of one run that would replace its slot or its date."""
-    hint = "to run the job for another time, use `everbell backfill JOB --from TIME --to TIME`"
+    hint = joined_text(
+        "to run the job for another time, use ",
+        restated("`everbell backfill JOB --from TIME --to TIME`", "“Catch up on past runs…”"),
+    )
     return _reserved(env.keys() - _own_variables(definition.action), "/env", hint)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from everbell.domain.hint_codes import joined_text, restated
 from everbell.domain.job import Action, ContainerAction, Definition, Misfire, MisfirePolicy
 
 CRON_WINDOW_S = 60
@@ -28,8 +29,9 @@ def misfire_notes(old: Definition, new: Definition) -> list[str]:
     has_new_window = new.misfire.window_s not in {old.misfire.window_s, Misfire().window_s}
     if new.misfire.policy != "skip" or not has_new_window:
         return []
-    note = (
+    note = joined_text(
         f"job `{new.name:.80}` skips missed runs, so its misfire window has no effect; to catch"
-        " up within the window, set `--misfire latest`"
+        " up within the window, ",
+        restated("set `--misfire latest`", "let it run the latest under “Missed runs”"),
     )
     return [note]

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from shlex import quote
 
 from everbell.domain.alerts.alerts import MAILTO_PREFIX, reports
+from everbell.domain.hint_codes import joined_text, restated
 from everbell.domain.job import OUTPUT_TAG, Definition, Job, NotifyAction
 from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.machines.machines import AT_BOOT
@@ -22,7 +23,11 @@ LOSSES = {
     AT_BOOT: "no longer runs when its machine starts",
     MAILTO_PREFIX: "no longer mails its output and failures, as its MAILTO says",
     OUTPUT_TAG: "no longer mails its output",
-    MOVED_TAG: "can be removed by `import crontab --prune`, although cron no longer runs it",
+    MOVED_TAG: joined_text(
+        "can be removed by ",
+        restated("`import crontab --prune`", "the next import of its crontab"),
+        ", although cron no longer runs it",
+    ),
     GONE_TAG: "stays disabled when its container returns",
 }
 """What a job does without a tag. Each address of MAILTO has its own tag with that prefix."""
@@ -69,4 +74,5 @@ def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[str]:
     for tag in removed_tags(old, new):
         if loss := losses.get(_meaning(tag)):
             undo = f"everbell job edit {new.id} --add-tag {quote(tag)}"
-            yield f"without the tag `{tag}`, job `{new.name:.80}` {loss}; to restore it: `{undo}`"
+            hint = restated(f"; to restore it: `{undo}`", "; you can add the tag again")
+            yield joined_text(f"without the tag `{tag}`, job `{new.name:.80}` ", loss, hint)

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Literal
 
 from everbell.domain.amounts import count
+from everbell.domain.hint_codes import joined_text, not_on_pages
 from everbell.domain.records import Creator, Credential
 
 NAMED_KEYS = 8
@@ -109,8 +110,9 @@ def remaining_keys_note(person: str, names_by_id: Mapping[int, str]) -> str:
     keys = count(len(names_by_id), "API key")
     verb = "works" if len(names_by_id) == 1 else "work"
     which = "it" if len(names_by_id) == 1 else "each"
-    how = f"revoke {which} with `everbell credential revoke ID`, or on the page API keys"
-    return f"{keys} from {person[:80]} still {verb} ({how}): {', '.join(named)}"
+    command = not_on_pages(" with `everbell credential revoke ID`, or")
+    how = joined_text(f"revoke {which}", command, " on the page API keys")
+    return joined_text(f"{keys} from {person[:80]} still {verb} (", how, f"): {', '.join(named)}")
 
 
 def open_invitations_note(person: str, invited: Collection[Credential]) -> str:
@@ -120,5 +122,8 @@ def open_invitations_note(person: str, invited: Collection[Credential]) -> str:
         named[NAMED_KEYS:] = [f"and {len(named) - NAMED_KEYS:,} more in the list of people"]
     invitations = count(len(invited), "invitation")
     verb = "works" if len(invited) == 1 else "work"
-    how = "replace a link with `everbell person reset NAME`, or on the page People"
-    return f"{invitations} from {person[:80]} still {verb} ({how}): {', '.join(named)}"
+    command = not_on_pages(" with `everbell person reset NAME`, or")
+    how = joined_text("replace a link", command, " on the page People")
+    return joined_text(
+        f"{invitations} from {person[:80]} still {verb} (", how, f"): {', '.join(named)}"
+    )

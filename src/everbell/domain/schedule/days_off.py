@@ -14,6 +14,7 @@ from functools import lru_cache
 from zoneinfo import ZoneInfo
 
 from everbell.domain.fields import WEEKDAYS
+from everbell.domain.hint_codes import joined_text, restated
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, SECOND_US, Schedule, aware, to_us
 from everbell.domain.schedule.days import DayTable
 from everbell.domain.schedule.excluding import ExcludingSchedule
@@ -110,7 +111,11 @@ def excluded_warning(schedule: Schedule, after_us: int) -> str:
     days = _days(schedule)
     can_move = days is not None and not isinstance(days, MovedDays | WorkingDays)
     if can_move and schedule.calendar.covers_day(day):
-        text += "; to move such runs, set on_day_off (--on-day-off previous, or next)"
+        how = restated(
+            "on_day_off (--on-day-off previous, or next)",
+            "“If a run is on a weekend or one of these days”",
+        )
+        return joined_text(text, "; to move such runs, set ", how)
     return text
 
 

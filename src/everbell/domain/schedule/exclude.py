@@ -15,6 +15,7 @@ from typing import NoReturn
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_EXCLUSIONS, WEEKDAYS
+from everbell.domain.hint_codes import HintCode, joined_text, not_on_pages, restated, with_hint
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, SECOND_US, to_us
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.fields import WEEKDAY
@@ -32,9 +33,12 @@ _HINT = (
     "sat,sun, a window 22:00-06:00 or sat,sun 22:00-06:00, or two times "
     "2026-12-24T18:00..2026-12-26T06:00"
 )
-_LIST_HINT = (
-    "give each date its own entry; on the command line, repeat the option:"
-    " --exclude DATE --exclude DATE, or read a calendar: --exclude @FILE.ics"
+_LIST_HINT = with_hint(
+    "give each date its own entry",
+    not_on_pages(
+        "on the command line, repeat the option:"
+        " --exclude DATE --exclude DATE, or read a calendar: --exclude @FILE.ics"
+    ),
 )
 _DATE = r"(?:[0-9]{4}|-)-[0-9]{2}-[0-9]{2}"  # 2026-12-25 or --12-25
 _LISTED_DATE = re.compile(rf"{_DATE} *[,;]|[,;] *{_DATE}|{_DATE} +{_DATE}")
@@ -202,7 +206,9 @@ class _Entry:
         body = text.strip()
         at = len(text) - len(text.lstrip())
         if body.startswith("@"):
-            hint = "only the command line reads calendars: everbell job edit NAME --exclude @FILE"
+            command = "everbell job edit NAME --exclude @FILE"
+            shown = restated(command, f"`{command}`", HintCode.COMMAND_ONLY)
+            hint = joined_text("only the command line reads calendars: ", shown)
             self.fail(at, "a file can't be read here", hint)
         first, dots, last = body.partition("..")
         if dots:

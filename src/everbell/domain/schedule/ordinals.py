@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import re
 
+from everbell.domain.hint_codes import with_options
+
 _END = r"(?:first|1st|last)"
 _AND = r"(?:\s*+,\s*+(?:and\s++)?|\s++and\s++)(?:the\s++)?"
 _WEEKDAY = rf"{_END}\s++weekday\b"
@@ -60,7 +62,7 @@ def working_day_warnings(days: str) -> tuple[str, ...]:
     if match is None:
         return ()
     word = match[1]
-    warning = (
+    warning = with_options(
         f"{word} counts working days here, and is not a date: write `{word} working day` to"
         f" confirm that; for the date, write `{word} and last day` and add `--on-day-off previous`"
     )

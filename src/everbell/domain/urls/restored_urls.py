@@ -10,6 +10,7 @@ from shlex import quote
 
 from msgspec.structs import replace
 
+from everbell.domain.hint_codes import joined_text, not_on_pages, restated
 from everbell.domain.job import Definition, ExternalAction
 
 
@@ -43,28 +44,30 @@ def edit_command(job_name: str, in_project: str) -> str:
 
 def how_to_close(edit: str) -> str:
     """Return how each interface closes the start URL of a job with this ``edit_command``."""
-    return (
+    return restated(
         f"to close it, run `{edit} --no-start-url`,"
-        " remove it on the job's page, or set `start_by_url` to false"
+        " remove it on the job's page, or set `start_by_url` to false",
+        "to close it, remove it on the job's page",
     )
 
 
 def _start_url_note(wanted: Definition, current: Definition, edit: str) -> str:
     if current.start_by_url and not wanted.start_by_url:
-        return (
-            "the job's start URL stays open, because undo and restore never close one;"
-            f" {how_to_close(edit)}"
+        return joined_text(
+            "the job's start URL stays open, because undo and restore never close one; ",
+            how_to_close(edit),
         )
     if wanted.start_by_url and not current.start_by_url:
-        return (
-            "the job gets no start URL, because undo and restore never open one; for a new one,"
-            f" run `{edit} --start-url`,"
-            " create it on the job's page, or set `start_by_url` to true"
+        return joined_text(
+            "the job gets no start URL, because undo and restore never open one; for a new one,",
+            not_on_pages(f" run `{edit} --start-url`,"),
+            " create it on the job's page",
+            not_on_pages(", or set `start_by_url` to true"),
         )
     if current.start_by_url and wanted.start_url_number != current.start_url_number:
-        return (
-            "the job keeps its current start URL, because a replaced URL never works again;"
-            f" {how_to_close(edit)}"
+        return joined_text(
+            "the job keeps its current start URL, because a replaced URL never works again; ",
+            how_to_close(edit),
         )
     return ""
 
@@ -82,9 +85,11 @@ def _ping_url_note(wanted: Definition, current: Definition, edit: str) -> str:
             "the job gets a new ping URL, because a removed URL never works again;"
             " give the new URL to the program that sends the pings"
         )
-    return (
-        "the job keeps its current ping URL, because a replaced URL never works again;"
-        f" to replace it, run `{edit} --new-ping-url`"
+    return joined_text(
+        "the job keeps its current ping URL, because a replaced URL never works again; ",
+        restated(
+            f"to replace it, run `{edit} --new-ping-url`", "you can replace it on the job's page"
+        ),
     )
 
 

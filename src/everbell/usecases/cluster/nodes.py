@@ -22,6 +22,7 @@ from everbell.domain.cluster.drains import drain_doubts
 from everbell.domain.cluster.placement import SHARDS, capacities_of, ratio
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import ConflictError
+from everbell.domain.hint_codes import command_only
 from everbell.domain.job import Record
 from everbell.domain.machines.machines import given_labels
 from everbell.domain.records import Node
@@ -254,7 +255,7 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
         store = audited_store(services, actor, "node.remove", target=node.name)
         await store.remove_node(node.id, services.clock.now_us())
     if warning := await reserve_warning(services.store):
-        services.warn(f"{warning.text}; {warning.hint}")
+        services.warn(command_only(f"{warning.text}; {warning.hint}"))
 
 
 async def check_store(services: Services) -> None:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from everbell.domain.amounts import count
 from everbell.domain.cluster.lost_machines import LOST_US, LostMachine
 from everbell.domain.health.server import ServerProblem
+from everbell.domain.hint_codes import joined_text, not_on_pages
 from everbell.domain.times import time_text
 from everbell.ports.cluster import ClusterStore
 from everbell.usecases.context import Actor, Services
@@ -61,7 +62,8 @@ def _detail(machine: LostMachine) -> str:
     since = time_text(machine.since_us)
     if machine.may_fail is None:  # it isn't a member of rqlite: the database runs elsewhere
         remove = f"everbell node remove {quote(machine.name)}"
-        return f"it died at {since}; start it again or start another node, or remove it: {remove}"
+        text = f"it died at {since}; start it again or start another node, or remove it"
+        return joined_text(text, not_on_pages(f": {remove}"))
     if machine.may_fail == 0:
         reserve = "no more members may fail, or all jobs stop"
     else:

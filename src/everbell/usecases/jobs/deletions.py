@@ -20,6 +20,7 @@ import msgspec
 
 from everbell.core.projects import read_hint_project
 from everbell.domain.errors import JOB_DELETED, FieldProblem, NotFoundError, StoreError
+from everbell.domain.hint_codes import HintCode, joined_text, restated
 from everbell.domain.job import Job, Record
 from everbell.domain.jobs.deleted import DeletedJob
 from everbell.domain.projects.hints import project_flag
@@ -110,7 +111,8 @@ async def _how_to_bring_back(services: Services, key: int | str, deletion: Delet
         if deleted.deleted_us == deletion.at_us:
             project = await read_hint_project(services.store, deleted.project_id)
             command = f"everbell job undelete {quote(str(key))}{project_flag(project)}"
-            return f"`{command}` brings it back, without its versions and runs"
+            subject = restated(f"`{command}`", "“Undelete”", HintCode.LIST_DELETED_JOBS)
+            return joined_text(subject, " brings it back, without its versions and runs")
     return _HINT
 
 

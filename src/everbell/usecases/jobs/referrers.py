@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from everbell.core.lookup import all_jobs, find_job, jobs_by_name
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import StoreError
+from everbell.domain.hint_codes import command_only
 from everbell.domain.job import Definition, Job, NotifyAction, Rights, needed_names
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.context import Actor, Services, require_on
@@ -130,7 +131,9 @@ async def warn_after_deletion(services: Services, deleted: Sequence[Job]) -> Non
         for note in notes[:DELETION_NOTES_MAX]:
             services.warn(note)
         if len(notes) > DELETION_NOTES_MAX:
-            services.warn(f"{len(notes)} references are broken in all; see `everbell doctor`")
+            services.warn(
+                command_only(f"{len(notes)} references are broken in all; see `everbell doctor`")
+            )
 
 
 def lost_reference_notes(removed: Sequence[Job], others: Sequence[Job]) -> list[str]:

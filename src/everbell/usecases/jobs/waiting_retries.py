@@ -5,6 +5,7 @@ from __future__ import annotations
 from shlex import quote
 
 from everbell.core.projects import read_hint_project
+from everbell.domain.hint_codes import restated, with_hint
 from everbell.domain.job import Job
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.runs.run_rules import waits
@@ -25,9 +26,11 @@ async def waiting_retry_notes(services: Services, job: Job) -> tuple[str, ...]:
     at_least = "at least " if len(runs) == _RUNS_MAX else ""
     subject = "1 run is" if count == 1 else f"{count:,} runs are"
     project = await read_hint_project(services.store, job.project_id)
-    note = (
-        f"{at_least}{subject} waiting for a retry, and retries continue while a job is disabled;"
-        f" to cancel retries and running runs: everbell run cancel --job {quote(job.name)}"
-        f"{project_flag(project)}"
+    command = f"everbell run cancel --job {quote(job.name)}{project_flag(project)}"
+    note = with_hint(
+        f"{at_least}{subject} waiting for a retry, and retries continue while a job is disabled",
+        restated(
+            f"to cancel retries and running runs: {command}", "you can cancel each on its page"
+        ),
     )
     return (note,)

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from everbell.core.projects import read_hint_project
 from everbell.domain.amounts import count
 from everbell.domain.errors import ConflictError
+from everbell.domain.hint_codes import HintCode, coded_hint, joined_text
 from everbell.domain.job import Job
 from everbell.domain.jobs.run_values import previous_slot_us
 from everbell.domain.run import Run
@@ -144,5 +145,8 @@ async def _overlap_error(
     return ConflictError(
         "the schedule has changed, so these periods would overlap that of the run of"
         f" {time_text(sent.key.slot_us)} ({sent.id}), which {state}",
-        hint=f"choose a shorter range, or run the undone slots as they were planned: `{repair}`",
+        hint=joined_text(
+            "choose a shorter range, or run the undone slots as they were planned",
+            coded_hint(HintCode.LIST_FAILED_WORK, f": `{repair}`", job.id),
+        ),
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from everbell.domain.hint_codes import joined_text, see_run, with_hint
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import Run
@@ -28,4 +29,4 @@ async def waiting_facts(store: Store, job: Job, explained: Run | None, now_us: i
     text = await waits_text(store, job, oldest, now_us)
     if not text:  # its wait has just ended
         return []
-    return [f"run {oldest.id} still {text}; see `everbell run get {oldest.id}`"]
+    return [with_hint(joined_text(f"run {oldest.id} still ", text), see_run(oldest.id))]

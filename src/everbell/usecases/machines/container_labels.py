@@ -91,7 +91,7 @@ async def update(services: Services, host: str, project: int | str, listed: Cont
         report = await _update(services, host, await _project(services, project), listed, report)
     except UserError as error:
         text = f"no job of a label is updated: {error.message}"
-        report = replace(report, problems=(Problem(text, error.hint),))
+        report = replace(report, problems=(Problem(text, str(error.hint)),))
     shown = (Problem(*map(_printable, problem)) for problem in report.problems[:MAX_PROBLEMS])
     report = replace(report, problems=tuple(shown))
     for problem in report.problems:
@@ -181,7 +181,7 @@ def _problem_of(label: Labeled, error: UserError) -> Problem:
     first = error.problems[0] if error.problems else error
     field = getattr(first, "pointer", "").removeprefix("/").removeprefix("action/")
     message = f"{field} {first.message}" if field else first.message
-    return Problem(f"{label.place}: {message}", first.hint)
+    return Problem(f"{label.place}: {message}", str(first.hint))
 
 
 async def _abandoned(store: Store, stored_jobs: Iterable[Job], owner: str) -> set[str]:

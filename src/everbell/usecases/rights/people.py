@@ -23,6 +23,7 @@ from everbell.domain.errors import (
     StoreConflict,
     ValidationError,
 )
+from everbell.domain.hint_codes import not_on_pages
 from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import looks_like_id, name_problems
 from everbell.domain.questions import Doubt
@@ -151,7 +152,9 @@ async def get(services: Services, actor: Actor, key: int | str) -> Credential:
     except NotFoundError:
         person = None
     if person is None or person.kind != "person" or person.archived:
-        raise NotFoundError(f"no person {str(key)[:80]!r}", hint="see `everbell person list`")
+        raise NotFoundError(
+            f"no person {str(key)[:80]!r}", hint=not_on_pages("see `everbell person list`")
+        )
     return person
 
 

@@ -31,6 +31,7 @@ from everbell.domain.errors import (
     NotFoundError,
     StoreConflict,
 )
+from everbell.domain.hint_codes import command_only
 from everbell.domain.job import US
 from everbell.domain.records import Credential, CredentialKind
 from everbell.domain.rights.access import ROLES, AccessRule, Person, rules_for
@@ -291,7 +292,8 @@ async def start_with_link(services: Services, caller: Actor, token: str) -> str:
     person = None if link is None else await _person(services, link)
     if link is None or person is None or not await _archive(services, _from(caller, person), link):
         raise AuthenticationError(
-            "this link was already used, or has expired", hint="`everbell open` prints a new one"
+            "this link was already used, or has expired",
+            hint=command_only("`everbell open` prints a new one"),
         )
     origin = origins.of_session(link)
     return await _add(services, _from(caller, person), "session", origin)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from everbell.domain.hint_codes import command_only, with_hint
 from everbell.domain.job import Job
 from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Lingering
@@ -41,7 +42,9 @@ async def warn_after_deletion(services: Services, job: Job) -> None:
     now_us = services.clock.now_us()
     started = [work for work in await of_job(services, job) if work.started_us <= now_us]
     if run_ids := [work.key.id for work in started if work.cause == "job_deleted"]:
-        services.warn(
-            f"`{job.name}` was deleted while it was running; `everbell status` lists the runs that"
-            f" continue, and `everbell run cancel {run_ids[0]}` stops one"
+        # The runs of a deleted job have no page.
+        hint = command_only(
+            "`everbell status` lists the runs that continue, and"
+            f" `everbell run cancel {run_ids[0]}` stops one"
         )
+        services.warn(with_hint(f"`{job.name}` was deleted while it was running", hint))

@@ -14,6 +14,7 @@ from everbell.core.health.records import note_end
 from everbell.core.projects import read_hint_project
 from everbell.core.runs import Work, read_work
 from everbell.domain.errors import ConflictError
+from everbell.domain.hint_codes import HintCode, coded_hint, not_on_pages, with_hint
 from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import FAILED, followers
 from everbell.domain.projects.hints import project_flag
@@ -47,7 +48,8 @@ async def mark_run(services: Services, actor: Actor, run_id: str, reason: str = 
         raise ConflictError(message, hint=f"name one of them, such as the first: `{command}`")
     work = await read_work(services.store, run)
     if not is_of_slot(work.key) and not run.parent:
-        hint = f"to take it off the list of failed work: `everbell failed dismiss {run.id}`"
+        advice = f"to take it off the list of failed work: `everbell failed dismiss {run.id}`"
+        hint = coded_hint(HintCode.DISMISS_RUN, advice, run.id)
         raise ConflictError(f"run {run.id} isn't scheduled work, so no job needs it", hint=hint)
     return await _mark(services, actor, job, work, reason)
 
@@ -62,7 +64,9 @@ async def mark_slot(
         project = await read_hint_project(services.store, job.project_id)
         raise ConflictError(
             f"job `{job.name:.80}` has no scheduled run for {time_text(slot_us)} in its history",
-            hint=f"give the exact time, as `{list_command(project, job.name)}` shows it",
+            hint=not_on_pages(
+                f"give the exact time, as `{list_command(project, job.name)}` shows it"
+            ),
         )
     return await _mark(services, actor, job, work, reason)
 
@@ -76,7 +80,8 @@ async def _mark(services: Services, actor: Actor, job: Job, work: Work, reason: 
         await _name_given_up(services, job, work, last)
         return last
     if last.state not in FINAL:
-        hint = f"wait for it, or cancel it first: `everbell run cancel {last.id}`"
+        advice = f"wait for it, or cancel it first: `everbell run cancel {last.id}`"
+        hint = coded_hint(HintCode.CANCEL_RUN, advice, last.id)
         raise ConflictError(f"run {last.id} is still going to do this work", hint=hint)
     if work.key.slot_us > now_us and last.started_us is None:
         message = f"run {last.id} is planned for the future"
@@ -96,8 +101,8 @@ async def _mark(services: Services, actor: Actor, job: Job, work: Work, reason: 
     is_stored = await audited.add_mark(new, ended_us, ended_failures)
     mark = (await store.get_runs([new.key])).get(new.key)
     if mark is None or mark.state != "succeeded":
-        hint = "see how it ends, and then try again"
-        raise ConflictError("another run has just begun to do this work", hint=hint)
+        advice = "see how it ends, and then try again"
+        raise ConflictError("another run has just begun to do this work", hint=advice)
     if is_stored:
         services.hints.changed(Change())
     await _name_given_up(services, job, work, mark)
@@ -129,10 +134,9 @@ async def _name_given_up(services: Services, job: Job, work: Work, success: Run)
     downstream = await downstream_of(services.store, job, work.key)
     if amount := len(downstream.runs):
         subject = "1 run has" if amount == 1 else f"{amount:,} runs have"
-        services.warn(
-            f"{subject} given up waiting for it; to continue:"
-            f" `everbell run retry {success.id} --downstream`"
-        )
+        advice = f"to continue: `everbell run retry {success.id} --downstream`"
+        hint = coded_hint(HintCode.RETRY_SCHEDULED_RUN, advice, success.id)
+        services.warn(with_hint(f"{subject} given up waiting for it", hint))
 
 
 async def _name_remaining_steps(services: Services, job: Job) -> None:
@@ -142,7 +146,6 @@ async def _name_remaining_steps(services: Services, job: Job) -> None:
     # A repair by hand doesn't show that the job works again, so it stays switched off.
     if job.parked:
         flag = project_flag(await read_hint_project(services.store, job.project_id))
-        services.warn(
-            f"job `{job.name:.80}` is still parked; when it can run again:"
-            f" `everbell job resolve {quote(job.name)}{flag}`"
-        )
+        advice = f"when it can run again: `everbell job resolve {quote(job.name)}{flag}`"
+        hint = coded_hint(HintCode.OPEN_JOB, advice, job.id)
+        services.warn(with_hint(f"job `{job.name:.80}` is still parked", hint))

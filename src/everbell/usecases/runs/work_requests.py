@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from everbell.core.runs import work_key
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
+from everbell.domain.hint_codes import HintCode, coded_hint, restated, with_hint
 from everbell.domain.job import Job
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.owed import EarlierSlots, OwedSlot, SlotGroup, merged_groups
@@ -169,9 +170,11 @@ def still_running_text(retries: Sequence[Run]) -> str:
     """Return the warning about the running retries of dismissed work."""
     ids = ", ".join(run.id for run in retries[:NAMED_MAX])
     if len(retries) == 1:
-        return f"the retry {ids} is still running; to stop it: `everbell run cancel {ids}`"
+        hint = coded_hint(HintCode.CANCEL_RUN, f"to stop it: `everbell run cancel {ids}`", ids)
+        return with_hint(f"the retry {ids} is still running", hint)
     more = f" and {len(retries) - NAMED_MAX:,} more" if len(retries) > NAMED_MAX else ""
-    return f"the retries {ids}{more} are still running; `everbell run cancel` stops them"
+    hint = restated("`everbell run cancel` stops them", "you can cancel each on its page")
+    return with_hint(f"the retries {ids}{more} are still running", hint)
 
 
 async def was_edited(store: DefinitionStore, read_jobs: Iterable[Job]) -> bool:

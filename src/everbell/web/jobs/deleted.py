@@ -8,6 +8,7 @@ from starlette.responses import Response
 
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import UserError
+from everbell.domain.hint_codes import joined_text
 from everbell.domain.jobs.deleted import KEPT_DAYS, KeptJob
 from everbell.usecases.jobs import undelete
 from everbell.usecases.projects import projects
@@ -55,7 +56,9 @@ async def undelete_jobs(visit: Visit) -> Response:
             names_by_note[note].append(name)
     for why, names in names_by_error.items():
         visit.warnings.append(f"not undeleted: {some_names(names)}: {why}")
-    visit.warnings += [f"{some_names(names)}: {note}" for note, names in names_by_note.items()]
+    visit.warnings += [
+        joined_text(f"{some_names(names)}: ", note) for note, names in names_by_note.items()
+    ]
 
     undeleted = [outcome.job for outcome in outcomes if outcome.job is not None]
     if not undeleted:

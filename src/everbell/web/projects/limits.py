@@ -35,7 +35,9 @@ async def set_limit(visit: Visit) -> Response:
     name = visit.text("name")
 
     async def store(*, is_new: bool) -> None:
-        max_runs = visit.number("most") or 0
+        max_runs = visit.number("most")
+        if max_runs is None:
+            raise invalid("most", "is empty", "enter a whole number")
         await limits.put(services, visit.actor, name, max_runs, project_of(visit), is_new=is_new)
 
     async def create() -> Response:

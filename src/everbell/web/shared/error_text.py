@@ -50,7 +50,7 @@ def problem_text(problem: FieldProblem, *, is_below_field: bool) -> str:
 
 
 def _with_subject(problem: FieldProblem, *, is_below_field: bool) -> str:
-    message = problem.message
+    message = worded(problem.message)
     path = problem.pointer[1:]
     if is_below_field:
         subject = "this field"

@@ -10,8 +10,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from everbell.domain.amounts import count
-from everbell.domain.jobs.directory_notes import with_advice
-from everbell.domain.jobs.notes import NoteCode, code_of
 from everbell.web.shared import cookies
 from everbell.web.shared.hints import Link, link_of, worded
 from everbell.web.shared.navigation import is_page
@@ -66,8 +64,6 @@ def _lines(warnings: Iterable[str]) -> list[str]:
 
 def _line(warning: str) -> str:
     """Return a warning on one line, in the dashboard's words. Tabs separate its link."""
-    if code_of(warning) == NoteCode.EMPTY_DIRECTORY:
-        warning = with_advice(warning, "edit the job, and fill in the Directory field")
     text = " ".join(worded(warning).split())
     return "\t".join([text, *(link_of(warning) or ())])
 

@@ -23,6 +23,7 @@ from everbell.domain.runs.marks import is_mark
 from everbell.domain.runs.run_rules import awaits_ping
 from everbell.usecases import views
 from everbell.usecases.ledger.timeline import Stretch
+from everbell.web.shared.hints import worded
 from everbell.web.shared.strips import WORDS
 from everbell.web.shared.visit import Visit
 from everbell.web.shared.words import count, sentence, span
@@ -100,7 +101,7 @@ def run_row(
     waiting for right now. It overrides the stored state and reason.
     """
     mark = "waiting" if cause else mark_of(run)
-    why = cause or reason_text(run)
+    why = worded(cause) or reason_text(run)
 
     words = [outcome_words(run, mark, job)]
     # Avoid "Waiting: waiting for the jobs that it needs".

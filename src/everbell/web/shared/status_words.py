@@ -14,6 +14,7 @@ from everbell.domain.ledger.why import reason_text
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import is_between_attempts, retries
+from everbell.web.shared.hints import worded
 from everbell.web.shared.rows import TEXT_LENGTH, RunRow, run_row
 from everbell.web.shared.words import Times, count, sentence, unscheduled_words
 
@@ -107,7 +108,7 @@ def _last_row(run: Run, job: Job, cause: str) -> RunRow:
 
 
 def _problem_text(status: JobStatus, row: RunRow | None) -> str:
-    cause = status.cause[:TEXT_LENGTH]
+    cause = worded(status.cause)[:TEXT_LENGTH]
     if status.state == "stalled":
         return f"Stalled: {cause}"
     is_shown = status.next.obstacle in {"quarantined", "parked"} or (row and row.is_wrong)

@@ -20,6 +20,7 @@ from everbell.web.shared.hints import worded
 
 _HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")
 _TIME = re.compile(r"\b20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
+_COMMAND = re.compile(r"``([^`]+)``")
 _CODE = re.compile(r"`([^`]+)`")
 
 
@@ -29,8 +30,13 @@ def visible(text: str) -> str:
 
 
 def prose(text: str) -> Markup:
-    """Return a message as HTML, with what it has in backticks as code."""
-    return Markup(_CODE.sub(r"<code>\1</code>", str(escape(visible(worded(text))))))  # noqa: S704
+    """Return a message as HTML, with what it has in backticks as code.
+
+    Double backticks enclose a command that has to be typed, because no page can do the same.
+    """
+    html = str(escape(visible(worded(text))))
+    html = _COMMAND.sub(r'<code class="command">\1</code>', html)
+    return Markup(_CODE.sub(r"<code>\1</code>", html))  # noqa: S704
 
 
 def sentence(text: str) -> str:

@@ -34,8 +34,8 @@ async def by_undo_page(_world, admin):
 @pytest.mark.parametrize(
     ("first", "change", "said"),
     [
-        ({}, {"start_by_url": True}, "everbell job edit nightly --no-start-url"),
-        ({"start_by_url": True}, {"start_by_url": False}, "everbell job edit nightly --start-url"),
+        ({}, {"start_by_url": True}, "remove it on the job's page"),
+        ({"start_by_url": True}, {"start_by_url": False}, "create it on the job's page"),
         ({"start_by_url": True}, {"start_url_number": 5}, "keeps its current start URL"),
         ({"action": EXTERNAL}, {"action": {"url_number": 5}}, "keeps its current ping URL"),
     ],
@@ -78,7 +78,7 @@ async def test_an_undo_of_only_a_start_url_reports_no_success(world, admin):
     assert "This would change nothing" in (await admin.open("jobs/1/undo?version=2")).text
     result = await admin.post(version=2)
     assert "Nothing was undone" in result.text
-    assert "--no-start-url" in result.text
+    assert "to close it, remove it on the job's page" in result.text
 
 
 async def test_a_start_url_is_not_closed_to_restore_an_external_job(world):

@@ -1,0 +1,53 @@
+"""Each hint with a code has its own words on pages, and keeps its text elsewhere."""
+
+import pytest
+
+from everbell.domain.hint_codes import (
+    HintCode,
+    coded_hint,
+    command_only,
+    joined_text,
+    not_on_pages,
+    with_options,
+)
+from everbell.domain.jobs.notes import code_of, joined_notes, with_code
+from everbell.web.shared.hints import Link, link_of, worded
+from everbell.web.shared.words import prose, sentence
+
+
+@pytest.mark.parametrize("code", HintCode)
+def test_each_code_has_a_wording(code):
+    hint = coded_hint(code, "use `everbell x --y`", 1, 2)
+
+    assert "everbell" not in f"{worded(hint)} {link_of(hint)}"
+
+
+def test_a_joined_text_keeps_the_code_that_advises_something():
+    hint = coded_hint(HintCode.OPEN_RUN, ", see `everbell run get 7-1`", "7-1")
+
+    text = joined_text("it waits", not_on_pages(" (--wait)"), hint)
+
+    assert text == "it waits (--wait), see `everbell run get 7-1`"
+    assert (worded(text), link_of(text)) == ("it waits", Link("Open the run", "runs/7-1"))
+
+
+def test_only_the_command_of_a_text_is_marked_as_one():
+    html = prose(sentence(command_only("raise `grace`, or use `everbell stop`")))
+
+    assert html == 'Raise <code>grace</code>, or use <code class="command">everbell stop</code>'
+
+
+def test_each_option_becomes_a_control():
+    text = with_options("add `--tz UTC --run-now`")
+
+    assert worded(text) == "add `UTC` in the field “Time zone” and the button “Create and run now”"
+
+
+def test_notes_that_are_merged_keep_both_codes():
+    hint = not_on_pages(" (--cwd)")
+    notes = [with_code(joined_text(f"job `{name}` is lost", hint), "lost") for name in "ab"]
+
+    [note] = joined_notes(notes)
+
+    assert note == "each of the jobs `a`, `b` is lost (--cwd)"
+    assert (worded(note), code_of(note)) == ("each of the jobs `a`, `b` is lost", "lost")
