@@ -62,6 +62,11 @@ class Visitor:
         self.client, self.cookies, self.page = AsgiClient(app), {}, None
 
     async def send(self, method, url, fields=(), headers=None):
+        self.page = Shown(*await self.fetch(method, url, fields, headers))
+        return self.page
+
+    async def fetch(self, method, url, fields=(), headers=None):
+        """Return the address and the response after all redirects."""
         cookie = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
         jar = SimpleCookie()
 
@@ -82,9 +87,8 @@ class Visitor:
         )
         self.cookies |= {name: it.value for name, it in jar.items()}
         if answer.status == 303:
-            return await self.send("GET", urljoin(url, answer.headers["location"]))
-        self.page = Shown(url, answer)
-        return self.page
+            return await self.fetch("GET", urljoin(url, answer.headers["location"]))
+        return url, answer
 
     async def open(self, path="", **more):
         return await self.send("GET", posixpath.join("/ui/", path), **more)

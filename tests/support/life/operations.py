@@ -252,7 +252,9 @@ async def _switch(step, route, what):
     await step.send(route, step.job.id, {"do": what, "job": step.job.id} if is_web(route) else body)
 
 
-@operation("POST /jobs/{id}/disable", "POST /batch/changes", "POST /ui/jobs")
+@operation(
+    "POST /jobs/{id}/disable", "POST /batch/changes", "POST /ui/jobs", "POST /ui/selected/disable"
+)
 async def disable(step, route):
     await _switch(step, route, "disable")
     step.afterwards(

@@ -78,6 +78,7 @@ _EXCUSED = {
     "it creates a new, disabled job, as `POST /jobs` does": [
         "POST /jobs/{id}/undelete",
         "POST /ui/jobs/{id}/undelete",
+        "POST /ui/jobs/deleted",
     ],
     "it applies ordinary commands, whose schedules the checker can't read": [
         "POST /ui/jobs/crontab"

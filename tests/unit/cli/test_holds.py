@@ -11,8 +11,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from everbell.cli.messages import EXIT_NOT_FOUND, EXIT_USAGE
+from everbell.domain.questions import Doubt
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases import holds
+from support.callers.keyboard import type_on_terminal
 
 pytestmark = pytest.mark.slow
 HOUR_US = 3600 * 1_000_000
@@ -144,11 +146,22 @@ def test_next_runs_are_held_only_inside_the_plan(cli):
     assert notes_of_held_runs == ["planned hold: new disk", "planned hold: new disk"]
 
 
+@pytest.mark.parametrize(("answer", "is_held"), [("n", False), ("y", True)])
+def test_a_hold_that_will_skip_runs_asks_on_a_terminal(cli, monkeypatch, answer, is_held):
+    assert cli("job", "create", "bill", "--cron", "0 3 * * *", "--", "true") == 0
+    type_on_terminal(monkeypatch, f"{answer}\n")
+
+    cli("hold", "job", "bill", "--until", "3d", "--then", "skip")
+
+    assert cli.err.count("will skip runs") == 1
+    assert bool(document(cli, "hold", "list")["data"]) == is_held
+
+
 def test_a_release_shows_its_warnings(cli, monkeypatch):
     async def warnings(*_):
-        return ["the job misses a run"]
+        return [Doubt("misses", "the job misses a run")]
 
-    monkeypatch.setattr("everbell.usecases.holds.release_warnings", warnings)
+    monkeypatch.setattr("everbell.usecases.holds.release_doubts", warnings)
     assert cli("hold", "all") == 0
 
     assert release(cli) == 0

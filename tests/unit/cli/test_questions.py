@@ -1,28 +1,18 @@
 """On a terminal, a command asks the server's questions before it changes anything."""
 
-import io
 import json
 import sys
 
 import pytest
 
 from everbell.cli.messages import EXIT_OK
-
-
-class Keyboard(io.StringIO):
-    def isatty(self):
-        return True
+from support.callers.keyboard import Keyboard, type_on_terminal
 
 
 @pytest.fixture
 def pipeline(cli):
     cli("job", "create", "export", "--cron", "0 6 * * *", "--", "true")
     cli("job", "create", "report", "--cron", "0 6 * * *", "--needs", "export", "--", "true")
-
-
-def type_on_terminal(monkeypatch, keys):
-    monkeypatch.setattr(sys, "stdin", Keyboard(keys))
-    monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True, raising=False)
 
 
 def skipped(cli):

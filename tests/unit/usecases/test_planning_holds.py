@@ -1,5 +1,7 @@
 """When a hold can be planned, and how a plan meets other holds."""
 
+from dataclasses import replace
+
 import pytest
 
 from everbell.domain.errors import ValidationError
@@ -47,7 +49,11 @@ async def test_the_warnings_of_a_plan_say_what_really_happens(small, scope, othe
     end = holds.End(BASE_US + other_end_s * US, "each")
     await holds.add(small.services, LOCAL, scope, job.id if scope == "job" else None, end=end)
 
-    text = str(await hold_warnings.of_new_holds(small.services, LOCAL, [await plan(small)]))
+    warnings = []
+    services = replace(small.services, warn=warnings.append)
+    end = holds.End(BASE_US + 20 * US, "skip")
+    added = await planned_holds.add(services, LOCAL, "all", from_us=BASE_US + 10 * US, end=end)
+    text = str([*warnings, *await hold_warnings.of_new_holds(services, LOCAL, [added])])
     await passes(30)
 
     [run] = await small.rows(job)

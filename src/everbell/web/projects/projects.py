@@ -6,13 +6,16 @@ from typing import Any
 
 from starlette.responses import Response
 
+from everbell.domain.amounts import count
 from everbell.domain.errors import ConflictError
 from everbell.domain.times import parse_time
+from everbell.ports.store import JobFilter, Page
+from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects, signing
 from everbell.usecases.projects.project_keys import credentials_of
 from everbell.web.shared.lists import chosen_grace_s, grace_field, show_list, wanted
 from everbell.web.shared.render import page
-from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits
+from everbell.web.shared.sheets import Field, Offer, Sheet, ask, ask_for_edits
 from everbell.web.shared.visit import Needs, Route, Visit, invalid
 
 
@@ -75,7 +78,16 @@ async def delete_project(visit: Visit) -> Response:
         await projects.delete(visit.services, visit.actor, project.id)
         return visit.done(f"Deleted {project.name}", "projects")
 
-    text = "Only a project without jobs can be deleted. Its secrets and limits go with it."
+    in_project = JobFilter(project_ids=(project.id,))
+    _, job_count = await jobs.list_all(visit.services, visit.actor, in_project, Page(limit=1))
+    if job_count:
+        offer = Offer("Delete its jobs first.", "Show them", visit.url("jobs", project=project.id))
+        title = f"{project.name} still has {count(job_count, 'job')}"
+        text = "Only a project without jobs can be deleted."
+        sheet = Sheet(title, text, "", visit.url("projects"), offers=[offer])
+        return await ask(visit, sheet, delete)
+
+    text = "Its secrets and limits are deleted with it."
     # Only an administrator sees keys, and can delete a project that has some.
     if visit.actor.has("admin"):
         credentials = await credentials_of(visit.services, project)

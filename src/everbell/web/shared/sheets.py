@@ -36,7 +36,7 @@ class Offer(NamedTuple):
 
 
 class Sheet(NamedTuple):
-    """A form. ``button`` says what it does; ``cancel`` is the link that leaves it."""
+    """A form. ``button`` says what it does; "" = it can't be sent. ``cancel`` leaves it."""
 
     title: str
     text: str

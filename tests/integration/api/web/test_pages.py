@@ -38,7 +38,9 @@ async def run_next_slot(world, output=b"", **result):
 def sum_of(page):
     """Return the numbers in the overview's sum of planned runs, by their label."""
     label = r"not finished|without a record|\w+"
-    terms = re.findall(rf"<b>([\d,?]+)</b><span>(?:<svg.*?</svg>)?({label})", page.html)
+    terms = re.findall(
+        rf"<b>([\d,?]+)</b>\s*<span>(?:<svg.*?</svg>)?(?:<a .*?>)?({label})", page.html
+    )
     return {words: int(number) for number, words in terms}
 
 

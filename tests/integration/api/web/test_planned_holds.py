@@ -1,4 +1,4 @@
-"""Planning a hold in the dashboard and the API, and the warnings of holds and releases.
+"""Planning a hold in the dashboard and the API, and the warnings of holds.
 
 A hold stops new runs; a planned hold starts later. `from` counts from now (02:40 UTC), and `until`
 from the hold's start. `then` says which missed runs start at the end: by default none, with `once`
@@ -6,8 +6,6 @@ the latest. Warnings name only rare jobs: those that run at most once a day. Job
 """
 
 import pytest
-
-from everbell.usecases import holds
 
 PLAN = {"from": "3h", "until": "2h", "then": "once", "reason": "new disk"}
 
@@ -55,21 +53,6 @@ async def test_a_plan_is_cancelled_and_audited(world, admin):
     audit = await admin.open("audit")
     assert "planned a hold of everything" in audit.text
     assert "cancelled the planned hold of everything" in audit.text
-
-
-@pytest.mark.parametrize("path", ["holds/1/release", "selected/release?job=1"])
-async def test_the_dashboard_shows_the_warnings_of_a_release(world, admin, monkeypatch, path):
-    async def always_warn(*_):
-        return ["the job misses a run"]
-
-    monkeypatch.setattr(holds, "release_warnings", always_warn)
-    await world.job()
-    await world.local.post("/jobs/1/hold")
-    await admin.open(path)
-
-    page = await admin.post(missed="skip")
-
-    assert "the job misses a run" in page.text
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from everbell.domain.run import Run
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger import hold_warnings
-from everbell.usecases.ledger.release_warnings import release_warnings
+from everbell.usecases.ledger.release_warnings import release_doubts
 from everbell.usecases.runs import runs
 from support.effort import EFFORT
 from support.virtual.engine_bench import passes
@@ -265,7 +265,7 @@ async def test_every_slot_with_a_deadline_after_the_hold_waits(
     job = await make(small, schedule="10,14,18,22 0 8 * * *", grace_s=13, overlap=overlap)
     hold = await holds.add(small.services, LOCAL, "job", job.id)
     await wait_until(small, job.next_slot_us + 14 * US)
-    assert await release_warnings(small.services, hold, choice) == []
+    assert await release_doubts(small.services, hold, choice) == []
 
     await holds.release(small.services, LOCAL, hold.id, choice)
     await passes(2)

@@ -69,3 +69,13 @@ async def test_a_run_is_marked_as_done_unless_the_reason_is_too_long(
     await admin.press("Mark as done", reason="x" * length)
 
     assert (await states(world)).count(("report", "succeeded")) == marks
+
+
+async def test_the_preview_says_that_a_watched_job_starts_nothing(world, admin):
+    await world.job(name="backup", schedule="0 1 * * *", action={"kind": "external"})
+    await admin.open("jobs/backup/backfill")
+
+    page = await admin.press("Show the runs", **TWO_DAYS)
+
+    assert "starts nothing" in page.text
+    assert await states(world) == []
