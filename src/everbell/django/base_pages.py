@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial, wraps
 from html import unescape
@@ -21,7 +21,7 @@ from everbell.client.errors import ApiError, ClientError, NotFound
 from everbell.client.records import Job as Record
 from everbell.client.records import NotifyAction
 from everbell.django import conf, sent_forms
-from everbell.django.advice import advised
+from everbell.django.advice import advised, with_code
 from everbell.django.client import (
     connect,
 )
@@ -43,6 +43,7 @@ from everbell.domain.errors import (
     LimitError,
     NotFoundError,
 )
+from everbell.domain.run import RunKey
 
 View = Callable[..., HttpResponse]
 
@@ -129,7 +130,9 @@ class BasePages(admin.ModelAdmin):
         )
 
     def _ask(self, request: HttpRequest, asked: Confirmation) -> HttpResponse:
-        context = {"confirmation": asked, "back": self._url("changelist")}
+        job_ids = _job_ids_in_address(request)
+        back = self._url("change", job_ids[0]) if len(job_ids) == 1 else self._url("changelist")
+        context = {"confirmation": asked, "back": back}
         return self._page(request, "confirm", "Are you sure?", **context)
 
     def message_user(
@@ -141,10 +144,12 @@ class BasePages(admin.ModelAdmin):
         **kwargs: Any,
     ) -> None:
         """Show a message on the next page, and keep it for a repetition of the form."""
+        is_html = isinstance(message, SafeData)
+        text = unescape(strip_tags(message)) if is_html else str(message)
         if notes := getattr(request, "everbell_notes", None):
-            text = unescape(strip_tags(message)) if isinstance(message, SafeData) else str(message)
             notes.messages.append((level, text))
-        super().message_user(request, message, level, *args, **kwargs)
+        shown = message if is_html else with_code(text)
+        super().message_user(request, shown, level, *args, **kwargs)
 
     def get_object(self, request: HttpRequest, object_id: str, _: Any = None) -> Job | None:
         """Return a job of this project by its id."""
@@ -171,13 +176,14 @@ class BasePages(admin.ModelAdmin):
                 if is_question(error):
                     request.everbell_notes.asked.append(Asked(error, job.pk))
                 else:
-                    self.message_user(request, f"{job}: {advised(error.message)}", messages.ERROR)
+                    text = f"`{job}`: {advised(error.message)}"
+                    self.message_user(request, text, messages.ERROR)
             else:
                 self.log_change(request, job, done.capitalize())
                 changed.append(job)
         if changed:
-            names = f"{len(changed)} jobs" if len(changed) > 3 else ", ".join(map(str, changed))
-            self.message_user(request, f"{done.capitalize()}: {names}", messages.SUCCESS)
+            text = f"{done.capitalize()}: {names_of(changed)}"
+            self.message_user(request, text, messages.SUCCESS)
         return changed
 
     def show_problem(
@@ -235,6 +241,15 @@ class BasePages(admin.ModelAdmin):
             raise PermissionDenied
 
 
+def _job_ids_in_address(request: HttpRequest) -> list[int | str]:
+    """Return the ids of the jobs that the address of a form names."""
+    named = request.resolver_match.kwargs
+    if "run_id" in named:
+        return [RunKey.parse(named["run_id"]).job_id]
+    job_id = named.get("job_id") or named.get("object_id")
+    return [job_id] if job_id else request.GET.getlist("job")
+
+
 def _outcome(request: HttpRequest, response: HttpResponse) -> Outcome:
     notes: _Notes = request.everbell_notes
     location = response.get("location", "")
@@ -245,6 +260,11 @@ def _outcome(request: HttpRequest, response: HttpResponse) -> Outcome:
         messages=tuple(notes.messages),
         is_unchanged=not (location or notes.asked) and response.status_code < 500,
     )
+
+
+def names_of(jobs: Sequence[Job]) -> str:
+    """Return the names of a few jobs for a message, or the number of many."""
+    return f"{len(jobs)} jobs" if len(jobs) > 3 else ", ".join(map(str, jobs))
 
 
 def jobs_in_words(jobs: JobList) -> str:

@@ -18,6 +18,7 @@ from typing import NamedTuple, get_args
 from everbell.client.records import FailedChange, OwedSlots
 from everbell.client.sync.client import Client
 from everbell.django.models import Job
+from everbell.domain.amounts import count
 from everbell.domain.runs.owed import SCHEDULED
 from everbell.domain.runs.work import OBSTACLES, Risk
 
@@ -35,9 +36,12 @@ class Share(NamedTuple):
     """The scheduled times of the runs; None = the runs were requested, as those of a task are."""
 
     @property
-    def reason(self) -> str:
-        """Why the runs are left out; "" = they aren't."""
-        return _REASONS.get(self.left_out, "")
+    def summary(self) -> str:
+        """The runs in words, and why they are left out if they are."""
+        runs = count(self.amount, "slot" if self.slots else "failed run")
+        if self.left_out:
+            return f"`{self.job}`: {runs} left out: {_REASONS.get(self.left_out, self.left_out)}."
+        return f"`{self.job}`: {runs}."
 
 
 @dataclass

@@ -12,7 +12,7 @@ from everbell.client.records import Hold
 from everbell.client.records import Job as Record
 from everbell.client.sync.client import Client
 from everbell.django import conf
-from everbell.django.base_pages import BasePages, jobs_in_words, with_client
+from everbell.django.base_pages import BasePages, jobs_in_words, names_of, with_client
 from everbell.django.client import (
     held_by,
     hold_all,
@@ -83,6 +83,9 @@ class HoldPages(BasePages):
         client = request.everbell
         jobs = self._chosen(request)
         planned = _plan_release(client, jobs)
+        if not planned.holds:
+            self._report_no_hold(request, jobs)
+            return HttpResponseRedirect(self._back(jobs))
         missed = request.POST.get("missed")
         was_shown = set(planned.facts) <= set(request.POST.getlist("shown"))
         if missed not in CHOICES or not was_shown:
@@ -98,26 +101,32 @@ class HoldPages(BasePages):
 
         if jobs:
             self._release_each(request, jobs, planned, missed)
-        elif planned.holds:
+        else:
             for hold in planned.holds:
                 client.holds.release(hold, missed)
             self.message_user(request, "Released: all jobs", messages.SUCCESS)
-        else:
-            text = "Not released: this project has no hold of its own."
-            self.message_user(request, text, messages.WARNING)
         return HttpResponseRedirect(self._back(jobs))
+
+    def _with_own_hold(self, request: HttpRequest, jobs: JobList) -> JobList:
+        """Return the jobs that have their own hold, and name the others."""
+        held = JobList(job for job in jobs if releasable(request.everbell, job.record))
+        if others := JobList(job for job in jobs if job not in held):
+            self._report_no_hold(request, others)
+        return held
+
+    def _report_no_hold(self, request: HttpRequest, jobs: JobList) -> None:
+        """Say that these jobs, or with none the project, have no hold to release."""
+        subject = names_of(jobs) or "this project"
+        lack = "have no hold of their own" if len(jobs) > 1 else "has no hold of its own"
+        self.message_user(request, f"Not released: {subject} {lack}.", messages.WARNING)
 
     def _release_each(
         self, request: HttpRequest, jobs: JobList, planned: _Release, missed: str
     ) -> None:
-        """Release the jobs that have their own hold, and name the others."""
-        held = JobList()
-        for job in jobs:
-            if planned.hold_of(job.pk):
-                held.append(job)
-            else:
-                text = f"Not released: {job} has no hold of its own."
-                self.message_user(request, text, messages.WARNING)
+        """Release the jobs that still have their own hold, and name the others."""
+        held = JobList(job for job in jobs if planned.hold_of(job.pk))
+        if others := JobList(job for job in jobs if job not in held):
+            self._report_no_hold(request, others)
 
         def release_job(record: Record) -> None:
             request.everbell.holds.release(planned.hold_of(record.id), missed)

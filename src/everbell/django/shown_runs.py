@@ -25,7 +25,7 @@ class ShownRun(NamedTuple):
     is_cut: bool
     call: dict[str, Any] | None = None
     is_covered: bool = False
-    """Whether the work of a task's run is done or under way, so that a retry would repeat it."""
+    """Whether the run's work is done or under way, so that a retry would repeat it."""
     work_state: str = ""
     """The state of that work, which is that of a retry if there is one."""
 
@@ -36,7 +36,7 @@ class ShownRun(NamedTuple):
 
     @property
     def outcome_of_retry(self) -> str:
-        """What a retry has made of a failed task; "" = the task still needs one."""
+        """What a retry has made of a failed run; "" = its work still needs one."""
         if not (self.is_failed and self.is_covered):
             return ""
         return "A retry is under way" if self.work_state in UNFINISHED else "Done by a retry"
@@ -63,10 +63,10 @@ def with_output(
             start = max(0, run.output_bytes - OUTPUT_BYTES)
             output = client.runs.output(run, offset=start) if run.output_bytes else b""
         shown = ShownRun(run, output.decode(errors="replace"), start > 0)
-        if with_calls:
+        if with_calls or shown.is_failed:
             single = client.runs.get(run)  # lists of runs have neither the input nor the work
             shown = shown._replace(
-                call=_call_of(single),
+                call=_call_of(single) if with_calls else None,
                 is_covered=_is_covered(single),
                 work_state=single.work.state if single.work else "",
             )

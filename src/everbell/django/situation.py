@@ -1,4 +1,4 @@
-"""What keeps jobs from starting, for the banners and messages of Django's admin."""
+"""What keeps jobs from starting, for the banners of Django's admin."""
 
 from __future__ import annotations
 
@@ -34,13 +34,6 @@ class Situation(NamedTuple):
     def releasable(self) -> set[str]:
         """The kinds of these holds that people of this project can end."""
         return {hold.scope for hold in self.holds if can_release(hold)}
-
-    @property
-    def waiting(self) -> str:
-        """Why queued runs don't start at once; empty = they do."""
-        if self.holds:
-            return "On hold: queued runs start after the release."
-        return "" if self.runners else "Queued runs start when a runner is connected."
 
 
 def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = None) -> Situation:

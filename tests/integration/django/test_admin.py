@@ -240,7 +240,7 @@ def hidden_doubtful_schedule():
 def test_the_admin_shows_the_warning_of_a_change_once(admin, hidden_doubtful_schedule):
     said = text(save(admin, "report", override_times=""))
 
-    assert said.count("`report` has the schedule `* 3-4 * * *`") == 1
+    assert said.count("report has the schedule * 3-4 * * *") == 1
 
 
 def test_the_command_shows_the_warning_of_a_change_once(hidden_doubtful_schedule, capsys):
@@ -417,7 +417,7 @@ def test_nothing_is_changed_without_a_csrf_token_or_by_get(admin):
         assert admin.get(button).status_code == 405
         assert without_token.post(button).status_code == 403
     for form in (f"{HOME}hold/", f"{HOME}release/"):
-        assert admin.get(form).status_code == 200
+        assert admin.get(form, follow=True).status_code == 200
         assert without_token.post(form, {"missed": "skip"}).status_code == 403
 
     assert "on hold" not in text(admin.get(HOME))
@@ -530,9 +530,10 @@ def test_a_missing_or_unavailable_database_is_explained(admin, url, message):
             assert message in text(response)
 
 
-def test_the_pages_work_in_a_project_without_time_zones():
+def test_the_pages_work_in_a_project_without_time_zones(release_afterwards):
     with override_settings(USE_TZ=False):
         admin = visitor()
+        admin.post(f"{HOME}hold/")
 
         assert admin.get(HOME).status_code == 200
         assert admin.get(f"{HOME}release/").status_code == 200

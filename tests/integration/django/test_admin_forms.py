@@ -81,7 +81,7 @@ def disable_three(client):
 def test_a_question_about_one_of_several_jobs_changes_each_once(admin, disabled, disable_three):
     question = admin.post(HOME, disable_three)
     assert "Disabled: refund, send_orders" in text(question)
-    assert "A run would be lost; see `manage.py everbell job get report`" in text(question)
+    assert "A run would be lost; see manage.py everbell job get report" in text(question)
     assert disabled == ["refund", "send_orders"]
 
     done = admin_forms.send(admin, question)
@@ -154,6 +154,23 @@ def test_a_release_asks_again_if_the_first_run_has_passed(admin, client, monkeyp
 
     assert "1 job missed planned runs" in text(again)
     assert list(client.holds.list())
+
+
+def test_a_release_of_selected_jobs_asks_only_about_those_with_a_hold(admin, client, disable_three):
+    client.jobs.hold("report")
+
+    form = admin.post(HOME, disable_three | {"action": "release"}, follow=True)
+
+    assert "Not released: refund, send_orders have no hold of their own." in text(form)
+    assert "<h1>Release report</h1>" in form.text
+
+
+def test_running_several_jobs_names_the_one_that_is_held(admin, client, disable_three):
+    client.jobs.hold("report")
+
+    page = admin.post(HOME, disable_three | {"action": "run_now"}, follow=True)
+
+    assert "On hold: report. Queued runs start after the release." in text(page)
 
 
 def test_a_job_that_is_not_in_the_code_cannot_be_run(admin, client):
