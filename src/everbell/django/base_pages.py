@@ -98,7 +98,10 @@ class BasePages(admin.ModelAdmin):
             if not is_question(error):
                 return self.show_problem(request, error)
             asked.append(Asked(error))
-        return self._ask(request, confirmation(request, asked)) if asked else response
+        else:
+            if not asked:
+                return response
+        return self._ask(request, confirmation(request, asked))
 
     def _respond_once(self, request: HttpRequest, respond: View) -> HttpResponse:
         claimed = sent_forms.claim(request)
