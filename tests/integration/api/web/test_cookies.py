@@ -39,6 +39,7 @@ async def cookie_of_sign_in_page(site, headers):
         (f"{URL}:443/cron", {"host": HOST.upper()}, True),
         (URL, {"host": f"{HOST}:443", "x-forwarded-proto": "https"}, True),
         (f"{URL}:8443", {"host": f"{HOST}:8443", "forwarded": "for=http;proto=https"}, True),
+        (f"{URL}:8443", {"x-forwarded-proto": "https"}, True),
         (f"{URL}:8443", {}, False),
         (URL, {"host": f"{HOST}:9091"}, False),
         (URL, {"host": "localhost"}, False),
