@@ -18,11 +18,11 @@ from everbell.usecases.health import overview
 from everbell.usecases.jobs import batches, finished, job_pages, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
-from everbell.web.holds import MAX_JOBS, refuse_too_many
 from everbell.web.jobs.job_actions import offer_undo
 from everbell.web.jobs.job_names import all_names, done_message
 from everbell.web.jobs.jobs import job_filter
 from everbell.web.shared.render import page
+from everbell.web.shared.selection import MAX_JOBS, refuse_too_many
 from everbell.web.shared.sheets import Field, Sheet, ask
 from everbell.web.shared.visit import Needs, Route, Visit, invalid
 from everbell.web.shared.words import count

@@ -129,14 +129,7 @@ class Dashboard:
         return Page(url, answer.status, answer.text if is_html else "")
 
     async def effects(self):
-        entries = await self.store.list_audit(None, 1000)
-        runs = await self.store.list_runs(RunFilter(future=None), 1000)
-        # What passing time records by itself, for example when a job is disabled, isn't an effect.
-        runs = [
-            it for it in runs if it.state not in {"missed", "skipped"} or it.skip_note is not None
-        ]
-        entries = [it for it in entries if it.what != "hold.start"]
-        return {*map(_of_entry, entries), *map(_of_run, runs)}
+        return await effects_in(self.store)
 
     def route_of(self, url):
         return _route_of(urlsplit(url).path.removeprefix(self.start))
@@ -155,6 +148,16 @@ class Dashboard:
         if self.route_of(page.url) not in _LISTS:
             return None
         return len(page.all("tr", lambda it: "data-row" in it.attrib))
+
+
+async def effects_in(store):
+    """Return the changes that a database has recorded."""
+    entries = await store.list_audit(None, 1000)
+    runs = await store.list_runs(RunFilter(future=None), 1000)
+    # What passing time records by itself, for example when a job is disabled, isn't an effect.
+    runs = [it for it in runs if it.state not in {"missed", "skipped"} or it.skip_note is not None]
+    entries = [it for it in entries if it.what != "hold.start"]
+    return {*map(_of_entry, entries), *map(_of_run, runs)}
 
 
 @cache

@@ -19,7 +19,7 @@ from django.urls import resolve
 
 from everbell.domain.job import US
 from everbell.telemetry.clock import SystemClock
-from support.walk.dashboard import Dashboard
+from support.walk.dashboard import effects_in
 from support.walk.pages import Link, Page, has_class, text_of
 from support.walk.walker import Effect
 
@@ -216,7 +216,7 @@ async def _stored_effects():
     from everbell.django.client import services
 
     async with services(changes=False) as opened:
-        return await Dashboard.effects(opened)  # it reads only `store`
+        return await effects_in(opened.store)
 
 
 def _route(pattern):

@@ -12,9 +12,9 @@ from everbell.domain.hint_codes import joined_text
 from everbell.domain.jobs.deleted import KEPT_DAYS, KeptJob
 from everbell.usecases.jobs import undelete
 from everbell.usecases.projects import projects
-from everbell.web.holds import MAX_JOBS, refuse_too_many
 from everbell.web.jobs.job_names import done_message, some_names
 from everbell.web.shared.render import page
+from everbell.web.shared.selection import MAX_JOBS, refuse_too_many
 from everbell.web.shared.visit import MAX_NUMBER, Needs, Route, Visit
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import NotFoundError
 from everbell.usecases.runs import skipped_slots, skipping
 from everbell.usecases.runs.skipped_slots import PlannedRun
 from everbell.web.jobs.job_actions import REASON, reason
@@ -57,7 +57,7 @@ async def undo_skip(visit: Visit) -> Response:
     skipped = await skipped_slots.skipped(visit.services, visit.actor, job)
     planned = next((run for run in skipped if run.slot_us == slot_us), None)
     if planned is None:
-        raise ConflictError("this run isn't skipped any more, or its time has passed")
+        raise NotFoundError("this run isn't skipped any more, or its time has passed")
     when = visit.times.when(planned.slot_us)
 
     async def undo() -> Response:

@@ -225,13 +225,13 @@ async def test_a_renamed_project_is_only_deleted_without_jobs(world, admin):
     await admin.open("projects/shop/edit")
     await admin.press("Save", name="store")
     await world.job(project="store")
-    await admin.click("Delete store")
 
-    with_a_job = await admin.press("Delete")
+    with_a_job = await admin.click("Delete store")
     await world.local.delete("/jobs/1")
+    await admin.open("projects/store/delete")
     await admin.press("Delete")
 
-    assert with_a_job.status == 422
+    assert "store still has 1 job" in with_a_job.text
     assert await api_data(world, "/projects") == []
 
 

@@ -347,7 +347,7 @@ async def open_dialog(world, admin, link):
     ("link", "button", "typed", "shown"),
     [
         ("Run with parameters…", "Run now", {"args": "-v 'a b'"}, "-v 'a b'"),
-        ("Skip or move the next run…", "Skip the run", {"at": "18:00"}, "runs at 18:00 instead"),
+        ("Skip or move the next run…", "Skip or move it", {"at": "18:00"}, "18:00 instead"),
         ("Override the schedule…", "Save", {"override": "@every 7m"}, "Every 7 minutes"),
     ],
 )
@@ -391,6 +391,7 @@ async def test_a_run_is_cancelled(world, admin):
     await world.job(action={"kind": "external"})
     await admin.open("jobs/1")
     await admin.press("Run now")
+    await admin.press("Run anyway")
 
     await admin.click("Cancel…")
     page = await admin.press("Cancel the run")

@@ -223,7 +223,7 @@ async def test_a_waiting_run_has_all_times_in_the_readers_zone(world, admin):
     await world.job()
     await admin.open("jobs/1/skip")
 
-    await admin.press("Skip the run", at="18:00")
+    await admin.press("Skip or move it", at="18:00")
 
     [run] = (await world.local.get("/runs?state=queued")).data
     assert "Starts at 18:00" in (await admin.open(f"runs/{run['id']}")).text

@@ -61,8 +61,8 @@ class Proxied(Visitor):
         super().__init__(site_of(world, proxy=SignInProxy("x-user", "x-groups", SECRET), **sign_in))
         self.added = {"x-user": user, "x-groups": groups, "x-everbell-proxy": secret}
 
-    async def send(self, method, url, fields=(), headers=None):
-        return await super().send(method, url, fields, self.added)
+    async def fetch(self, method, url, fields=(), headers=None):
+        return await super().fetch(method, url, fields, self.added)
 
 
 ABILITIES = {
