@@ -79,8 +79,8 @@ class UndoneSlots(Record, frozen=True):
 def replaceable_text(amount: int) -> str:
     """Return how many slots a list has beyond an ``UndoneSlots``, in words."""
     if amount == 1:
-        return "1 latest run of another job is not done; the job's next success makes up for it"
-    return f"{amount:,} latest runs of other jobs are not done; their next successes make up for it"
+        return "the latest run of 1 job is not done, but its next success makes up for it"
+    return f"the latest runs of {amount:,} jobs are not done, but later successes make up for them"
 
 
 CountUndone = Callable[[Job, int], Awaitable[UndoneSlots]]
