@@ -66,7 +66,7 @@ async def test_environment_is_an_allow_list(command, monkeypatch):
     assert env["EVERBELL_PROJECT"] == "ops"
     assert env["EVERBELL_JOB_UUID"].endswith("17")
     assert set(env) <= {
-        *("PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "PYTHONUNBUFFERED", "MINE"),
+        *("PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "MINE"),
         *("EVERBELL_RUN_ID", "EVERBELL_JOB", "EVERBELL_JOB_UUID", "EVERBELL_PROJECT"),
         *("EVERBELL_SLOT", "EVERBELL_ATTEMPT", "EVERBELL_TOKEN", "EVERBELL_WORK_ID"),
     }
@@ -77,10 +77,12 @@ async def test_environment_is_an_allow_list(command, monkeypatch):
     [
         ("{}", {}, "started\n"),
         ("{} 2>&1", {}, "started\n"),
-        ("{} || true", {}, "started\n"),
+        ("cd . && {}", {}, "started\n"),
         ("{}", {"PYTHONUNBUFFERED": ""}, ""),
         ("{} | cat", {}, ""),
         ("{} > rows; cat rows", {}, ""),
+        ("({}) > rows; cat rows", {}, ""),
+        ("echo '{}' > export.sh; sh export.sh", {}, ""),
     ],
 )
 async def test_python_buffers_only_what_the_log_does_not_get(command, tmp_path, line, env, output):

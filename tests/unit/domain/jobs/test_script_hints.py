@@ -19,11 +19,12 @@ def in_container(text, **fields):
         (in_container("./sync.py", env={"PYTHONUNBUFFERED": "1"}), False),
         (in_container("sleep 9"), False),
         (CommandAction(argv=("python3", "sync.py")), False),
+        (CommandAction(argv=("sh", "-c", "./prepare && python3 sync.py")), True),
         (ScriptAction(text="#!/usr/bin/env python3\nprint(2 > 1)"), False),
         (HttpAction(url="http://example.com/a.py"), False),
     ],
 )
-def test_python_in_a_container_may_have_lost_its_buffer(action, is_buffered):
+def test_python_with_a_buffer_may_have_lost_its_buffer(action, is_buffered):
     assert ("PYTHONUNBUFFERED=1" in silence_hint(action, "timed_out")) == is_buffered
     assert not silence_hint(action, "succeeded")
 
