@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, on the demo: every page and action, and live updates.
+"""The dashboard in a real browser, on the demo: actions, live updates and the layout.
 
 All tests share one `everbell demo`, and keep the jobs that they add. The demo's project `demo` has
 sample jobs with a history, such as `backup-database` (01:00 UTC) and `nightly-report` (02:00 UTC,
@@ -9,38 +9,19 @@ import json
 import re
 from contextlib import closing
 from datetime import datetime
-from pathlib import Path
-from urllib.parse import urlsplit
 
 import pytest
 from playwright.sync_api import expect
 
-from everbell.web.table import ROUTES
 from support.callers import messy
-from support.processes.nodes import until
-from support.servers.browser import Demo
+from support.servers.browser import Demo, watched_pages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900), pytest.mark.xdist_group("dashboard")]
 expect.set_options(timeout=120_000)  # other tests use the machine
 
-AXE = Path(__file__).resolve().parents[2] / "support/axe/node_modules/axe-core/axe.min.js"
-AXE_VIOLATIONS_AND_OVERFLOW = """async () => {
-  const tags = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"];
-  const found = await axe.run(document, { runOnly: tags, resultTypes: ["violations"] });
-  const wide = document.documentElement.scrollWidth - document.documentElement.clientWidth;
-  return found.violations.map(it => `${it.id}: ${it.nodes[0].html.slice(0, 200)}`)
-    .concat(wide > 0 ? [`${wide} px too wide`] : []);
-}"""
 IS_SEEN = "element => element.checkVisibility({ opacityProperty: true })"
 PHONE = {"width": 390, "height": 844}
 LAPTOP = {"width": 1366, "height": 768}
-NOT_VISITED = {
-    "runs/{id}/output",  # a download
-    "switch",  # for people with several access rules
-    "password",
-    "jobs/{id}/cancel-backfill",  # only during a backfill
-    "jobs/{id}/cancel-key",  # only for a job with keyed runs
-}
 
 
 @pytest.fixture(scope="module")
@@ -51,23 +32,8 @@ def demo(browser, tmp_path_factory):
 
 @pytest.fixture
 def visit(browser, demo):
-    """Open a page. No script may fail, break the CSP, or call another site."""
-    contexts, problems = [], []
-
-    def open_page(path="", **options):
-        contexts.append(browser.new_context(storage_state=demo.cookies, **options))
-        page = contexts[-1].new_page()
-        page.set_default_timeout(120_000)
-        page.on("pageerror", lambda error: problems.append(error))
-        page.on("console", lambda it: "Security Policy" in it.text and problems.append(it.text))
-        page.on("request", lambda it: it.url.startswith(demo.url) or problems.append(it.url))
-        page.goto(demo.url + path)
-        return page
-
-    yield open_page
-    for context in contexts:
-        context.close()
-    assert problems == []
+    with watched_pages(browser, demo) as open_page:
+        yield open_page
 
 
 def click(page, name, role="button"):
@@ -80,111 +46,6 @@ def expect_status(page, text):
 
 def fill(page, label, text):
     page.get_by_label(label, exact=True).fill(text)
-
-
-# --- every page -----------------------------------------------------------------------------------
-
-
-def route_of(url):
-    """Return the route that serves a URL, such as `runs/{id}`, or None."""
-    path = urlsplit(url).path.removeprefix("/ui/")
-    patterns = {re.sub(r"{\w+}", "[^/]+", it.path): it.path for it in ROUTES}
-    return next((it for pattern, it in patterns.items() if re.fullmatch(pattern, path)), None)
-
-
-@pytest.fixture
-def start_pages(demo, tmp_path):
-    """Add one thing of each kind, so that its pages are linked. Yield the paths to begin with."""
-    (tmp_path / "token").write_text("swordfish")
-    demo.cli("secret", "set", "TOKEN", "--file", str(tmp_path / "token"), "-p", "demo")
-    demo.cli("limit", "set", "database", "2", "-p", "demo")
-    for project in ("default", "demo"):
-        demo.cli("project", "allow", project, "app:8000")
-    demo.cli("person", "invite", "colleague", "--role", "viewer")
-    demo.cli("agent", "add", "web1", "--label", "role=web")
-    demo.cli("alert", "create", "ops", "--to", demo.url, "--on", "parked", "-p", "demo")
-    demo.cli("job", "create", "elsewhere", "--external", "--every", "1h")
-    long_name = "long-" + "x" * 150
-    demo.cli("job", "create", long_name, "--", "sleep", "600")
-
-    # A run gives up waiting for a job that fails.
-    demo.cli("job", "create", "hooked", "--start-url", "--every", "1s", "--once", "--", "false")
-    needs_hooked = ("--needs", "hooked", "--needs-wait", "1s", "--every", "2s", "--once")
-    demo.cli("job", "create", "after", *needs_hooked, "--", "true")
-    list_failed = ("run", "list", "--job", "after", "--state", "failed", "-o", "name")
-    given_up_run = until(lambda: demo.cli(*list_failed).strip(), 120, "the end of the wait")
-
-    # A job has a history, a run is unfinished, a hold is active, and another hold is planned.
-    demo.cli("job", "edit", "elsewhere", "--description", "changed")
-    unfinished_run = demo.cli("job", "run", long_name, "-o", "name").strip()
-    demo.cli("hold", "project", "demo", "--reason", "maintenance")
-    later = ("--from", "3h", "--until", "1h")
-    planned_hold = demo.cli("hold", "job", "elsewhere", *later, "-o", "name").strip()
-
-    yield [
-        "",
-        "jobs/1",
-        "jobs/elsewhere",
-        "jobs/elsewhere/history",
-        "jobs/hooked",
-        "jobs/nightly",
-        f"runs/{unfinished_run}",
-        f"runs/{given_up_run}",
-        "none",  # no such page
-        "sign-in",
-        "finished/delete",  # only linked while there are finished jobs
-        "selected/delete?job=1,2",
-        "selected/tag?job=1,2",
-        "selected/release?job=1,2",
-    ]
-
-    active_hold = demo.cli("hold", "list", "-o", "name").strip()
-    demo.cli("hold", "release", active_hold, "--missed=skip")
-    demo.cli("hold", "release", planned_hold)
-    demo.cli("run", "cancel", unfinished_run)
-
-
-def crawl(page, start_urls):
-    """Open each start page, and then one linked page of each other route. Yield each open URL."""
-    seen_routes, links = set(NOT_VISITED), []
-
-    def urls():
-        yield from start_urls
-        yield from (link for link in links if route_of(link) not in seen_routes)
-
-    for url in urls():
-        seen_routes.add(route_of(url))
-        page.goto(url)
-        yield url
-        links.extend(page.eval_on_selector_all("a:not(svg a)", "all => all.map(it => it.href)"))
-
-
-def problems_of(page):
-    """Return accessibility violations and overflow, on a light desktop and on a dark phone."""
-    page.evaluate(AXE.read_text())
-    page.evaluate("document.querySelectorAll('main details').forEach(it => it.open = true)")
-    problems = []
-    for colors, width in (("light", 1360), ("dark", 390)):
-        page.emulate_media(color_scheme=colors)
-        page.set_viewport_size({"width": width, "height": 860})
-        found = page.evaluate(AXE_VIOLATIONS_AND_OVERFLOW)
-        problems += [f"{page.url}, {colors}, {width} px: {problem}" for problem in found]
-    return problems
-
-
-@pytest.mark.requires("axe")
-def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, start_pages):
-    page = visit()
-    problems, visited_routes = [], set()
-
-    for url in crawl(page, [demo.url + path for path in start_pages]):
-        visited_routes.add(route_of(url))
-        problems += problems_of(page)
-
-    assert problems == [], "\n".join(problems)
-    private_routes = {it.path for it in ROUTES if "GET" in it.methods and not it.is_public}
-    unlinked_routes = private_routes - visited_routes - NOT_VISITED
-    assert unlinked_routes == set()
 
 
 # --- actions and live updates ---------------------------------------------------------------------
@@ -278,7 +139,7 @@ def test_each_action_on_a_job_works_from_its_creation_to_its_deletion(visit, scr
 
     # Skip its next run, and override its schedule.
     open_form(page, job_url, "Skip or move the next run…")
-    submit(page, "Skip the run")
+    submit(page, "Skip or move it")
     expect_status(page, "Skipped")
 
     open_form(page, job_url, "Override the schedule…")
@@ -357,6 +218,7 @@ def test_the_keyboard_reaches_jobs_selections_and_slots(visit):
     page.keyboard.type("gn")
     page.get_by_role("link", name="Drain").press("Enter")
     page.locator("dialog[open]").get_by_role("button", name="Drain").press("Enter")
+    page.get_by_role("button", name="Drain anyway").press("Enter")  # it is the only node
     expect_status(page, "drained")
     page.get_by_role("button", name="Resume").press("Enter")
     expect_status(page, "resumed")
@@ -626,7 +488,7 @@ def test_a_touch_screen_asks_before_it_skips(visit, width):
     assert button.evaluate(IS_SEEN)
 
     button.tap()
-    page.get_by_role("button", name="Skip the run").tap()
+    page.get_by_role("button", name="Skip or move it").tap()
 
     expect_status(page, "Skipped")
 
@@ -705,7 +567,8 @@ def test_the_changes_of_the_demo_are_in_the_order_of_their_times(visit):
 def test_a_refresh_of_failed_work_keeps_the_owed_slots_and_their_buttons(visit):
     page = visit("failed?name=nightly-report")
     before = page.get_by_role("main").inner_text()
-    assert "1 scheduled run is not done" in before
+    assert "sales_current" in before
+    assert "Retry…" in before
 
     page.evaluate("everbell.refresh('now')")
 
@@ -744,7 +607,7 @@ def test_ticks_survive_another_page_and_a_confirmation(visit, demo):
 def test_a_refused_form_keeps_what_was_typed(visit, demo):
     demo.cli("job", "create", "taken", "--", "true")
     page = visit("jobs/new")
-    page.get_by_label("Command", exact=True).fill("echo typed")
+    page.get_by_role("textbox", name="Command").fill("echo typed")
     page.get_by_label("Name", exact=True).fill("taken")
     click(page, "Create job")
     page.get_by_text("Check the marked field").wait_for()
@@ -753,19 +616,19 @@ def test_a_refused_form_keeps_what_was_typed(visit, demo):
 
     page.go_back()
 
-    expect(page.get_by_label("Command", exact=True)).to_have_value("echo typed")
+    expect(page.get_by_role("textbox", name="Command")).to_have_value("echo typed")
     expect(page.get_by_label("Name", exact=True)).to_have_value("free")
     demo.cli("job", "delete", "taken", "--yes")
 
 
 def test_an_open_page_shows_a_replaced_start_url(visit, demo):
-    demo.cli("job", "create", "hooked", "--start-url", "--", "true")
-    page = visit("jobs/hooked")
+    demo.cli("job", "create", "rehooked", "--start-url", "--", "true")
+    page = visit("jobs/rehooked")
     url = page.locator("#start-url code")
     old_url = url.inner_text()
 
-    demo.cli("job", "edit", "hooked", "--new-start-url")
+    demo.cli("job", "edit", "rehooked", "--new-start-url")
 
     expect(url).not_to_have_text(old_url)
     expect(page.locator("#start-url").get_by_role("button", name="Copy")).to_be_visible()
-    demo.cli("job", "delete", "hooked", "--yes")
+    demo.cli("job", "delete", "rehooked", "--yes")

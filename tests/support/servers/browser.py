@@ -77,3 +77,27 @@ def sign_in(page, link):
     page.goto(link)
     page.get_by_role("button", name="Sign in").click()
     page.get_by_role("navigation", name="Main").wait_for()
+
+
+@contextmanager
+def watched_pages(browser, demo):
+    """Yield a function that opens a page of the demo in a new context, signed in.
+
+    No script may fail, break the CSP, or call another site.
+    """
+    contexts, problems = [], []
+
+    def open_page(path="", **options):
+        contexts.append(browser.new_context(storage_state=demo.cookies, **options))
+        page = contexts[-1].new_page()
+        page.set_default_timeout(120_000)
+        page.on("pageerror", lambda error: problems.append(error))
+        page.on("console", lambda it: "Security Policy" in it.text and problems.append(it.text))
+        page.on("request", lambda it: it.url.startswith(demo.url) or problems.append(it.url))
+        page.goto(demo.url + path)
+        return page
+
+    yield open_page
+    for context in contexts:
+        context.close()
+    assert problems == [], problems
