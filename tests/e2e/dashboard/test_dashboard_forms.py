@@ -48,6 +48,7 @@ def test_a_warning_outlasts_updates_and_the_confirmation(page, demo):
     page.goto(f"{demo.url}runs/{run_id}")
 
     page.get_by_role("button", name="Repeat the work").click()
+    page.get_by_role("button", name="anyway").click()
     expect(page.locator(".verdict")).to_contain_text("Succeeded as a retry")
     page.clock.fast_forward("01:00")
     expect(page.locator(".status")).to_be_empty()
@@ -95,6 +96,17 @@ def test_done_after_a_new_key_leads_to_the_list_of_keys(page, demo):
     page.get_by_role("link", name="Done").click()
 
     expect(page.get_by_role("row", name="shown-once")).to_have_count(1)
+
+
+def test_skip_to_content_stays_on_the_page_with_a_new_secret(page, demo):
+    page.goto(demo.url + "credentials/new")
+    page.get_by_role("button", name="Create").click()
+    page.wait_for_url("**/credentials")
+
+    page.get_by_role("link", name="Skip to content").press("Enter")
+
+    page.wait_for_url("**#main")
+    assert page.get_by_text("Copy the secret now").is_visible()
 
 
 def test_a_reload_creates_no_second_key(page, demo):
