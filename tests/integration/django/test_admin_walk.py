@@ -64,7 +64,8 @@ def test_a_superuser_reaches_each_route_and_meets_no_fault(request, database):
     walked = walk_as(*request.getfixturevalue(database))
 
     unreached = routes() - UNREACHABLE - walked.opened - walked.acted
-    assert (faults_of(walked), unreached) == ("", set()), f"{faults_of(walked)}\n{unreached}"
+    assert faults_of(walked) == ""
+    assert unreached == set()
 
 
 @pytest.mark.parametrize("database", ["on_sqlite", "on_postgres"])

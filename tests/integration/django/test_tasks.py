@@ -687,7 +687,9 @@ def test_the_result_of_a_task_is_that_of_its_successful_retry(repaired):
 
     result.refresh()
 
-    assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", "a", 2)
+    assert result.status == "SUCCESSFUL"
+    assert result.return_value == "a"
+    assert result.attempts == 2
     assert [error.exception_class for error in result.errors] == [ConnectionError]
 
 

@@ -174,6 +174,11 @@ def cancel_backfill(scene: Scene) -> Case:
     return Case(key=case.key, body={})
 
 
+def undo_skip(scene: Scene) -> Case:
+    scene.call("POST", f"/jobs/{scene.job}/skip-next", {})
+    return Case(key=scene.job, body={})
+
+
 def failed_slot(scene: Scene) -> dict[str, Any]:
     """Return the failed backfill of a job's slot."""
     case = backfill_job(scene)
@@ -349,6 +354,7 @@ OTHER_CHANGES: dict[str, Callable[[Scene], Case]] = {
     "people_reset": lambda scene: Case(key=scene.person),
     "jobs_skip_next": lambda scene: Case(key=scene.job, body={}),
     "jobs_run_instead": lambda scene: Case(key=scene.job, body={"at": "2h"}),
+    "jobs_unskip": undo_skip,
     "jobs_hold": on_job({}),
     "jobs_cancel_key": on_keyed_run({"key": "customer-7"}),
     "jobs_cancel_prefix": on_keyed_run({"prefix": "customer-"}),

@@ -171,8 +171,10 @@ class ChangesContract:
         await store.change_job(job, job.version, NOW, UndecidedSlots(None, (), later, revised))
 
         row, run = await store.list_runs(RunFilter(), 10)
-        assert (row.state, row.reason) == ("skipped", "corrected")
-        assert (run.key.slot_us, run.state) == (NOW + SEC, "queued")
+        assert row.state == "skipped"
+        assert row.reason == "corrected"
+        assert run.key.slot_us == NOW + SEC
+        assert run.state == "queued"
         assert await store.stand_ins([row.key]) == [(row.key, run)]
 
     @pytest.mark.parametrize("is_cancelled", [False, True])

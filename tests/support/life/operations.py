@@ -463,6 +463,14 @@ async def skip(step, route):
         job.skips.append(step.world.now())
 
 
+@operation("POST /jobs/{id}/unskip")
+async def undo_skip(step, route):
+    job = step.runner()
+    if await step.send("POST /jobs/{id}/skip-next", job.id, {"reason": step.marker()}):
+        job.skips.append(step.world.now())
+    await step.send(route, job.id, {})
+
+
 @operation(*tables.URL_ROUTES, weight=3, needs_job=False)
 async def use_urls(step, _):
     """Call the URLs that a user has seen, even one who was removed since."""

@@ -80,6 +80,9 @@ _EXCUSED = {
         "POST /ui/jobs/{id}/undelete",
         "POST /ui/jobs/deleted",
     ],
+    "its form needs the slot of a page, and does what `POST /jobs/{id}/unskip` does": [
+        "POST /ui/jobs/{id}/unskip"
+    ],
     "it applies ordinary commands, whose schedules the checker can't read": [
         "POST /ui/jobs/crontab"
     ],

@@ -65,7 +65,7 @@ class Client:
         # This user hasn't opened the form. It comes back with what it shows, and then any question.
         for name in ("shown", "accepted"):
             asked = re.search(rf'name="{name}" value="([^"]+)"', answer.text)
-            if answer.status == 409 and asked:
+            if answer.status >= 400 and asked:
                 fields[name] = asked[1]
                 answer = await self._browse("POST", f"/ui/{path}", urlencode(fields, doseq=True))
         if answer.status == 303 and self.role != "admin":

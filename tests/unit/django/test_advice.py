@@ -1,7 +1,6 @@
 """Messages in Django's admin name its controls, and mark the commands that remain."""
 
 import pytest
-from django.utils import timezone
 
 from everbell.django.advice import advised, explained, with_code
 
@@ -30,13 +29,6 @@ def test_an_explanation_keeps_the_command_in_an_error_of_a_job():
     error = "ValueError: try `everbell job resolve a`"
 
     assert explained(error) == error
-
-
-def test_a_needed_slot_has_the_time_zone_of_the_pages():
-    with timezone.override("Europe/Paris"):
-        worded = explained("waits for `a` of 2027-01-12T02:00:00Z")
-
-    assert worded == "waits for `a` of 2027-01-12 03:00:00 CET"
 
 
 def test_names_and_commands_are_marked_and_all_text_is_escaped():

@@ -28,7 +28,8 @@ def test_a_joined_text_keeps_the_code_that_advises_something():
     text = joined_text("it waits", not_on_pages(" (--wait)"), hint)
 
     assert text == "it waits (--wait), see `everbell run get 7-1`"
-    assert (worded(text), link_of(text)) == ("it waits", Link("Open the run", "runs/7-1"))
+    assert worded(text) == "it waits"
+    assert link_of(text) == Link("Open the run", "runs/7-1")
 
 
 def test_only_the_command_of_a_text_is_marked_as_one():
@@ -50,4 +51,5 @@ def test_notes_that_are_merged_keep_both_codes():
     [note] = joined_notes(notes)
 
     assert note == "each of the jobs `a`, `b` is lost (--cwd)"
-    assert (worded(note), code_of(note)) == ("each of the jobs `a`, `b` is lost", "lost")
+    assert worded(note) == "each of the jobs `a`, `b` is lost"
+    assert code_of(note) == "lost"

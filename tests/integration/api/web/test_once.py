@@ -71,7 +71,8 @@ async def test_a_refused_form_acts_once_when_its_obstacle_is_gone(world, admin):
     created = await press_again(admin, page, "Create", name="shop")
     repeated = await press_again(admin, page, "Create", name="shop")
 
-    assert (created.status, repeated.status) == (200, 200)
+    assert created.status == 200
+    assert repeated.status == 200
     assert "Already sent" in repeated.text
 
 

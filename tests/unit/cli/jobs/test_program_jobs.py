@@ -220,7 +220,8 @@ def test_the_form_offers_only_what_a_restart_keeps(cli):
         start_program()
 
         assert interfaces.api("GET", "/jobs/1").data["version"] == edited["version"]
-    assert (edited["enabled"], edited["tags"]) == (False, [OUTPUT_TAG])
+    assert edited["enabled"] is False
+    assert edited["tags"] == [OUTPUT_TAG]
     assert "the program school" in words(form)
     assert "jobs/1/override" in form.html
     assert 'name="retries"' not in form.html

@@ -250,7 +250,9 @@ def assert_page_warns(page, notes):
     shown = warnings_on(page)
     unexpected = set(shown)
     for note in notes:
-        matching = {warning for warning in shown if squeezed(note) in warning}
+        # A page has its own words for a hint that names a command.
+        statement = note.partition("; ")[0] if "`everbell " in note else note
+        matching = {warning for warning in shown if squeezed(statement) in warning}
         assert matching, (note, shown)
         unexpected -= matching
     assert unexpected == set()

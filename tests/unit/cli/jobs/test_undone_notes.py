@@ -57,4 +57,4 @@ def test_resume_on_the_dashboard_says_what_is_left(cli):
         page = interfaces.press("Resume")
 
     assert "1 scheduled run is not done" in page.html
-    assert "everbell failed dismiss --job export" in page.html
+    assert f"failed?job={job_id}" in page.html

@@ -16,6 +16,6 @@ def test_a_manual_run_warns_that_it_does_not_wait(cli):
     assert cli("job", "create", "load", "--cron", "@daily", "--", "true") == 0
     assert cli("job", "create", "bill", "--needs", "load", "--", "true") == 0
     assert cli("job", "run", "bill") == 0
-    assert "a manual run doesn't wait for `load` of " in cli.err
+    assert "a manual run of `bill` doesn't wait for `load` of " in cli.err
     assert cli("job", "run", "load") == 0
     assert "a manual run" not in cli.err

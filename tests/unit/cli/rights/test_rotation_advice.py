@@ -21,7 +21,8 @@ def test_a_key_whose_new_secret_was_lost_gets_a_twin(cli):
 
     twin = data(cli, *advised(cli))
 
-    assert (twin["scopes"], twin["project_id"]) == (key["scopes"], key["project_id"])
+    assert twin["scopes"] == key["scopes"]
+    assert twin["project_id"] == key["project_id"]
 
 
 def test_a_lost_signing_secret_is_read_again(cli):

@@ -49,7 +49,8 @@ async def test_going_back_asks_too(world, admin, path, button):
     await admin.press("Change anyway")
 
     job = await stored(world)
-    assert (job["schedule"], job.get("data")) == ("5 * * * *", None)
+    assert job["schedule"] == "5 * * * *"
+    assert job.get("data") is None
 
 
 async def test_a_script_is_only_warned(world, skipped_job):
