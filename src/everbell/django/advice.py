@@ -19,23 +19,23 @@ from django.utils.timezone import localtime
 from everbell.cli.advice import advising_for, as_typed, explanation_as_typed
 
 _CONDITIONS = {
-    r"(?<=on hold until )`everbell hold release [^`]*`": "it is released",
-    r"(?<=is parked until )`everbell job resolve [^`]*`": "its failure is reset",
-    r"(?<=is disabled until )`everbell job enable [^`]*`": "it is enabled",
+    re.compile(r"(?<=on hold until )`everbell hold release [^`]{0,500}`"): "it is released",
+    re.compile(r"(?<=is parked until )`everbell job resolve [^`]{0,500}`"): "its failure is reset",
+    re.compile(r"(?<=is disabled until )`everbell job enable [^`]{0,500}`"): "it is enabled",
 }
 """What ends a wait, in place of the command that an explanation names."""
 _RETRY_ACTION = "“Retry failed work of selected jobs” in the list of jobs"
 _CONTROLS = {
-    r"`everbell hold release [^`]*`": "“Release”",
-    r"`everbell job resolve [^`]*`": "“Reset failure”",
-    r"`everbell job enable [^`]*`": "“Enable selected jobs”",
-    r"`everbell failed retry [^`]*`": _RETRY_ACTION,
+    re.compile(r"`everbell hold release [^`]{0,500}`"): "“Release”",
+    re.compile(r"`everbell job resolve [^`]{0,500}`"): "“Reset failure”",
+    re.compile(r"`everbell job enable [^`]{0,500}`"): "“Enable selected jobs”",
+    re.compile(r"`everbell failed retry [^`]{0,500}`"): _RETRY_ACTION,
     # Not at the end of several commands, which only work together.
-    r": everbell failed retry [^`]*$": f", use {_RETRY_ACTION}",
+    re.compile(r": everbell failed retry [^`]{0,500}$"): f", use {_RETRY_ACTION}",
 }
 _NEEDED_SLOT = re.compile(r"(?<=` of )\d{4}-\d\d-\d\dT[\d:.]+Z")
 """The time in "waits for `export` of 2027-01-12T02:00:00Z"."""
-_CODE = re.compile(r"`([^`]+)`|(?<=: )(manage\.py [^`]+)$")
+_CODE = re.compile(r"`([^`]+)`|(?<=: )(manage\.py [^`]{1,500})$")
 """A name or a command in backticks, or a command that ends a message."""
 
 
@@ -70,9 +70,9 @@ def with_code(text: str) -> SafeString:
     return format_html("{}{}", marked, text[end:])
 
 
-def _for_pages(text: str, words_by_pattern: dict[str, str]) -> str:
+def _for_pages(text: str, words_by_pattern: dict[re.Pattern[str], str]) -> str:
     for pattern, words in words_by_pattern.items():
-        text = re.sub(pattern, words, text)
+        text = pattern.sub(words, text)
     return _NEEDED_SLOT.sub(_in_local_time, text)
 
 
