@@ -33,8 +33,9 @@ from everbell.compat.systemd.service import Manager
 from everbell.compat.systemd.units import Directories
 from everbell.domain import times
 from everbell.domain.errors import EverbellError, ScheduleError, ValidationError
-from everbell.domain.job import CommandAction, Definition, ScriptAction
 from everbell.domain.jobs import command_traps, script_hints, shell_arguments
+from everbell.domain.jobs.actions import CommandAction, ScriptAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.containers import Container, ContainerList, OfeliaVersion
 from everbell.domain.schedule import days_off, parse_schedule
 from everbell.domain.schedule.explain import explain

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from bench.cluster.harness import at, fill, function, nodes, now_us, rows, server_cpu_s, settled
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.databases.aged import add_reminders
 from support.servers.postgres_server import PostgresServer
 

@@ -26,7 +26,7 @@ from bench.cluster.harness import (
     rows,
 )
 from bench.shared.figures import percentile
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.servers.postgres_server import PostgresServer
 
 JOBS = 90

@@ -20,8 +20,12 @@ import psutil
 from bench.shared.default_alert import store_alert
 from bench.shared.distance import distant
 from bench.shared.figures import own_cpu_s
-from everbell.domain.job import US, Definition, Misfire, PythonAction, compile_schedule
-from everbell.domain.records import Project
+from everbell.domain.jobs.actions import PythonAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire
+from everbell.domain.projects.project import Project
+from everbell.domain.times import US
 from everbell.ports.store import NewJob
 from everbell.stores.postgres import PostgresStore
 from support.servers.postgres_server import PostgresServer

@@ -32,7 +32,9 @@ from bench.cluster.harness import (
     settled,
 )
 from bench.shared.figures import percentile
-from everbell.domain.job import US, CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.times import US
 from support.servers.postgres_server import PostgresServer
 
 BUSY = 100

@@ -22,7 +22,6 @@ from everbell import Everbell, bootstrap
 from everbell.bootstrap.assembly import Machine, assemble
 from everbell.config.schema import Engine, Settings
 from everbell.config.secrets import Secrets
-from everbell.domain import job
 from everbell.executors.registry import build_executors
 from everbell.ports.store import NewJob
 from everbell.stores.sqlite import SqliteStore
@@ -31,6 +30,11 @@ from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.offload import InPlace
 from everbell.usecases.projects.projects import make_default
+
+try:
+    from everbell.domain.jobs import actions
+except ImportError:  # a release before 2.0 is measured
+    from everbell.domain import job as actions
 
 JOBS = 500
 PERIOD_S = 5
@@ -129,22 +133,22 @@ def program_of(scene: str) -> Everbell:
     return app
 
 
-async def callback_of(scene: str, url: str, services: Any) -> job.HttpAction:
+async def callback_of(scene: str, url: str, services: Any) -> actions.HttpAction:
     """Return the callback of a scene, and set up the secret and the provider that it needs."""
     if scene == "call":
-        return job.HttpAction(url=url)
+        return actions.HttpAction(url=url)
     loop = asyncio.get_running_loop()
     loop.set_default_executor(NoThreads())
     await secrets.put(services, LOCAL, "KEY", "kZ8vQ2mN7xR4tY1wB6cD9fG3hJ5pL0sA")
     if scene == "secret":
-        return job.HttpAction(url=url, headers={"Authorization": "Bearer ${secret.KEY}"})
+        return actions.HttpAction(url=url, headers={"Authorization": "Bearer ${secret.KEY}"})
     provider = await loop.create_server(Provider, "127.0.0.1", 0)
     token_url = f"http://127.0.0.1:{provider.sockets[0].getsockname()[1]}/token"
-    oauth = job.OAuth(token_url=token_url, client_id="cron", client_secret="${secret.KEY}")
-    return job.HttpAction(url=url, oauth=oauth)
+    oauth = actions.OAuth(token_url=token_url, client_id="cron", client_secret="${secret.KEY}")
+    return actions.HttpAction(url=url, oauth=oauth)
 
 
-async def add_jobs(store: SqliteStore, callback: job.HttpAction | None) -> None:
+async def add_jobs(store: SqliteStore, callback: actions.HttpAction | None) -> None:
     """Store the jobs: callbacks, or without one, copies of the program's job."""
     [model] = await store.get_jobs([1])
     action = callback or model.definition.action

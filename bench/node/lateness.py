@@ -20,8 +20,10 @@ import uvloop
 from bench.shared.default_alert import store_alert
 from everbell.bootstrap import tune_process
 from everbell.config.schema import Engine, Settings
-from everbell.domain.job import CommandAction, Definition, compile_schedule
-from everbell.domain.records import Project
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.projects.project import Project
 from everbell.domain.run import Outcome
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
@@ -29,7 +31,7 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.ports.store import NewJob
 from everbell.stores.sqlite import SqliteStore
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.telemetry.load import SystemLoad
 
 RUNS_PER_S = 200

@@ -16,7 +16,10 @@ from pathlib import Path
 
 from bench.shared.installation import Installation, installation, rare_jobs
 from bench.shared.steady_callbacks import add_callbacks, node, target
-from everbell.domain.job import US, Definition, HttpAction, compile_schedule
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.times import US
 from everbell.ports.store import NewJob
 from everbell.stores.sqlite import SqliteStore
 

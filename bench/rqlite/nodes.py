@@ -17,7 +17,7 @@ from typing import Any
 
 from bench.shared.default_alert import alert_command
 from bench.shared.figures import own_cpu_s, percentile
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.proof.checker import Bounds
 from support.proof.cluster import BUSY_S
 from support.proof.machines import Machines, processes

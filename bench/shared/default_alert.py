@@ -11,11 +11,16 @@ import time
 import uuid
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from everbell.domain import job
+from everbell.domain.job import Definition
 from everbell.ports.store import NewJob, Store
 
+try:
+    from everbell.domain.jobs import actions
+except ImportError:  # a release before 2.0 is measured
+    from everbell.domain import job as actions
+
 # `make bench-compare` also measures releases in which a new alert has the field's default.
-_EVENTS = getattr(job, "NEW_ALERT_ON", job.NotifyAction(to=()).on)
+_EVENTS = getattr(actions, "NEW_ALERT_ON", actions.NotifyAction(to=()).on)
 
 
 class _Webhook(BaseHTTPRequestHandler):
@@ -49,11 +54,11 @@ def alert_job(url: str | None = None) -> dict[str, object]:
 
 async def store_alert(store: Store, project_id: int) -> None:
     """Store the alert directly, for a benchmark that has no command line."""
-    action = job.NotifyAction(to=(_webhook_url(),), on=_EVENTS)
+    action = actions.NotifyAction(to=(_webhook_url(),), on=_EVENTS)
     alert = NewJob(
         uuid=str(uuid.uuid4()),
         project_id=project_id,
-        definition=job.Definition(name="ops", schedule=None, action=action),
+        definition=Definition(name="ops", schedule=None, action=action),
         next_slot_us=None,
     )
     await store.add_jobs([alert], time.time_ns() // 1000)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.ledger.decision import Claim, Decision
-from everbell.domain.records import Project
+from everbell.domain.projects.project import Project
 from everbell.ports.store import Finish, NewJob, Store
 from everbell.stores.sqlite import SqliteStore
 

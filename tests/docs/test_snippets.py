@@ -20,7 +20,7 @@ import pytest
 
 from everbell.config.fields import all_fields
 from everbell.config.schema import Settings
-from everbell.domain.job import Action
+from everbell.domain.jobs.actions import Action
 from support.manual.pages import PAGES, ROOT, Shell, blocks, steps
 
 CALLBACKS = ROOT / "docs" / "how-to" / "callbacks.md"

@@ -15,9 +15,12 @@ import pytest
 from aiohttp import web
 
 from everbell.config.schema import Callbacks, Settings
-from everbell.domain.job import US, Definition, HttpAction, Retry, compile_schedule
-from everbell.domain.records import Project
-from everbell.domain.times import iso
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Retry
+from everbell.domain.projects.project import Project
+from everbell.domain.times import US, iso
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -25,7 +28,7 @@ from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.output import BoundedSink
 from everbell.ports.store import NewJob, RunFilter
 from everbell.stores.sqlite import SqliteStore
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.telemetry.load import SystemLoad
 
 JOBS = 150

@@ -16,7 +16,8 @@ from aiohttp import web
 
 from everbell import Everbell, context
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import KINDS
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.run import FINAL

@@ -21,7 +21,8 @@ from everbell.config.fields import Field, all_fields, read_value
 from everbell.config.loader import load_settings
 from everbell.config.secrets import Secrets
 from everbell.domain.errors import ConfigError, StoreUnavailable
-from everbell.domain.job import CommandAction, HttpAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction, HttpAction
 from everbell.domain.run import FINAL
 from everbell.ports.store import RunFilter
 from everbell.stores.postgres.queries import cluster

@@ -19,7 +19,7 @@ from everbell.domain.errors import ConfigError, ConflictError, StoreCorrupt, Sto
 from everbell.ports.store import JobFilter, RunFilter
 from everbell.stores.rqlite import Client
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.usecases.database.migration import move
 from support.callers.cli import everbell
 from support.contracts import making

@@ -34,7 +34,7 @@ from pathlib import Path
 from everbell.usecases.database.migration import move
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 path, url, kill_point = sys.argv[1:]
 

@@ -5,9 +5,9 @@ import os
 
 import pytest
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.stores.postgres import PostgresStore
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.callers import cli
 from support.contracts import making
 

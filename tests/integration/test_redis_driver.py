@@ -9,7 +9,7 @@ sys.modules["redis"] = None
 from everbell.config.schema import Redis
 from everbell.domain.errors import ConfigError
 from everbell.queues import opened
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 async def main():
     async with opened(Redis(addr="redis://u:word@127.0.0.1"), SystemClock(), "me", "."):

@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from everbell import Everbell
-from everbell.domain.job import US
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
 from everbell.domain.run import NewRun, RunKey
+from everbell.domain.times import US
 from everbell.engine.upkeep import rest
 from everbell.ports.store import JobFilter, Page
 from everbell.stores.sqlite import SqliteStore, checkup, migration_source
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.eventually import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports writes")

@@ -16,14 +16,9 @@ from aiohttp import web
 from everbell.config.schema import Callbacks, Execution, Log, Settings
 from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ConflictError, StoreUnavailable
-from everbell.domain.job import (
-    CommandAction,
-    Definition,
-    HttpAction,
-    PythonAction,
-    Retry,
-    ScriptAction,
-)
+from everbell.domain.jobs.actions import CommandAction, HttpAction, PythonAction, ScriptAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import FINAL, RunKey
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
@@ -34,7 +29,7 @@ from everbell.ports.store import NewJob, NewRun
 from everbell.shapes.job_draft import Draft
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.telemetry.load import SystemLoad
 from everbell.telemetry.logs import set_up
 from everbell.usecases import secrets
@@ -128,7 +123,7 @@ class Node:
             settings=settings,
             secret_key=KEY,
             checks={kind: executor.check for kind, executor in self.executors.items()},
-            hints=self.engine,
+            signals=self.engine,
         )
 
     async def secret(self, name="A", value=VALUE, hosts=None, **more):

@@ -14,8 +14,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US, CommandAction, Definition, Job, JobVersion, Misfire
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.run import Attempt, Run, RunKey
+from everbell.domain.times import US
 from support.proof import record
 from support.proof.checker import Bounds, Ledger, Verdict, Window, check, silent
 from support.proof.record import Seen

@@ -5,8 +5,10 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Misfire, NotifyAction, Retry, Then
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.policies import Misfire, Retry, Then
 from everbell.domain.run import Outcome
+from everbell.domain.times import US
 from everbell.engine.agents.results import AgentResults
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL

@@ -19,7 +19,9 @@ from types import SimpleNamespace
 import pytest
 
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Definition, HttpAction, Retry
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import Outcome
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

@@ -11,10 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
-from everbell.domain.job import US, Action, Needs, NotifyAction, PythonAction
+from everbell.domain.jobs.actions import Action, NotifyAction, PythonAction
+from everbell.domain.jobs.policies import Needs
 from everbell.domain.ledger.why import summarize
 from everbell.domain.projects import sharing
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from everbell.usecases import views
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status

@@ -6,7 +6,7 @@ from msgspec.structs import asdict
 
 from everbell import Everbell
 from everbell.core.attempts.functions import describe
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.testing.kit import freeze
 from support.eventually import eventually
 from support.processes.free_ports import free_port

@@ -7,9 +7,9 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
 from everbell.domain.run import RunKey
+from everbell.domain.times import US
 from support.sim.history import End, Fault, History, Op, Released, Start
 from support.sim.scenario import Options
 from support.sim.tampering import alter, clean_history, editable_copy, events_of, violations

@@ -13,8 +13,9 @@ import math
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import Outcome
+from everbell.domain.times import US
 from everbell.engine.base.node_clock import DatabaseClock
 from everbell.testing.virtual import SimClock
 from everbell.usecases import holds

@@ -5,7 +5,7 @@ Each story begins on Monday, 1 March 2027, and most edit their job on Wednesday 
 
 import pytest
 
-from everbell.domain.job import Needs
+from everbell.domain.jobs.policies import Needs
 from everbell.domain.schedule.base import to_us
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions

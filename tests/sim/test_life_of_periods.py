@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from everbell.domain.job import Misfire
+from everbell.domain.jobs.policies import Misfire
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions
 from support.effort import EFFORT

@@ -7,7 +7,7 @@ import pytest
 
 from everbell.core.alerts.periods import close_period
 from everbell.domain.alerts.alerts import scope_of
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.ports.store import RunFilter
 from everbell.testing.virtual import VirtualLoop
 from support.sim.distant import DistantNode, call

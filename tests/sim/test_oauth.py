@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from everbell.domain.errors import SecretRefused, ValidationError
-from everbell.domain.job import Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from support.eventually import eventually

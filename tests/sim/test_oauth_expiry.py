@@ -6,7 +6,7 @@ import math
 import pytest
 from aiohttp import web
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.virtual.oauth_site import with_oauth_site
 
 

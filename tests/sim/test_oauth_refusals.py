@@ -6,7 +6,7 @@ import math
 import pytest
 from aiohttp import web
 
-from everbell.domain.job import Expect
+from everbell.domain.jobs.policies import Expect
 from everbell.domain.reasons import NEW_TOKEN_NOTE
 from support.eventually import eventually
 from support.virtual.oauth_site import protected, with_oauth_site

@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from everbell.domain.job import Expect, Retry
+from everbell.domain.jobs.policies import Expect, Retry
 from support.virtual.oauth_site import with_oauth_site
 
 DAY_S = 86_400

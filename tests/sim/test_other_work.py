@@ -3,10 +3,13 @@
 import pytest
 
 from everbell.core.health.health import Examiner
-from everbell.domain.job import US, Definition, HttpAction, Misfire, Needs
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire, Needs
 from everbell.domain.ledger.why import summarize
 from everbell.domain.run_input import RunInput
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

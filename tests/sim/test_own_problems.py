@@ -18,8 +18,8 @@ from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.primaries import WritableServer
 from everbell.domain.errors import DiskFull, OlderDump, StoreCorrupt, StoreUnavailable
 from everbell.domain.health.server import ServerProblem
-from everbell.domain.job import NotifyAction
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.times import DAY_US, US
 from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
 from everbell.usecases import holds, secrets

@@ -11,8 +11,10 @@ import pytest
 from everbell.core.ledger import note_deletion
 from everbell.core.pipelines.repair import repair_of
 from everbell.domain.errors import ConflictError, LimitError, ValidationError
-from everbell.domain.job import US, Definition, HttpAction, Misfire, Needs, Then
-from everbell.domain.times import DAY_US, HOUR_US
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire, Needs, Then
+from everbell.domain.times import DAY_US, HOUR_US, US
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds

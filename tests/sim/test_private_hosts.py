@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from everbell.bootstrap.watches.own_problems import OwnAlerts
 from everbell.domain.errors import ForbiddenError
 from everbell.domain.health.server import ServerProblem
-from everbell.domain.job import Definition, HttpAction, NotifyAction, OAuth
+from everbell.domain.jobs.actions import HttpAction, NotifyAction, OAuth
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import FINAL
 from everbell.engine.job_cache import catalog
 from everbell.engine.job_cache.allowed_hosts import AllowedHosts

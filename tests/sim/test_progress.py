@@ -10,7 +10,10 @@ import random
 import pytest
 
 from everbell.config.schema import Callbacks, Settings
-from everbell.domain.job import US, Definition, NotifyAction, Then
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Then
+from everbell.domain.times import US
 from everbell.shapes.job_draft import Draft
 from everbell.testing.virtual import VirtualLoop
 from everbell.usecases.context import LOCAL

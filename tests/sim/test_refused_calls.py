@@ -5,9 +5,12 @@ import math
 import pytest
 
 from everbell.domain.attempts import refusals
-from everbell.domain.job import US, NotifyAction, Retry, Rights
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.policies import Retry
+from everbell.domain.rights.levels import Rights
 from everbell.domain.runs.keys import later_key
 from everbell.domain.runs.retry_pacing import PATIENCE_S, URLS_MAX, RetryPacer
+from everbell.domain.times import US
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import limits, projects
 from everbell.usecases.runs import runs

@@ -11,7 +11,8 @@ import pytest
 
 from everbell.bootstrap.stored_run_times import StoredRunTimes
 from everbell.core.pipelines.chains import followers
-from everbell.domain.job import US, Then
+from everbell.domain.jobs.policies import Then
+from everbell.domain.times import US
 from everbell.engine.base.node_clock import DatabaseClock
 from everbell.ports.store_clock import StoreTime
 from everbell.testing.virtual import SimClock

@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.core.pipelines.chains import read_parent
-from everbell.domain.job import Expect
+from everbell.domain.jobs.policies import Expect
 from support.virtual.receivers import SICK, call, with_receivers
 
 

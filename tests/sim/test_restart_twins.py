@@ -17,9 +17,10 @@ from typing import NamedTuple
 
 import pytest
 
-from everbell.domain.job import US, Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import UNFINISHED, Outcome
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from everbell.usecases import views
 from everbell.usecases.cluster import nodes

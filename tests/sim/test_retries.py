@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import Outcome
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import RunFilter

@@ -8,7 +8,10 @@ from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import Definition, HttpAction, Job, Misfire, Retry
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire, Retry
 from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.running import claims

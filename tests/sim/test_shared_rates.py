@@ -12,8 +12,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from everbell.domain.job import US, Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.runs.shared_rates import Senders, SharedRate
+from everbell.domain.times import US
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects
 from support.eventually import eventually

@@ -10,7 +10,9 @@ from unittest.mock import patch
 import pytest
 
 from everbell.config.schema import Engine, Execution, NodeSettings, Settings
-from everbell.domain.job import US, CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.times import US
 from everbell.ports.store import NewJob
 from everbell.testing.virtual import VirtualLoop
 from support.contracts.making import project

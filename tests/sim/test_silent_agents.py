@@ -11,7 +11,7 @@ import asyncio
 import pytest
 
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.engine.upkeep import recovery
 from everbell.ports.agents import Boot
 from everbell.usecases import agents

@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from everbell.bootstrap.pooler_lease import POOLER_LEASE_S
 from everbell.bootstrap.watches.own_problems import own_problems
-from everbell.domain.job import US, HttpAction
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.times import US
 from everbell.telemetry.disk import DatabaseDisk
 from everbell.usecases import holds
-from everbell.usecases.context import LOCAL, NoHints
+from everbell.usecases.context import LOCAL, NoSignals
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import DONE, on_small_cluster
@@ -106,7 +107,9 @@ async def test_one_late_reply_does_not_start_a_run_that_was_held_meanwhile(small
     async def late_reply():
         node.store.change_counter = read_counter
         counter = await read_counter()
-        await holds.add(dataclasses.replace(small.services, hints=NoHints()), LOCAL, "job", held.id)
+        await holds.add(
+            dataclasses.replace(small.services, signals=NoSignals()), LOCAL, "job", held.id
+        )
         small.cluster.shared.writes += 1
         await passes(3)
         return counter

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from support.effort import deep_except
 from support.virtual.small_cluster import DONE, on_small_cluster

@@ -8,8 +8,10 @@ from msgspec.structs import replace
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import is_late
 from everbell.domain.errors import StoreUnknownOutcome
-from everbell.domain.job import US, CommandAction, Needs
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.policies import Needs
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL

@@ -16,9 +16,9 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Misfire, Retry
+from everbell.domain.jobs.policies import Misfire, Retry
 from everbell.domain.run import FINAL
-from everbell.domain.times import time_text
+from everbell.domain.times import US, time_text
 from everbell.ports.store import JobFilter, Page
 from everbell.ports.work import WorkFilter
 from everbell.shapes.job_draft import Draft

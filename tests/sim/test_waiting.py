@@ -11,7 +11,9 @@ from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
 from everbell.domain.health.health import problems
-from everbell.domain.job import US, Misfire, NotifyAction, Retry
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.policies import Misfire, Retry
+from everbell.domain.times import US
 from everbell.engine.running import claims
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds

@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.core.health.health import Examiner
-from everbell.domain.job import Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.runs.waiting import Wait
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL

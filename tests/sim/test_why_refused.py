@@ -3,7 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition, HttpAction, Retry
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.times import time_text
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

@@ -1,6 +1,6 @@
 """`why` is complete about runs that wait for other jobs. The virtual clock starts at 08:00:00."""
 
-from everbell.domain.job import Needs
+from everbell.domain.jobs.policies import Needs
 from everbell.usecases.ledger import run_state
 from everbell.usecases.ledger.explain_run import why
 from support.virtual.receivers import HEALTHY, SICK, call, with_receivers

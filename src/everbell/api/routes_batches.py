@@ -8,7 +8,7 @@ from starlette.responses import Response
 from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.api.routes_jobs import FILTERS, FINISHED_BEFORE, job_filter
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
 from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.shapes.records import HoldOut

@@ -18,7 +18,7 @@ from everbell.api.call import (
 )
 from everbell.api.paging import PAGED, Paging
 from everbell.domain.fields import MAX_SHARED_LIMIT
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.ports.job_filter import WHOLE
 from everbell.shapes.forms import In, Out
 from everbell.usecases.context import Services

@@ -16,9 +16,9 @@ from everbell.api.paging import PAGED, Paging
 from everbell.api.routes_jobs import FILTERS, job_filter, project_ids
 from everbell.domain.errors import EverbellError
 from everbell.domain.fields import FOLDED_ABOVE, NEXT_RUNS
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.ledger.sums import MAX_JOBS, ORDERS
-from everbell.domain.times import DAY_US, MINUTE_US
+from everbell.domain.times import DAY_US, MINUTE_US, US
 from everbell.ports.store import PAGE_BYTES, JobFilter, RunFilter
 from everbell.serving import ENDLESS
 from everbell.serving.events import event

@@ -6,8 +6,8 @@ from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
 from everbell.api.paging import PAGED, Paging
-from everbell.domain.records import Credential
 from everbell.domain.rights.creators import MADE_KEYS_CHOICES
+from everbell.domain.rights.credentials import Credential
 from everbell.shapes.sessions import PersonIn, PersonOut, PersonPatch, SignInLinkOut
 from everbell.shapes.times import iso
 from everbell.usecases.rights import people, removal

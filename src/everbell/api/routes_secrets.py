@@ -19,7 +19,7 @@ from everbell.api.call import (
     some_of,
 )
 from everbell.api.paging import PAGED, Paging
-from everbell.domain.records import Secret
+from everbell.domain.secrets.stored_secret import Secret
 from everbell.ports.job_filter import WHOLE
 from everbell.shapes.forms import In, Out, Time
 from everbell.shapes.times import iso

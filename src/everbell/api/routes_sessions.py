@@ -6,7 +6,7 @@ from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, answer, no_content
 from everbell.api.paging import PAGED, Paging
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.shapes.forms import show
 from everbell.shapes.sessions import SessionOut, SignInLinkOut
 from everbell.shapes.times import iso

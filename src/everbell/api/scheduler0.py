@@ -26,7 +26,7 @@ from everbell.api.call import Call, Endpoint, Param, answer, no_content
 from everbell.api.table import ENDPOINTS as OWN
 from everbell.compat.scheduler0 import jobs, records, requests
 from everbell.domain.digits import whole_number
-from everbell.domain.job import MAX_RETRIES
+from everbell.domain.jobs.policies import MAX_RETRIES
 from everbell.usecases import idempotency
 from everbell.usecases.idempotency import KeyedRequest
 from everbell.usecases.runs import runs

@@ -7,7 +7,8 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 from everbell.api.call import Call
 from everbell.domain.errors import EverbellError
-from everbell.domain.job import Job, Record
+from everbell.domain.job import Job
+from everbell.domain.record import Record
 from everbell.domain.run import FINAL, Run
 from everbell.ports.store import OutputChunk
 from everbell.serving.events import event

@@ -51,7 +51,7 @@ from everbell.executors.process.environment import remove_leftovers
 from everbell.ports.agents import MAX_WORKERS, Boot, Sync
 from everbell.ports.executor import Executor
 from everbell.remote.agent_link import HttpLink, check_url
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.telemetry.signals import catch_signals
 from everbell.telemetry.systemd import Supervisor
 

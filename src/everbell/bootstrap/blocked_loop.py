@@ -20,7 +20,7 @@ from everbell.bootstrap.loops import run_in_new_loop, unpatched
 from everbell.bootstrap.storage import open_store
 from everbell.config.loader import Loaded
 from everbell.domain.errors import EverbellError
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.engine.node import NodeEngine
 from everbell.ports.cluster import ClusterStore
 from everbell.ports.store import RunStore

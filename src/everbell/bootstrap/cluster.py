@@ -11,11 +11,11 @@ from everbell.bootstrap.storage import rqlite_client
 from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
+from everbell.domain.cluster.node import LIVING
 from everbell.domain.errors import ConfigError, StoreError
-from everbell.domain.records import LIVING
 from everbell.ports.clock import Clock
 from everbell.ports.cluster import ClusterStore
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.telemetry.signals import catch_signals
 
 POLL_S = 0.1

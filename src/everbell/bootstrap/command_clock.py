@@ -19,12 +19,12 @@ from collections.abc import Iterable
 
 from everbell.config.schema import NodeSettings
 from everbell.domain.agents.agents import is_online
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.run_time import node_times, shift_to_run_time_us
-from everbell.domain.job import US
-from everbell.domain.records import Node
+from everbell.domain.times import US
 from everbell.ports.store import Store
 from everbell.ports.store_clock import HasClock
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 HARMLESS_S = 2.0
 """A smaller difference makes no lease look expired."""

@@ -9,7 +9,7 @@ from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
 from everbell.executors.container.api import EngineApi
 from everbell.executors.container.finding import Finder
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 
 def check_container_settings(settings: Settings) -> None:

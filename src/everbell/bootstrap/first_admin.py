@@ -5,7 +5,7 @@ from __future__ import annotations
 from everbell.bootstrap.storage import read_or_create_id
 from everbell.config.secrets import CliKey
 from everbell.domain.errors import ConflictError
-from everbell.domain.records import Scope
+from everbell.domain.rights.levels import Scope
 from everbell.ports.store import Page
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ids import api_secret, first_api_key

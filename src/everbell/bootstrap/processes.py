@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from everbell.bootstrap.finishing import finishing_pids
 from everbell.config.schema import Settings
-from everbell.telemetry.clock import awake_s
+from everbell.system import awake_s
 from everbell.telemetry.signals import has_terminal
 from everbell.telemetry.systemd import ASIDE, Parent, Supervisor
 

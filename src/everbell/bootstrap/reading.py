@@ -9,7 +9,7 @@ from everbell.config.schema import Settings
 from everbell.domain.runs.undone import CountUndone
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
-from everbell.telemetry.clock import SystemEntropy
+from everbell.system import SystemEntropy
 from everbell.usecases.context import Services
 from everbell.usecases.offload import InPlace, Offload
 from everbell.usecases.runs.owed.counts import count_of_job

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from everbell.bootstrap.storage import database_file, open_read_only
 from everbell.config.loader import Loaded, without_password
+from everbell.domain.cluster.node import Node
 from everbell.domain.database.restore_relation import DatabaseIdentity, Relation, relation_of
 from everbell.domain.errors import ConfigError, ConflictError, StoreCorrupt, StoreError
-from everbell.domain.records import Node
 from everbell.stores.sqlite.connection import APPLICATION_ID
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.usecases.database import restored_copy, revocations
 from everbell.usecases.database.revocations import Access
 from everbell.usecases.health.doctor import is_alive

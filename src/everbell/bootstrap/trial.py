@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from everbell.config.schema import Execution
-from everbell.domain.job import CommandAction
+from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.executors.output import BoundedSink
 from everbell.executors.process.commands import CommandExecutor

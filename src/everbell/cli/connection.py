@@ -158,8 +158,8 @@ def note_if_no_node(api: Api) -> None:
     With --server, a node has just answered. Agents don't count, and neither do old nodes that only
     finish their runs after a restart.
     """
+    from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
     from everbell.domain.cluster.programs import start_like
-    from everbell.domain.records import FINISHING_ROLE, LIVING
 
     if not api.is_local:
         return

@@ -29,7 +29,7 @@ from everbell.domain.times import (
     parse_period_end,
     parse_time,
 )
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 
 def field_type(record: type, name: str) -> click.ParamType[Any]:

@@ -18,7 +18,7 @@ from everbell.compat.names import JobField
 from everbell.domain import form_text
 from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.errors import ConfigError, ConflictError, FieldProblem, ValidationError
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import MAX_PORT
 from everbell.domain.times import parse_duration
 

@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_SCHEDULE
-from everbell.domain.job import US
 from everbell.domain.machines.containers import OfeliaVersion
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.cron_parse import DESCRIPTORS
 from everbell.domain.schedule.fields import DAY, HOUR, MINUTE, MONTH, SECOND, WEEKDAY, Kind
 from everbell.domain.schedule.fields import FieldParser as OwnParser
 from everbell.domain.schedule.intervals import EverySchedule
+from everbell.domain.times import US
 
 _KINDS = (SECOND, MINUTE, HOUR, DAY, MONTH, WEEKDAY)
 _ZONE = re.compile(r"(?:CRON_)?TZ=(\S+) (.*)", re.DOTALL)

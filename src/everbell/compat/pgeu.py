@@ -13,7 +13,7 @@ from typing import Any
 
 from everbell.compat.names import JobField, Setting
 from everbell.domain.errors import ConfigError
-from everbell.domain.job import OUTPUT_TAG
+from everbell.domain.jobs.actions import OUTPUT_TAG
 
 
 def _addresses(value: Any) -> Any:

@@ -10,8 +10,8 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from everbell.config.passwords import secret_parameter_at, without_password
-from everbell.domain.job import Record
 from everbell.domain.machines.machines import MAX_PORT
+from everbell.domain.record import Record
 
 POSTGRES_PORT = 5432
 REDIS_PORT = 6379

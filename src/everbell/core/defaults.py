@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from everbell.config.schema import Settings
 from everbell.domain.attempts.retries import Defaults
-from everbell.domain.job import Retry
+from everbell.domain.jobs.policies import Retry
 
 
 def job_defaults(settings: Settings) -> Defaults:

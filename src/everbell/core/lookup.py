@@ -9,10 +9,10 @@ from collections.abc import AsyncIterator, Iterable
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import name_scope
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.records import name_scope
 from everbell.domain.remembered import Topic
 from everbell.ports.needs import NeedsStore
 from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store

@@ -24,7 +24,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from everbell.core.lookup import find_job
-from everbell.domain.job import Definition, Job, Rights
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.rights.levels import Rights
 from everbell.domain.rights.rights import Followers, link_rights, rights_for
 from everbell.ports.store import DefinitionStore
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from everbell.domain.agents.agents import can_run, is_online
 from everbell.domain.job import Job
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.domain.run import Run
 from everbell.domain.runs.lanes import lane_of
 from everbell.domain.runs.run_rules import is_refused

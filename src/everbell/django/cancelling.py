@@ -25,9 +25,10 @@ from everbell.django.models import RequestedRun
 from everbell.django.outbox import new_run, store_task_job
 from everbell.django.registry import project_jobs
 from everbell.domain.errors import NotFoundError, UserError
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.run import NewRun
 from everbell.domain.runs.keys import LATER
+from everbell.domain.times import US
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 

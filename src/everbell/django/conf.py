@@ -28,8 +28,8 @@ from everbell.config.secrets import Secrets, load_secrets
 from everbell.core.url_origin import note_from_django
 from everbell.django import under_test
 from everbell.domain.errors import ConfigError, DatabaseMissing
-from everbell.domain.job import Record
 from everbell.domain.machines.machines import LABEL
+from everbell.domain.record import Record
 
 WORKERS = 8
 """Maximum jobs at the same time. Each command starts a process that loads the whole project."""

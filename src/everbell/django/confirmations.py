@@ -14,8 +14,8 @@ from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.http import HttpRequest
 
 from everbell.client.errors import ApiError
-from everbell.domain.job import Record
 from everbell.domain.questions import Question
+from everbell.domain.record import Record
 
 _ACCEPTED = "accepted"
 

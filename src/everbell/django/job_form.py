@@ -40,7 +40,9 @@ from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words
 from everbell.domain.database.stored import placeholder
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import OUTPUT_TAG, Dst, compile_schedule
+from everbell.domain.jobs.actions import OUTPUT_TAG
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.policies import Dst
 from everbell.domain.schedule.base import aware, to_us
 from everbell.domain.schedule.explain import mark_slots
 from everbell.domain.schedule.own_bounds import split_bounds

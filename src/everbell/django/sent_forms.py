@@ -17,7 +17,7 @@ from django.http import HttpRequest
 from everbell.django.client import services
 from everbell.django.confirmations import Confirmation
 from everbell.domain.errors import LimitError, StoreError
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 if TYPE_CHECKING:  # every process of the project imports this module
     from everbell.usecases.context import Services

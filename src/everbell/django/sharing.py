@@ -28,7 +28,7 @@ from django.utils.crypto import get_random_string
 from everbell.django import conf, under_test
 from everbell.domain import meta_keys
 from everbell.domain.errors import ConfigError, StoreUnavailable
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 if TYPE_CHECKING:
     from everbell.ports.store import DefinitionStore

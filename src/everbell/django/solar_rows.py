@@ -7,7 +7,7 @@ from typing import Any
 
 from everbell.core.attempts.functions import context
 from everbell.django import calls, celery_rows
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.integrations.host import Host
 
 

@@ -20,9 +20,10 @@ from django.utils import timezone
 from everbell.core.attempts.functions import instant
 from everbell.django.models import RequestedRun
 from everbell.domain.amounts import span
-from everbell.domain.job import US, Record
+from everbell.domain.record import Record
 from everbell.domain.run_input import shown_input
 from everbell.domain.runs.keys import LATER
+from everbell.domain.times import US
 from everbell.shapes.times import iso
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.domain.times import iso
 
 

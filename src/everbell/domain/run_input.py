@@ -12,11 +12,13 @@ from msgspec.structs import replace
 from everbell.domain.errors import ConflictError, FieldProblem, LimitError, ValidationError
 from everbell.domain.finite import non_finite_places
 from everbell.domain.hint_codes import joined_text, restated
-from everbell.domain.job import ContainerAction, Definition, HttpAction, Record
 from everbell.domain.jobs import shell_arguments
 from everbell.domain.jobs.action_rules import METHODS_WITH_BODY
+from everbell.domain.jobs.actions import ContainerAction, HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.containers import OWNER_PREFIX
+from everbell.domain.record import Record
 from everbell.domain.run import State
 
 MAX_BYTES = 262_144

@@ -8,6 +8,7 @@ from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 
 US = 1_000_000
+"""Microseconds in a second. All times in Everbell are whole microseconds since the epoch."""
 MINUTE_US = 60 * US
 HOUR_US = 60 * MINUTE_US
 DAY_US = 24 * HOUR_US

@@ -20,10 +20,10 @@ import logging
 from msgspec.structs import replace
 
 from everbell.domain.errors import StoreError
-from everbell.domain.job import US, Action, ExternalAction
+from everbell.domain.jobs.actions import Action, ExternalAction
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Outcome, Run, RunKey
-from everbell.domain.times import duration_text
+from everbell.domain.times import US, duration_text
 from everbell.domain.urls.pings import ENDS, Ping, decode_pings, encode_ping, name_of, scope_of
 from everbell.executors.deadline import Deadline
 from everbell.executors.held_pings import has_later_success, release_of, wait_for_earlier_runs

@@ -13,11 +13,11 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError, StoreError
-from everbell.domain.job import US
 from everbell.domain.ledger.decision import Release
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.ledger.passed_slots import deciding_release
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
+from everbell.domain.times import US
 from everbell.domain.urls.pings import ENDS, decode_pings, scope_of
 from everbell.ports.clock import Clock
 from everbell.ports.store import DefinitionStore, RunFilter, Store

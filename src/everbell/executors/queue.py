@@ -18,7 +18,7 @@ import msgspec
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
-from everbell.domain.job import Action, QueueAction
+from everbell.domain.jobs.actions import Action, QueueAction
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_SENT, Deadline, SharedTimer
 from everbell.executors.http.callback import iso
@@ -39,11 +39,11 @@ SLOW_S = 0.05
 class _Pending:
     """One message. ``error`` receives "" once it is stored, or the reason if it isn't."""
 
-    __slots__ = ("error", "holds", "message", "sent", "sink")
+    __slots__ = ("error", "message", "owns_run", "sent", "sink")
 
-    def __init__(self, message: Message, holds: Callable[[], bool], sink: OutputSink) -> None:
+    def __init__(self, message: Message, owns_run: Callable[[], bool], sink: OutputSink) -> None:
         self.message = message
-        self.holds = holds  # returns whether this node certainly still owns the run
+        self.owns_run = owns_run  # returns whether this node certainly still owns the run
         self.sink = sink
         self.sent = False
         self.error: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -86,7 +86,7 @@ class QueueExecutor:
         message = self._message(work)
         if cancel.is_set():
             return Outcome(state="cancelled", error=NOT_SENT)
-        pending = _Pending(message, work.holds, sink)
+        pending = _Pending(message, work.owns_run, sink)
         self._waiting[pending] = None
         if self._sender is None:
             self._sender = asyncio.get_running_loop().create_task(self._send())
@@ -153,7 +153,7 @@ class QueueExecutor:
                     problem = await self._queues.reach()
                 # Connecting took time, in which another node may have taken a run over. Don't send
                 # its message twice: with LeaseInDoubt, the attempt waits until the run is ours.
-                for doubtful in [pending for pending in self._waiting if not pending.holds()]:
+                for doubtful in [pending for pending in self._waiting if not pending.owns_run()]:
                     del self._waiting[doubtful]
                     if not doubtful.error.done():
                         doubtful.error.set_exception(LeaseInDoubt())

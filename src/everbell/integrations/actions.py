@@ -14,7 +14,7 @@ from typing import Any
 from everbell.core.attempts.functions import describe, is_child_of_run
 from everbell.core.attempts.routes import DECLARED
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.job import PythonAction
+from everbell.domain.jobs.actions import PythonAction
 from everbell.integrations.declare import function_name
 from everbell.integrations.host import Host
 from everbell.integrations.routes import route_to

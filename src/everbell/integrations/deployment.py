@@ -31,7 +31,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from everbell.domain.errors import StoreError, UserError
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
+from everbell.domain.times import US
 from everbell.integrations.host import Host
 from everbell.integrations.late_jobs import LateJobsRecord
 from everbell.integrations.outdated_schedules import OutdatedSchedules
@@ -132,7 +133,7 @@ class Deployment:
     def retire_soon(self, services: Services) -> None:
         """Look for undeclared jobs again, such as after Celery's schedule has finally loaded."""
         self._pending.add(_Task.RETIRE)
-        services.hints.changed(Change())  # wakes `watch` if the node is idle and has paused it
+        services.signals.changed(Change())  # wakes `watch` if the node is idle and has paused it
 
     async def has_live_peers(self, services: Services) -> bool:
         """Return whether some node runs a version of this program."""

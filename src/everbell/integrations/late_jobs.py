@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from everbell.core import late_jobs
 from everbell.core.late_jobs import AWAITED_US, PRESENT, LateJobs
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.integrations.host import Host
 from everbell.integrations.sync import StoredJobs
 from everbell.ports.observer import Change
@@ -117,11 +117,11 @@ class LateJobsRecord:
         self._app.functions.missing_jobs[self._app.name] = self.missing
 
         if self.missing - were_missing:
-            services.hints.changed(Change(lost_functions=True))
+            services.signals.changed(Change(lost_functions=True))
         if were_missing - self.missing:
             # Other nodes learn from a heartbeat that this node has other jobs now. Send one early,
             # so that they don't record the job as missing again.
-            services.hints.changed(Change(functions=True, nodes=True))
+            services.signals.changed(Change(functions=True, nodes=True))
 
 
 def _without(jobs: LateJobs, names: set[str]) -> LateJobs:

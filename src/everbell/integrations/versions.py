@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.cluster.programs import program_prefix
-from everbell.domain.records import LIVING, Node
 from everbell.shapes.job_draft import Draft
 
 

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from everbell.domain.cluster.lost_machines import LostMachine
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.cluster.resources import NO_USES, Uses
-from everbell.domain.job import Record
-from everbell.domain.records import Node
+from everbell.domain.record import Record
 
 __all__ = [
     "UNSEEN_MAX_S",

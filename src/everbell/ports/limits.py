@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 
 
 class LimitStore(Protocol):

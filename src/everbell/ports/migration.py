@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Protocol
 
 from everbell.domain.database.migration import Digest, Move, Row, Shape
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 Progress = Callable[[str, int, int], None]
 """Called with a table, the number of rows copied so far, and the number of all rows."""

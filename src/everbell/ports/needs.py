@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from everbell.domain.job import Job, Record
+from everbell.domain.job import Job
+from everbell.domain.record import Record
 from everbell.domain.run import Run, RunKey
 
 

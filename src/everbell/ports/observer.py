@@ -6,9 +6,11 @@ from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from typing import Protocol
 
-from everbell.domain.job import Action, Job, Record
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import Action
 from everbell.domain.ledger.decision import Decision
-from everbell.domain.records import Project
+from everbell.domain.projects.project import Project
+from everbell.domain.record import Record
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.ports.store import Decided, Finish, Finished
 
@@ -42,11 +44,11 @@ class Change(Record, frozen=True):
     """This node must stop running some of its program's jobs, although they haven't changed."""
 
 
-class Hints(Protocol):
+class ChangeSignals(Protocol):
     """Receives changes after they are stored.
 
-    - ``changed`` returns at once and never fails. A lost hint causes a delay, but never loses a
-      run.
+    - ``changed`` returns at once and never fails. A lost signal causes a delay, but never loses
+      a run.
     """
 
     def changed(self, change: Change) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.domain.run import RunKey
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
 
 
 class PlannedHoldStore(Protocol):

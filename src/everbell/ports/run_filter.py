@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.domain.run import UNFINISHED, State, Trigger
 
 

@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol
 
-from everbell.domain.records import EarlierAction, Secret
+from everbell.domain.jobs.earlier_action import EarlierAction
 from everbell.domain.secrets.signing import SigningSalt
+from everbell.domain.secrets.stored_secret import Secret
 
 
 class SecretStore(Protocol):

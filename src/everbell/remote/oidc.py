@@ -20,8 +20,8 @@ from everbell.config.sign_in import is_protected
 from everbell.core.libraries import untraced
 from everbell.domain.client_login import ClientLogin, client_logins, is_provider_outage
 from everbell.domain.errors import AuthenticationError
-from everbell.domain.job import US
 from everbell.domain.rights.claims import Identity, identity_of
+from everbell.domain.times import US
 from everbell.ports.clock import Clock
 from everbell.ports.identity import Flow, ProviderUnavailable
 

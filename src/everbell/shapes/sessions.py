@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from everbell.domain.records import Credential
+from everbell.domain.rights.credentials import Credential
 from everbell.shapes.forms import In, Out, Time, shows
 from everbell.shapes.reading import Key
 from everbell.shapes.records import Name

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.cluster.resources import Uses, uses_in
 from everbell.domain.errors import no_such, node_alive
-from everbell.domain.records import LIVING, Node
 from everbell.ports.cluster import NO_END_US
 from everbell.stores import conditions, rows
 from everbell.stores.sql import Sql, named

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from everbell.domain.errors import credential_changed, credential_taken, no_such
-from everbell.domain.records import Creator, Credential
+from everbell.domain.rights.credentials import Creator, Credential
 from everbell.ports.store import Page
 from everbell.stores import rows
 from everbell.stores.sql import Parameters, Sql, find_row

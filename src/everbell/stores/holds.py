@@ -14,9 +14,9 @@ from __future__ import annotations
 from typing import Any
 
 from everbell.domain.errors import already_held, no_such
+from everbell.domain.holds import Hold, ReleaseChoice
 from everbell.domain.ledger.decision import Release
 from everbell.domain.ledger.passed_slots import earlier_slots
-from everbell.domain.records import Hold, ReleaseChoice
 from everbell.stores import conditions, rows
 from everbell.stores.dialect import Dialect
 from everbell.stores.failed_work import add_failures

@@ -12,7 +12,7 @@ from typing import Any
 
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.stores import permits, rows
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Parameters, Sql

@@ -18,7 +18,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from everbell.domain.job import Job, needed_names
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import needed_names
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import Run
 from everbell.ports.needs import MovedWait, WaitingRun

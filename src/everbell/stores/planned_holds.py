@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import no_such, plans_overlap
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
 from everbell.stores.holds import COLUMNS, hold_of, hold_values, insert_hold, insert_release
 from everbell.stores.locks import lock_definitions
 from everbell.stores.sql import Sql

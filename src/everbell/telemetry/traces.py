@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from everbell.config.extras import extra_hint
 from everbell.config.schema import Telemetry
 from everbell.domain.errors import ConfigError
-from everbell.domain.job import US, Job
-from everbell.domain.records import Project
+from everbell.domain.job import Job
+from everbell.domain.projects.project import Project
 from everbell.domain.run import Run
-from everbell.domain.times import iso
+from everbell.domain.times import US, iso
 from everbell.ports.observer import Trace
 
 if TYPE_CHECKING:

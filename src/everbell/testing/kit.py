@@ -34,9 +34,11 @@ from everbell import __version__
 from everbell.config.schema import Engine, Execution, NodeSettings, Settings
 from everbell.core.attempts.functions import Function, Functions, instant
 from everbell.domain.errors import UserError
-from everbell.domain.job import US, Job, PythonAction
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.machines.machines import label_wanted, labels_of, matches
 from everbell.domain.run import Outcome, Run, RunKey
+from everbell.domain.times import US
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -49,7 +51,7 @@ from everbell.integrations.link import Attached, running_loop
 from everbell.integrations.schedules import JobSchedule, following
 from everbell.integrations.sync import StoredJobs, action_of
 from everbell.ports.executor import AttemptRequest, OutputSink
-from everbell.ports.observer import Change, Hints
+from everbell.ports.observer import Change, ChangeSignals
 from everbell.ports.store import RunFilter
 from everbell.stores.sqlite import SqliteStore
 from everbell.testing.loop import KitLoop
@@ -499,13 +501,13 @@ def _dependencies(executor: _Inline, clock: SimClock) -> NodeDependencies:
     )
 
 
-def _services(dependencies: NodeDependencies, hints: Hints) -> Services:
+def _services(dependencies: NodeDependencies, signals: ChangeSignals) -> Services:
     return Services(
         store=dependencies.store,
         clock=dependencies.clock,
         entropy=dependencies.entropy,
         settings=_SETTINGS,
-        hints=hints,
+        signals=signals,
         secret_key=dependencies.secret_key,
         checks={kind: executor.check for kind, executor in dependencies.executors.items()},
     )

@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any, Literal, cast
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 
 OWNER: contextvars.ContextVar[Any] = contextvars.ContextVar("everbell_sim_owner", default=None)
 """The simulated process that a callback belongs to; tasks and timers inherit it."""

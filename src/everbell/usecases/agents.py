@@ -32,6 +32,7 @@ from everbell.domain.agents.agents import (
     latest_sessions,
     unsupported_kind,
 )
+from everbell.domain.cluster.node import Node, name_scope
 from everbell.domain.errors import (
     AuthenticationError,
     ConflictError,
@@ -42,10 +43,12 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.hint_codes import HintCode, coded_hint, joined_text, restated
-from everbell.domain.job import US, Definition, Record
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import CONTAINER_JOBS_LABEL, label_wanted, matches
-from everbell.domain.records import Credential, Node, name_scope
+from everbell.domain.record import Record
+from everbell.domain.rights.credentials import Credential
 from everbell.domain.secrets.secrets import hash_secret
+from everbell.domain.times import US
 from everbell.ports.observer import Change
 from everbell.ports.store import DefinitionStore, Page, Store
 from everbell.usecases.audit import audited_store
@@ -184,7 +187,7 @@ async def remove(services: Services, actor: Actor, name: str) -> None:
     had_sessions = await _forget_sessions(services, name, await services.store.list_nodes())
     if not matching and not had_sessions:
         raise missing("agent", name)
-    services.hints.changed(Change(nodes=True))
+    services.signals.changed(Change(nodes=True))
 
 
 def _require_administrator(actor: Actor, operation: str) -> None:

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter, digest
 from everbell.domain.errors import NotFoundError, StoreError
-from everbell.domain.job import Rights
 from everbell.domain.remembered import FOREVER_US, Topic, topic
+from everbell.domain.rights.levels import Rights
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.domain.times import DAY_US
 from everbell.ports.store import Store

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
 from everbell.ports.observer import Change
 from everbell.usecases import holds
 from everbell.usecases.audit import audited_store
@@ -50,7 +50,7 @@ async def add(  # noqa: PLR0913 - those of a hold, and the start
     project_id = await holds.project_of(services, plan)
     store = audited_store(services, actor, "hold.plan", project_id=project_id)
     stored = await store.add_planned_hold(plan)
-    services.hints.changed(Change())
+    services.signals.changed(Change())
     # The audit log shows what the hold was for, even after the plan is gone.
     await holds.keep_target_name(services, stored)
     return stored
@@ -91,5 +91,5 @@ async def cancel(services: Services, actor: Actor, plan_id: int) -> Hold:
         await store.start_planned_hold(plan_id)
     store = audited_store(services, actor, "hold.cancel", plan, project_id=project_id)
     cancelled = await store.cancel_planned_hold(plan_id)
-    services.hints.changed(Change())
+    services.signals.changed(Change())
     return cancelled

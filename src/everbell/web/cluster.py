@@ -6,8 +6,8 @@ from starlette.responses import Response
 
 from everbell.domain.agents.agents import address_warning
 from everbell.domain.cluster.drains import stops_runs
+from everbell.domain.cluster.node import LIVING
 from everbell.domain.machines.machines import visible_labels
-from everbell.domain.records import LIVING
 from everbell.usecases import agents
 from everbell.usecases.cluster import nodes, shares
 from everbell.usecases.health import lost_machines

@@ -8,7 +8,7 @@ import contextlib
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError
-from everbell.domain.records import Secret
+from everbell.domain.secrets.stored_secret import Secret
 from everbell.usecases import secrets
 from everbell.web.shared.lists import project_field, project_of, show_list, wanted
 from everbell.web.shared.sheets import Field, Sheet, ask, ask_for_edits

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError
+from everbell.domain.holds import ReleaseChoice
 from everbell.domain.job import Job
-from everbell.domain.records import ReleaseChoice
 from everbell.domain.remembered import FOREVER_US
 from everbell.ports.store import Page, RunFilter
 from everbell.usecases import holds

@@ -10,11 +10,11 @@ from aiohttp import web
 
 from everbell.config.schema import Callbacks
 from everbell.domain.errors import RefusedError, ValidationError
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.run import RunKey
 from everbell.executors.http.batch import BATCH_KEEP
 from everbell.executors.http.executor import HttpExecutor
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.executor_contract import SECRET, SLOT_US, ListSink, assignment
 
 

@@ -7,12 +7,12 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks, Queues, Settings
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.job import HttpAction, QueueAction
+from everbell.domain.jobs.actions import HttpAction, QueueAction
 from everbell.domain.runs.destinations import CircuitBreaker, Destination, RequestPermit
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.queue import QueueExecutor
 from everbell.ports.executor import LeaseInDoubt
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.executor_contract import Claim, ListSink, assignment, leased
 from support.eventually import eventually
 from support.virtual.queue_rigs import RedisRig
@@ -59,7 +59,7 @@ def way(request):
 
 
 def begin(executor, action, claim):
-    work = assignment(action, holds=claim)
+    work = assignment(action, owns_run=claim)
     return asyncio.ensure_future(leased(executor, work, asyncio.Event(), ListSink()))
 
 
@@ -103,12 +103,12 @@ async def test_a_claim_that_is_lost_while_a_connection_is_made_is_not_sent(serve
     claim = Claim()
     answers = iter([True])
 
-    def holds():
+    def owns_run():
         claim()
         return next(answers, claim.sure)
 
     executor = HttpExecutor(Callbacks(), SystemClock(), "everbell/test")
-    attempt = begin(executor, HttpAction(url=server.url), holds)
+    attempt = begin(executor, HttpAction(url=server.url), owns_run)
     await eventually(lambda: claim.asked > 3)
     assert server.seen == []
     claim.sure = True
@@ -123,7 +123,7 @@ async def test_an_unsent_request_has_no_outcome_and_does_not_count_as_a_destinat
     for batch in (False, True):
         action = HttpAction(url=server.url, batch=batch)
         request_permit = RequestPermit(destination, None, print)
-        work = replace(assignment(action, holds=Claim()), request_permit=request_permit)
+        work = replace(assignment(action, owns_run=Claim()), request_permit=request_permit)
         with pytest.raises(LeaseInDoubt):
             await executor.run(work, asyncio.Event(), ListSink())
     assert server.seen == []

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 import pytest
 
 from everbell.config.schema import Callbacks
-from everbell.domain.job import CommandAction, HttpAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction, ScriptAction
 from everbell.executors.http.executor import HttpExecutor
 from support.contracts.executor_contract import ExecutorContract
 

@@ -17,7 +17,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks, Settings
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.runs import admission
 from everbell.domain.runs.admission import Step
 from everbell.domain.runs.destinations import PROBE_WAIT_S
@@ -25,7 +25,7 @@ from everbell.domain.runs.lanes import callback_lane, target_of
 from everbell.domain.runs.shared_rates import Senders
 from everbell.engine.running.admission import new_admission
 from everbell.executors.http.executor import HttpExecutor
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.executor_contract import ListSink, assignment
 from support.processes.free_ports import free_port
 

@@ -13,7 +13,7 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import HttpAction, Method
+from everbell.domain.jobs.actions import HttpAction, Method
 from support.contracts.executor_contract import ListSink, assignment
 
 BODIES = {"large chunks": [b"row " * 25_000] * 30, "tiny chunks": [b"."] * 30_000}

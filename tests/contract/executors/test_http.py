@@ -14,7 +14,7 @@ from aiohttp.abc import AbstractResolver
 from everbell.config.schema import Callbacks
 from everbell.core.secrets.redaction import RedactedWriter, Redaction
 from everbell.domain.errors import ConfigError, RefusedError, ValidationError
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.executors.http.connections import INTERIM_MAX
 from everbell.executors.http.executor import BODY_LIMIT, HttpExecutor
 from support.contracts.executor_contract import SECRET, ListSink, assignment

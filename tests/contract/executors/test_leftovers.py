@@ -25,12 +25,12 @@ from msgspec.structs import replace
 import everbell
 from everbell.config.schema import Execution, Settings
 from everbell.core.attempts.sequence import Worker, perform
-from everbell.domain.job import Action, CommandAction, PythonAction, ScriptAction
+from everbell.domain.jobs.actions import Action, CommandAction, PythonAction, ScriptAction
 from everbell.domain.jobs.kinds import KINDS, kind_of
 from everbell.executors.launcher import connection
 from everbell.executors.process.commands import CommandExecutor
 from everbell.executors.registry import build_executors
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.executor_contract import ListSink, assignment, settled
 from support.offline.loopback_only import python_path
 

@@ -21,7 +21,7 @@ import msgspec
 import pytest
 
 from everbell.config.schema import Execution
-from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.executors.process.commands import CommandExecutor
 from support.contracts.executor_contract import ListSink, assignment
 from support.effort import EFFORT
@@ -51,7 +51,7 @@ NODE = """
 import asyncio, os, sys, msgspec
 from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.executors.process.commands import CommandExecutor
 from support.contracts.executor_contract import ListSink, assignment
 

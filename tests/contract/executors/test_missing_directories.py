@@ -6,7 +6,7 @@ import tempfile
 from unittest.mock import Mock
 
 from everbell.config.schema import Execution
-from everbell.domain.job import CommandAction
+from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.run import Run, RunKey
 from everbell.executors.process import environment
 from everbell.executors.process.commands import CommandExecutor

@@ -8,7 +8,7 @@ import asyncpg
 import pytest
 
 from everbell.config.schema import Callbacks, Execution
-from everbell.domain.job import CommandAction, HttpAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.process.commands import CommandExecutor
 from everbell.stores.postgres.errors import translate_refusal

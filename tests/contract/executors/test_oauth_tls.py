@@ -7,13 +7,13 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks
-from everbell.domain.job import HttpAction, OAuth, Tls
 from everbell.domain.jobs.action_rules import read_url
+from everbell.domain.jobs.actions import HttpAction, OAuth, Tls
 from everbell.domain.jobs.kinds import action_problems
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.http.oauth.provider import login_of
 from everbell.executors.http.tls import ProjectTls
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.executor_contract import ListSink, assignment
 from support.servers.private_https import private_https
 

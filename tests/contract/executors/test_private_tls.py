@@ -19,7 +19,8 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Definition, HttpAction, Tls
+from everbell.domain.jobs.actions import HttpAction, Tls
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import action_problems
 from everbell.domain.secrets.references import escaped, fill
 from everbell.executors.http import tls as contexts

@@ -9,7 +9,7 @@ import pytest
 
 from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError, ValidationError
-from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.executors.process.commands import CommandExecutor
 from everbell.ports.executor import LeaseInDoubt
 from support.contracts.executor_contract import ListSink, assignment, settled
@@ -441,6 +441,6 @@ async def test_no_program_starts_while_the_claim_is_in_doubt(command, tmp_path):
     trace = tmp_path / "started"
 
     with pytest.raises(LeaseInDoubt):
-        await go(command, CommandAction(argv=("touch", str(trace))), holds=lambda: False)
+        await go(command, CommandAction(argv=("touch", str(trace))), owns_run=lambda: False)
 
     assert not trace.exists()

@@ -23,7 +23,7 @@ from everbell.config.fields import shown_value
 from everbell.config.loader import load_settings
 from everbell.config.schema import Callbacks
 from everbell.domain.errors import ConfigError, RefusedError
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.http.proxy import proxy_for
 from support.contracts.executor_contract import ListSink, assignment

@@ -23,7 +23,7 @@ from everbell.core.attempts import sequence
 from everbell.core.attempts.functions import Functions, describe
 from everbell.core.secrets.redaction import RedactedWriter, Redaction
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import PythonAction
+from everbell.domain.jobs.actions import PythonAction
 from everbell.executors.python.executor import PythonExecutor
 from everbell.ports.executor import LeaseInDoubt
 from support.contracts.executor_contract import (
@@ -473,12 +473,12 @@ async def test_a_call_whose_thread_is_late_needs_its_claim_again(executor, targe
     # While the node isn't sure that it still owns the run, the function isn't called.
     for _ in range(3):
         with pytest.raises(LeaseInDoubt):
-            await perform(executor, call_of("record_call"), holds=claim)
+            await perform(executor, call_of("record_call"), owns_run=claim)
     assert targets.CALLS == []
 
     # Once the node is sure, the function is called.
     claim.sure = True
-    outcome, _ = await perform(executor, call_of("record_call"), holds=claim)
+    outcome, _ = await perform(executor, call_of("record_call"), owns_run=claim)
     assert outcome.state == "succeeded"
     assert len(targets.CALLS) == 1
     assert claim.threads == {threading.get_ident()}, "only the event loop may check the claim"

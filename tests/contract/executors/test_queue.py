@@ -10,9 +10,9 @@ import pytest
 
 from everbell.config.schema import Callbacks, Crypto, Queues, Settings
 from everbell.domain.errors import RefusedError, ValidationError
-from everbell.domain.job import QueueAction
+from everbell.domain.jobs.actions import QueueAction
 from everbell.executors.queue import QueueExecutor
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.executor_contract import ExecutorContract, ListSink, assignment
 from support.eventually import eventually
 from support.virtual.queue_rigs import RedisRig

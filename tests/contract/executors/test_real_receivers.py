@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from support.contracts.executor_contract import ListSink, assignment
 from support.processes.free_ports import free_port
 from support.processes.nodes import until

@@ -7,7 +7,8 @@ import re
 import pytest
 
 from everbell.config.schema import Callbacks
-from everbell.domain.job import US, HttpAction
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.times import US
 from everbell.executors.http.executor import HttpExecutor
 from everbell.ports.executor import LeaseInDoubt
 from support.contracts.executor_contract import ListSink, assignment
@@ -116,5 +117,5 @@ async def test_a_request_is_resent_only_once(http, receiver):
 
 async def test_a_resend_needs_the_lease(http, receiver):
     with pytest.raises(LeaseInDoubt):
-        await post(http, receiver, holds=lambda: not receiver.ids)
+        await post(http, receiver, owns_run=lambda: not receiver.ids)
     assert len(receiver.ids) == 1

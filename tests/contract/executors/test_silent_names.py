@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from everbell.config.schema import Callbacks
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.executors.http.executor import HttpExecutor
 from support.contracts.executor_contract import ListSink, assignment
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from everbell.domain.job import CommandAction
+from everbell.domain.jobs.actions import CommandAction
 from support.contracts.executor_contract import ListSink, assignment
 
 MIB = 1 << 20

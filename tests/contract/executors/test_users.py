@@ -17,7 +17,7 @@ import pytest
 
 from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.executors.process import environment, users
 from everbell.executors.process.commands import CommandExecutor
 from everbell.executors.process.empty_directories import HINT

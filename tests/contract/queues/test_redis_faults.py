@@ -25,7 +25,7 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.run import RunKey
 from everbell.ports.registry import ProcessInfo
 from everbell.queues.redis import open_redis
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.queue_hints import Counter, message
 from support.contracts.queue_offers import flat, gather, run_keys
 from support.eventually import eventually

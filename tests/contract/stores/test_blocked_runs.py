@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from everbell.domain.job import Action, CommandAction, HttpAction, NotifyAction
+from everbell.domain.jobs.actions import Action, CommandAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import ALERT_PERMITS, Capacity
 from everbell.domain.runs.lanes import Lane, lane_of
 from everbell.domain.runs.waiting import Wait

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.config.schema import Settings
 from everbell.domain.errors import LimitError
 from everbell.domain.times import DAY_US
-from everbell.telemetry.clock import SystemEntropy
+from everbell.system import SystemEntropy
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.runs import future_runs, keyed_runs
 from support.contracts.future_runs import request

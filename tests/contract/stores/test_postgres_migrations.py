@@ -21,7 +21,9 @@ import asyncpg
 import pytest
 
 from everbell.domain.database.stored import decode, encode, outline
-from everbell.domain.job import Definition, HttpAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import RunKey
 from everbell.ports.store import Page, RunFilter
 from everbell.stores.postgres import PostgresStore, schema

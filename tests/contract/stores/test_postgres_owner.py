@@ -21,7 +21,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.secrets.secrets import key_check
 from everbell.stores.postgres import PostgresStore, schema
 from everbell.stores.postgres.checkup import check_up
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.callers.cli import everbell
 from support.contracts.making import add_job, claimed
 from support.databases import moving

@@ -14,7 +14,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.stores.postgres import PostgresStore, Tls
 from everbell.stores.postgres.checkup import check_up
 from everbell.stores.postgres.connection import Target, connect
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.making import NOW, add_job, claimed, end, node
 from support.servers.certificates import make_certificates
 from support.servers.pgbouncer import pgbouncer

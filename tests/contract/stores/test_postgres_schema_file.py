@@ -6,7 +6,7 @@ from typing import get_args, get_type_hints
 
 import pytest
 
-from everbell.domain.records import Node
+from everbell.domain.cluster.node import Node
 from everbell.domain.run import FINAL, State, Trigger
 from support.servers.postgres_schema import (
     FILE,

@@ -27,7 +27,7 @@ from everbell.stores.rqlite import Client, RqliteStore, client, disk, schema
 from everbell.stores.rqlite.server import Server
 from everbell.stores.rqlite.statements import Result
 from everbell.stores.sqlite.connection import migrations
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from support.contracts.making import NOW, add_job, claimed, end, node
 from support.processes.free_ports import free_port
 from support.processes.nodes import until

@@ -25,7 +25,7 @@ from everbell.stores.rqlite import Client, RqliteStore, server
 from everbell.stores.rqlite.disk import CHECK_S
 from everbell.stores.rqlite.replay import Replay
 from everbell.stores.rqlite.server import Server
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from support.contracts import making
 from support.contracts.making import NOW
 from support.processes.free_ports import free_port

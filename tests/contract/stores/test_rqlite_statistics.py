@@ -19,7 +19,7 @@ from everbell.stores.rqlite.replay import Recording, _Pending
 from everbell.stores.rqlite.schema import OWN
 from everbell.stores.rqlite.statements import Result, Statement
 from everbell.stores.sqlite.connection import migrations
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from support import contracts
 from support.servers.rqlite_cluster import RqliteCluster, statistics_script
 

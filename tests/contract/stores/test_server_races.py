@@ -14,7 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import Job
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.ports.store import RunFilter, Store
 from support.contracts.making import (
     NOW,

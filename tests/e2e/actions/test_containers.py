@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from everbell.bootstrap.containers import label_reader
 from everbell.config.schema import Containers, Execution, Settings
-from everbell.domain.job import ContainerAction
+from everbell.domain.jobs.actions import ContainerAction
 from everbell.executors.container.executor import ContainerExecutor
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.contracts.executor_contract import ExecutorContract, ListSink, assignment, settled
 from support.processes.agents import AgentProcess, as_admin
 from support.processes.nodes import STEADY_NODE, NodeProcess, until

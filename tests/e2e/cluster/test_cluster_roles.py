@@ -14,7 +14,7 @@ from statistics import median
 
 import pytest
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.processes.nodes import until
 from support.proof.cluster import ENOUGH, Proof
 from support.servers.redis_server import RedisServer

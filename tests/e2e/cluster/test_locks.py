@@ -16,7 +16,7 @@ from functools import partial
 
 import pytest
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.processes.nodes import FAST_NODE, TRIES, NodeProcess, until
 from support.proof.checker import Window
 from support.proof.cluster import Proof

@@ -15,7 +15,7 @@ import pytest
 from everbell.domain.times import DAY_US
 from everbell.ports.store import RunFilter
 from everbell.stores.postgres import PostgresStore
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.processes.nodes import NodeProcess, until
 from support.servers.postgres_server import PostgresServer, programs
 

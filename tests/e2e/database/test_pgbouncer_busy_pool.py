@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import asyncpg
 import pytest
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.processes.nodes import until
 from support.proof import record
 from support.servers.pgbouncer import pgbouncer

@@ -16,8 +16,8 @@ from typing import Any
 import asyncpg
 import pytest
 
-from everbell.domain.job import US
 from everbell.domain.run import RunKey
+from everbell.domain.times import US
 from support.processes.nodes import until
 from support.proof.cluster import Member, Proof
 from support.proof.record import now_us

@@ -16,7 +16,7 @@ from functools import partial
 import asyncpg
 import pytest
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.stores.postgres import connection
 from support.processes.nodes import STEADY_NODE, NodeProcess, until
 from support.proof import record

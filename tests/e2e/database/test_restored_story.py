@@ -17,7 +17,9 @@ from msgspec.structs import replace
 
 from everbell.bootstrap.storage import open_store
 from everbell.config.schema import Database, Settings
-from everbell.domain.job import US, CommandAction, Retry
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.policies import Retry
+from everbell.domain.times import US
 from everbell.ports.store import NewJob
 from support.contracts.making import claimed, definition, end, hold
 from support.effort import EFFORT

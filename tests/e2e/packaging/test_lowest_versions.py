@@ -52,7 +52,7 @@ PROBE_REDIS = """
 import asyncio, sys
 from everbell.config.schema import Redis, RedisTls
 from everbell.queues.redis import open_redis
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 async def main(*addresses):
     tls = RedisTls(ca="ca.pem", cert="node.pem", key="node.key")
     for addr in addresses:

@@ -12,7 +12,7 @@ from everbell import Everbell
 from everbell.compat.celery_beat import as_entry
 from everbell.core.health.health import Examiner
 from everbell.domain.health.health import problems
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.integrations.celery import sending
 from support.servers.rabbitmq_server import RabbitServer
 

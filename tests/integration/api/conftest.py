@@ -45,7 +45,7 @@ class Entropy:
         return hashlib.shake_128(str(self.count).encode()).digest(length)
 
 
-class Hints:
+class ChangeSignals:
     def __init__(self):
         self.changes = []
 
@@ -74,7 +74,7 @@ def check_command(action):
 class ApiWorld:
     store: object
     clock: Clock = field(default_factory=Clock)
-    hints: Hints = field(default_factory=Hints)
+    signals: ChangeSignals = field(default_factory=ChangeSignals)
     trouble: str = ""
     execution: Execution = field(default_factory=Execution)
 
@@ -95,7 +95,7 @@ class ApiWorld:
                 "command": check_command,
                 "external": lambda _: None,
             },
-            hints=self.hints,
+            signals=self.signals,
         )
         self.app = create_app(self.services, ready=lambda: self.trouble)
         self.local = AsgiClient(self.app, local=True)

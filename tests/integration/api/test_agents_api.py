@@ -10,9 +10,9 @@ import base64
 
 import pytest
 
-from everbell.domain.job import US
 from everbell.domain.run import RunKey
 from everbell.domain.runs.run_rules import kill_scope
+from everbell.domain.times import US
 from everbell.engine.agents.results import NOTE_BYTES
 from everbell.usecases.machines.machines import update_copies
 from support.callers.agent_calls import DONE, TRUE, Caller, invited, joined, report, with_node

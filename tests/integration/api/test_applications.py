@@ -2,7 +2,7 @@
 
 import asyncio
 
-from everbell.domain.job import Then
+from everbell.domain.jobs.policies import Then
 from everbell.domain.pipelines.chain import follower_key
 from everbell.domain.run import RunKey
 from everbell.usecases.health import doctor

@@ -1,6 +1,6 @@
 """Disabling a job doesn't stop its retries, so the response says how to cancel them."""
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.contracts.making import claimed, end
 
 

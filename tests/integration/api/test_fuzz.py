@@ -16,7 +16,7 @@ import uvicorn
 from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
 from everbell.stores.sqlite import SqliteStore
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
 from support.callers.asgi import AsgiClient
 from support.effort import EFFORT

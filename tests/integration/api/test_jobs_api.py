@@ -55,7 +55,7 @@ async def test_the_cursor_is_kept_unless_the_schedule_changes(world):
     other = await world.local.patch(f"/jobs/{job['id']}", {"spec": "30 2 * * *"})
     assert other.data["next_run"] == "2026-02-03T02:30:00Z"
     assert other.data["description"] == "new"
-    assert world.hints.changes[-1].jobs == (job["id"],)
+    assert world.signals.changes[-1].jobs == (job["id"],)
 
 
 async def test_a_job_can_be_sent_back_as_it_was_shown(world):

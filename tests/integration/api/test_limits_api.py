@@ -41,7 +41,7 @@ async def test_active_runs_are_counted(world):
 async def test_every_change_wakes_the_engine(world):
     await world.local.put("/limits/db", {"most": 2})
     await world.local.delete("/limits/db")
-    assert [change.work for change in world.hints.changes[-2:]] == [True, True]
+    assert [change.work for change in world.signals.changes[-2:]] == [True, True]
 
 
 @pytest.mark.parametrize("most", [0, -1, 10_001, 10**30, 1.5, "2", None])

@@ -178,7 +178,7 @@ async def test_a_quadratic_parser_is_found(site, monkeypatch):
 async def test_work_on_the_event_loop_is_found(site, monkeypatch):
     text = await input_at(site, ARGUMENTS)
     monkeypatch.setattr(
-        site.services.hints, "changed", lambda _: use_cpu(2 * judge.max_event_loop_s())
+        site.services.signals, "changed", lambda _: use_cpu(2 * judge.max_event_loop_s())
     )
 
     problem = await judge.problem_of(site, text, Filling("a"), largest=100)

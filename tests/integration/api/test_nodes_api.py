@@ -71,7 +71,7 @@ async def test_draining_and_resuming_a_node_notifies_the_engine(cluster):
     got = await cluster.local.post("/nodes/n1/drain", {"reason": "new kernel"})
     assert got.status == 200
     assert got.data["drained"] == "new kernel"
-    assert cluster.hints.changes[-1].nodes
+    assert cluster.signals.changes[-1].nodes
     assert (await cluster.local.get("/nodes")).data[0]["drained"] == "new kernel"
     assert (await cluster.local.post("/nodes/n1/drain")).data["drained"] == "by local"
     assert (await cluster.local.post("/nodes/n1/resume")).data["drained"] == ""

@@ -8,7 +8,7 @@ a command follows it through `then`. `HOOK` and `COMMAND` both have the hidden v
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.rights import sessions

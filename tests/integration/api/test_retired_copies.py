@@ -9,8 +9,7 @@ import pytest
 
 from everbell.core.attempts.preparation import Preparation
 from everbell.core.defaults import job_defaults
-from everbell.domain.job import US
-from everbell.domain.times import time_text
+from everbell.domain.times import US, time_text
 from everbell.ports.store import RunFilter, Verdict
 from everbell.ports.work import WorkFilter
 from everbell.usecases import holds

@@ -123,7 +123,7 @@ async def test_run_now_is_queued_and_shown(world):
     assert RunKey.parse(run["id"]).trigger_id
     shown = (await world.local.get(f"/runs/{run['id']}")).data
     assert shown["attempts"] == []
-    assert world.hints.changes[-1].work  # the nodes are notified
+    assert world.signals.changes[-1].work  # the nodes are notified
 
 
 async def test_run_now_under_one_key_starts_once(world):
@@ -299,7 +299,7 @@ async def test_cancelling_a_running_run_asks_its_node_to_stop_it(world):
 
     assert response.data["state"] == "running"
     assert response.data["cancel_requested"] is True
-    assert world.hints.changes[-1].cancelled == (run.key,)
+    assert world.signals.changes[-1].cancelled == (run.key,)
 
 
 async def test_a_run_that_succeeded_despite_a_cancellation_cannot_be_cancelled(world):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from everbell.domain.job import Definition, PythonAction
+from everbell.domain.jobs.actions import PythonAction
+from everbell.domain.jobs.definition import Definition
 from everbell.integrations.sync import StoredJobs
 from everbell.shapes.job_draft import Draft
 from support.costs.round_trips import counted_store

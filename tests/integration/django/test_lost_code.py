@@ -9,8 +9,8 @@ import pytest
 from django.core.management import call_command
 from django.test import Client, modify_settings, override_settings
 
-from everbell.domain.job import US
-from everbell.telemetry.clock import SystemClock
+from everbell.domain.times import US
+from everbell.system import SystemClock
 from everbell.usecases.alerts.alerts import report_stalls
 from everbell.usecases.alerts.coverage import find_gaps
 from support.shop import shop_in

@@ -21,7 +21,9 @@ from everbell.domain.errors import (
     UserError,
     ValidationError,
 )
-from everbell.domain.job import Definition, OnFailure, PythonAction
+from everbell.domain.jobs.actions import PythonAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import OnFailure
 from everbell.integrations.job import RunHandle
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds

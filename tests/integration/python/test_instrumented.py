@@ -53,7 +53,8 @@ PROGRAM = """
 import asyncio, contextvars, importlib, os, sys
 import aiohttp
 from everbell import Everbell
-from everbell.domain.job import Definition, HttpAction, NotifyAction
+from everbell.domain.jobs.actions import HttpAction, NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.shapes.job import Draft
 from everbell.usecases import secrets
 from everbell.usecases.alerts import alerts

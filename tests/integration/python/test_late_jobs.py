@@ -17,7 +17,7 @@ from everbell.core import late_jobs
 from everbell.core.health.health import Examiner
 from everbell.domain import meta_keys
 from everbell.domain.health.health import problems
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.integrations import late_jobs as record
 from everbell.usecases.jobs import jobs
 from support.eventually import eventually

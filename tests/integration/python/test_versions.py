@@ -12,7 +12,7 @@ import pytest
 from everbell import context, every
 from everbell.core.health.health import Examiner
 from everbell.domain.health.health import problems
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.integrations.job import RunHandle
 from everbell.integrations.sync import StoredJobs
 from everbell.ports.store import JobFilter, Page

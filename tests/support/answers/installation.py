@@ -11,7 +11,7 @@ from django.core.management import call_command
 
 from everbell.django.client import connect
 from everbell.domain.cluster.formats import FORMAT
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.answers.week import NOW, microseconds
 from support.callers.cli import everbell
 from support.callers.interfaces import Interfaces

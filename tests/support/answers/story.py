@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from everbell.core.pipelines.chains import followers
-from everbell.domain.job import compile_schedule
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from everbell.core.pipelines.needed import needs_of
-from everbell.domain.job import US, compile_schedule
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PlannerOptions, plan
 from everbell.domain.pipelines.needs import refusal
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from support.contracts.making import end
 
 HOURLY = "0 * * * *"

@@ -13,8 +13,8 @@ from everbell.bootstrap.storage import user_labels
 from everbell.config.loader import load_settings
 from everbell.config.secrets import require_secrets
 from everbell.domain.cluster.formats import FORMAT
+from everbell.domain.cluster.node import Node
 from everbell.domain.machines.machines import ALONE, labels_of
-from everbell.domain.records import Node
 from everbell.ports.store import JobFilter, Page
 from everbell.web.app import routes
 from support.callers.asgi import AsgiClient

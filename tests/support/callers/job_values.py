@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from everbell.domain import job
+from everbell.domain.jobs import actions, policies
+from everbell.domain.jobs.definition import Definition, Pin
 
 URL = "https://example.com/hook"
 REQUIRED = {
@@ -155,48 +156,49 @@ EXAMPLES |= {"owner": "jobs.toml", "start_url_number": 2}
 _PROCESS_DEFAULTS = {"cwd": None, "env": {}, "user": None, "umask": None, "keep_background": False}
 # What an omitted field means in every database. Add new fields; never change a value.
 STORED_DEFAULTS = {
-    job.Definition: {
+    Definition: {
         "description": "", "schedule": None, "override": None, "exclude": (), "timezone": "UTC",
         "start_us": None, "end_us": None, "anchor_us": None, "repeat": True, "jitter_s": 0,
-        "dst": job.Dst(), "week_start": "monday", "misfire": job.Misfire(), "overlap": "skip",
-        "max_running": 1, "retry": None, "timeout_s": None, "on_failure": job.OnFailure(),
+        "dst": policies.Dst(), "week_start": "monday", "misfire": policies.Misfire(),
+        "overlap": "skip",
+        "max_running": 1, "retry": None, "timeout_s": None, "on_failure": policies.OnFailure(),
         "delivery": "at_least_once", "data": None, "check": None, "then": (), "limits": (),
         "tags": (), "owner": "", "run_on": "", "needs": None, "start_by_url": False,
         "start_url_number": 1, "then_rights": {}, "leftovers": None,
         "on_day_off": None, "expect": None, "pins": (), "first_day": None,
         "date_variables": (),
     },
-    job.Pin: {"name": "", "at_us": None, "calendar_us": None, "is_shared": False},
-    job.HttpAction: {
+    Pin: {"name": "", "at_us": None, "calendar_us": None, "is_shared": False},
+    actions.HttpAction: {
         "method": "POST", "headers": {}, "success": ("2xx",), "batch": False,
         "format": "everbell", "body": None, "template": False, "tls": None, "oauth": None,
     },
-    job.OAuth: {"scope": None, "audience": None, "resource": None},
-    job.Tls: {"ca": None, "client": None},
-    job.CommandAction: _PROCESS_DEFAULTS,
-    job.ScriptAction: {"interpreter": "", "args": (), **_PROCESS_DEFAULTS},
-    job.ContainerAction: {
+    actions.OAuth: {"scope": None, "audience": None, "resource": None},
+    actions.Tls: {"ca": None, "client": None},
+    actions.CommandAction: _PROCESS_DEFAULTS,
+    actions.ScriptAction: {"interpreter": "", "args": (), **_PROCESS_DEFAULTS},
+    actions.ContainerAction: {
         "container": "", "service": "", "argv": (), "cwd": None, "env": {}, "user": None,
         "restart": False,
     },
-    job.PythonAction: {"args": (), "kwargs": {}, "mode": "auto", "app": "", "retired": ""}
+    actions.PythonAction: {"args": (), "kwargs": {}, "mode": "auto", "app": "", "retired": ""}
     | {"of": "", "own_kwargs": ()},
-    job.QueueAction: {"data": None, "max_length": None},
-    job.ExternalAction: {"grace_s": 3600, "url_number": 1},
-    job.NotifyAction: {
+    actions.QueueAction: {"data": None, "max_length": None},
+    actions.ExternalAction: {"grace_s": 3600, "url_number": 1},
+    actions.NotifyAction: {
         "on": ("failure", "recovered", "parked", "missed", "late", "long"), "after": 1,
         "jobs": (), "tags": (), "per_hour": 30, "quiet": "",
     },
-    job.Misfire: {"policy": "latest", "window_s": 604_800, "max_catch_up": 100},
-    job.Retry: {
+    policies.Misfire: {"policy": "latest", "window_s": 604_800, "max_catch_up": 100},
+    policies.Retry: {
         "max": 0, "delay_s": 1, "multiplier": 1, "cap_s": 3600, "jitter": 0,
         "on": ("failed", "timed_out"),
     },
-    job.Dst: {"gap": "run_after", "overlap": "first"},
-    job.OnFailure: {"park_after": 0},
-    job.Then: {"on": "success", "delay_s": 0},
-    job.Expect: {"codes": None, "min_duration_s": None, "text": None, "no_text": None},
-    job.Needs: {"wait_s": 21_600},
+    policies.Dst: {"gap": "run_after", "overlap": "first"},
+    policies.OnFailure: {"park_after": 0},
+    policies.Then: {"on": "success", "delay_s": 0},
+    policies.Expect: {"codes": None, "min_duration_s": None, "text": None, "no_text": None},
+    policies.Needs: {"wait_s": 21_600},
 }  # fmt: skip
 
 

@@ -13,9 +13,11 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
-from everbell.domain.job import Job, NotifyAction, Pin
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Pin
 from everbell.domain.ledger.decision import Release, ReplacementRun, RevisedSkip, UndecidedSlots
-from everbell.domain.records import Hold
 from everbell.domain.run import NewRun, RunKey
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from support.contracts.making import (

@@ -10,8 +10,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import AGENT_ROLES, LIVING, Node
 from everbell.domain.errors import ConflictError, NotFoundError
-from everbell.domain.records import AGENT_ROLES, LIVING, Node
 from everbell.ports.store import Store
 from support.contracts.making import NOW, add_job, claimed, node
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
-from everbell.domain.records import Creator
+from everbell.domain.rights.credentials import Creator
 from everbell.ports.store import Page, Store
 from support.contracts.making import (
     NOW,

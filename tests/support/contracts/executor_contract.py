@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from everbell.core.attempts.sequence import Worker, with_lease
 from everbell.domain.errors import RefusedError, ValidationError
-from everbell.domain.job import Action
+from everbell.domain.jobs.actions import Action
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.times import DAY_US
 from everbell.ports.executor import AttemptRequest, Executor
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 SECRET = b"everbell-contract-secret-24b"
 SLOT_US = 1_763_712_000_000_000
@@ -63,7 +63,7 @@ def assignment(
     *,
     data: Any = None,
     timeout_s: float = 60.0,
-    holds: Callable[[], bool] = lambda: True,
+    owns_run: Callable[[], bool] = lambda: True,
     **run: Any,
 ) -> AttemptRequest:
     """Return a request for one attempt; ``run`` overrides fields of the run."""
@@ -86,7 +86,7 @@ def assignment(
         data=data,
         timeout_s=timeout_s,
         webhook_secret=SECRET,
-        holds=holds,
+        owns_run=owns_run,
     )
 
 

@@ -11,8 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry, AuditFilter
-from everbell.domain.job import HttpAction, Misfire, NotifyAction, PythonAction
+from everbell.domain.jobs.actions import HttpAction, NotifyAction, PythonAction
 from everbell.domain.jobs.order import JobOrder, sort_key
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.ledger.sums import RunSums
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, Page, RunFilter

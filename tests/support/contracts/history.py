@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import Rights
 from everbell.domain.remembered import ATTENTION, FOREVER_US, topic
+from everbell.domain.rights.levels import Rights
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import later_key
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter

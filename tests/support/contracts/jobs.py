@@ -8,7 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, StoreConflict
-from everbell.domain.job import HttpAction, Job, Misfire, Retry, ScriptAction
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import HttpAction, ScriptAction
+from everbell.domain.jobs.policies import Misfire, Retry
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from support.contracts.making import (
     NOW,

@@ -6,9 +6,14 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.cluster.node import Node
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.ledger.decision import Claim, Decision, UnclaimedSlot
-from everbell.domain.records import Credential, Hold, Node, Project
+from everbell.domain.projects.project import Project
+from everbell.domain.rights.credentials import Credential
 from everbell.domain.run import Run, RunKey, Trigger
 from everbell.ports.store import Finish, NewJob, NewRun, Page, Store
 

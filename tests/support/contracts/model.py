@@ -9,10 +9,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.errors import EverbellError
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.holds import Hold
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.ledger.decision import UnclaimedSlot
-from everbell.domain.records import Hold, Node, Project
+from everbell.domain.projects.project import Project
 from everbell.domain.run import Attempt, Run, RunKey
 from everbell.ports.store import (
     Claim,

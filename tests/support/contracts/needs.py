@@ -8,7 +8,7 @@ runs they have changed. Times are microseconds, so NOW and NOW + 1 are different
 from msgspec.structs import replace
 
 from everbell.domain.health.stalls import OVERDUE_US
-from everbell.domain.job import Needs
+from everbell.domain.jobs.policies import Needs
 from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.run import RunKey
 from everbell.ports.needs import MovedWait

@@ -9,9 +9,9 @@ import asyncio
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import AGENT_ROLES
 from everbell.domain.cluster.placement import SHARDS, shard_of
 from everbell.domain.cluster.resources import Uses
-from everbell.domain.records import AGENT_ROLES
 from everbell.domain.run import RunKey
 from everbell.ports.store import BOUND_MAX, BoundRun, OwnShards, Page, ShardAssignment
 from support.contracts.making import (

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.domain.holds import Hold
 from everbell.domain.ledger.decision import Release
-from everbell.domain.records import Hold
 from everbell.ports.store import Store
 from support.contracts.making import NOW, SEC, add_job, hold, new_run
 

@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.jobs.deleted import DeletedJob
-from everbell.domain.records import Project, Secret
+from everbell.domain.projects.project import Project
+from everbell.domain.secrets.stored_secret import Secret
 from support.contracts.making import NOW, add_job, add_jobs, new_job
 
 UNKNOWN_ID = 99

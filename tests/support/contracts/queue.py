@@ -9,7 +9,7 @@ import asyncio
 
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, ExternalAction, HttpAction, NotifyAction
+from everbell.domain.jobs.actions import CommandAction, ExternalAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ANY_LANE, Lane

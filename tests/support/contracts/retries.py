@@ -8,7 +8,7 @@ of the runs that ``max_running`` or a shared limit allows at the same time.
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.domain.runs.waiting import Wait
 from everbell.ports.store import RunFilter, Verdict
 from support.contracts.making import (

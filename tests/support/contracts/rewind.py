@@ -9,10 +9,10 @@ A *range* is one row for many missed slots. Times are microseconds.
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import Rights
 from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.domain.ledger.rewind import AHEAD_US as TOLERANCE_US
 from everbell.domain.ledger.rewind import AheadJob, decided_too_early, rewind
+from everbell.domain.rights.levels import Rights
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import later_key
 from everbell.ports.store import RunFilter, Verdict

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.run import TRANSITIONS, RunKey
 from everbell.domain.runs.run_rules import after_end, may_plan, may_start

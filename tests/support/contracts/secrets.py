@@ -10,9 +10,10 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError, NotFoundError, StoreConflict
-from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
-from everbell.domain.secrets.answers import PLAIN, RequestAnswer
+from everbell.domain.jobs.earlier_action import KEPT_ACTIONS, EarlierAction
+from everbell.domain.secrets.idempotent_responses import PLAIN, RequestAnswer
 from everbell.domain.secrets.signing import SigningSalt
+from everbell.domain.secrets.stored_secret import Secret
 from everbell.ports.store import Store
 from support.contracts.making import NOW, add_jobs, new_job, project
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.domain.run import RunKey
 from everbell.ports.store import NewRun, Store, Verdict
 from support.contracts.making import (

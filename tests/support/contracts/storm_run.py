@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.ports.store import Store
 from support.contracts.making import add_jobs, new_job
 from support.contracts.processes import SPAWN

@@ -7,7 +7,7 @@ on a node after its attempt has ended or its job was deleted. All jobs belong to
 
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, HttpAction, NotifyAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, ANY_PROJECT, Lane, lane_of
 from everbell.domain.runs.waiting import BlockedLane, Lingering, Wait

@@ -16,7 +16,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.ledger.decision import ReplacementRun, UndecidedSlots
 from everbell.domain.run import RunKey
 from everbell.domain.runs.work import PASSED_OVER, FailedCount

@@ -24,11 +24,11 @@ from everbell.bootstrap.node_start import start_watches
 from everbell.config.loader import load_settings
 from everbell.config.schema import NodeSettings, Settings
 from everbell.config.secrets import Secrets
-from everbell.domain.job import US
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
+from everbell.domain.times import US
 from everbell.executors.registry import build_executors
 from everbell.stores.postgres import PostgresStore
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
 from everbell.usecases.alerts import alerts
 from everbell.usecases.database.migration import move

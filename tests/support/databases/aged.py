@@ -16,9 +16,9 @@ from typing import NamedTuple
 import apsw
 import psycopg
 
-from everbell.domain.job import US, Action, CommandAction, HttpAction
+from everbell.domain.jobs.actions import Action, CommandAction, HttpAction
 from everbell.domain.remembered import request_topic
-from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US
+from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US, US
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import new_job

@@ -8,15 +8,19 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
-from everbell.domain.job import Job, Rights
-from everbell.domain.records import Creator, EarlierAction, Limit, Secret
+from everbell.domain.job import Job
+from everbell.domain.jobs.earlier_action import EarlierAction
+from everbell.domain.projects.project import Limit
+from everbell.domain.rights.credentials import Creator
+from everbell.domain.rights.levels import Rights
 from everbell.domain.runs.keys import later_key
 from everbell.domain.runs.summaries import summarize
+from everbell.domain.secrets.stored_secret import Secret
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store, Verdict
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.usecases.database.migration import Moved, move
 from support.contracts import making
 from support.contracts.making import NOW, SEC

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import US
 from everbell.domain.run import RunKey
+from everbell.domain.times import US
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.connection import open_memory
 from everbell.stores.sqlite.worker import Inline, Transaction

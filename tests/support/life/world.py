@@ -21,9 +21,9 @@ from everbell.config.secrets import Secrets
 from everbell.domain.agents.agents import PROTOCOL, Token
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import AuthenticationError, StoreUnavailable
-from everbell.domain.job import US
 from everbell.domain.jobs.kinds import KINDS
 from everbell.domain.machines.machines import CONTAINERS
+from everbell.domain.times import US
 from everbell.engine.agents.attempt import Workplace
 from everbell.engine.agents.loop import AgentEngine, Installation
 from everbell.executors.external import ExternalExecutor

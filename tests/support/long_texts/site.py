@@ -19,10 +19,10 @@ from everbell.api.app import create_app
 from everbell.bus.commands import Commands
 from everbell.config.schema import Api, Python, Settings
 from everbell.executors.registry import build_executors
-from everbell.serving.guesses import Guesses
 from everbell.serving.limits import RateLimiter
+from everbell.serving.sign_in_throttle import Guesses
 from everbell.stores.sqlite import SqliteStore
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
 from everbell.usecases.offload import RequestThreads
 from everbell.web.app import routes

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from everbell.domain.cluster.lost_machines import LostMachine
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.cluster.resources import NO_USES, Uses, load_rows, uses_in
 from everbell.domain.errors import no_such, node_alive
-from everbell.domain.records import LIVING, Node
 from everbell.ports.cluster import NO_END_US, HeartbeatReply, ShardAssignment
 from support.memory_store.audit import noted
 from support.memory_store.data import Data

@@ -10,16 +10,23 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.cluster.node import Node
 from everbell.domain.errors import slots_decided
-from everbell.domain.job import US, Definition, Job, JobVersion
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.jobs.earlier_action import EarlierAction
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Release, ReplacementRun, UnclaimedSlot, UndecidedSlots
 from everbell.domain.projects.private_hosts import HostList
-from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
+from everbell.domain.projects.project import Project
+from everbell.domain.rights.credentials import Credential
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import awaits_retry, may_plan, may_start
 from everbell.domain.runs.waiting import BlockedLane, Lingering
+from everbell.domain.secrets.stored_secret import Secret
+from everbell.domain.times import US
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.health import PendingReport
 from everbell.ports.store import NewRun, OutputChunk

@@ -23,12 +23,16 @@ from everbell.domain.errors import (
     slots_decided,
     too_many_jobs,
 )
-from everbell.domain.job import Job, JobVersion, NotifyAction
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.earlier_action import EarlierAction
 from everbell.domain.jobs.order import sort_key
 from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.projects.private_hosts import HostList
-from everbell.domain.records import Credential, EarlierAction, Hold, Project
+from everbell.domain.projects.project import Project
+from everbell.domain.rights.credentials import Credential
 from everbell.domain.run import FINAL
 from everbell.domain.runs.owed import owes_each_slot
 from everbell.domain.runs.work import never_ran

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 from everbell.domain.runs.run_rules import is_refused
 from support.memory_store.audit import noted
 from support.memory_store.data import Data

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Job, needed_names
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import needed_names
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_backfill

@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import no_such, plans_overlap
+from everbell.domain.holds import Hold
 from everbell.domain.ledger.decision import Release
-from everbell.domain.records import Hold
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 from support.memory_store.failures import list_failure

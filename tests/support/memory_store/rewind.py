@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import LIVING
 from everbell.domain.ledger.rewind import (
     AHEAD_US,
     AheadJob,
@@ -13,7 +14,6 @@ from everbell.domain.ledger.rewind import (
     decided_too_early,
     lease_is_ahead,
 )
-from everbell.domain.records import LIVING
 from everbell.domain.run import RunKey
 from support.memory_store.data import Data
 from support.memory_store.rules import waits_for_wrong_time

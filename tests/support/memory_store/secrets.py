@@ -7,9 +7,10 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from everbell.domain.errors import StoreConflict, no_such, too_many_secrets
-from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
-from everbell.domain.secrets.answers import PLAIN, plain_answer
+from everbell.domain.jobs.earlier_action import KEPT_ACTIONS, EarlierAction
+from everbell.domain.secrets.idempotent_responses import PLAIN, plain_answer
 from everbell.domain.secrets.signing import SigningSalt
+from everbell.domain.secrets.stored_secret import Secret
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 

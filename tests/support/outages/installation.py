@@ -26,9 +26,8 @@ from everbell.client import wire
 from everbell.client.sync.transport import Transport
 from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
-from everbell.domain.job import US
 from everbell.domain.run import Outcome
-from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US, iso
+from everbell.domain.times import DAY_US, HOUR_US, MINUTE_US, US, iso
 from everbell.engine.cluster.placement import Placement
 from everbell.engine.running.change_watcher import ChangeWatcher
 from everbell.executors.registry import build_executors

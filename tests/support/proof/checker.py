@@ -13,8 +13,10 @@ from itertools import pairwise
 
 import msgspec
 
-from everbell.domain.job import US, Definition, Job, JobVersion
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Attempt, Run, RunKey
+from everbell.domain.times import US
 from support.proof.record import Seen
 from support.sim import checkers
 from support.sim.history import End, History, Start, Violation

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
 from support.processes import program

@@ -6,7 +6,7 @@ import os
 import threading
 from pathlib import Path
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.proof.checker import Window
 from support.proof.record import now_us
 

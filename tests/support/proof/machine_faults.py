@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from everbell.domain.records import LIVING
+from everbell.domain.cluster.node import LIVING
 from support.processes.nodes import until
 from support.proof.cluster import BUSY_S, Member
 from support.proof.disk import Disk

@@ -3,8 +3,9 @@
 import asyncio
 
 from everbell.config.schema import Containers, Settings
-from everbell.domain.job import US, ContainerAction
+from everbell.domain.jobs.actions import ContainerAction
 from everbell.domain.machines.containers import EngineError
+from everbell.domain.times import US
 from everbell.executors.container.api import EngineApi
 from everbell.executors.container.executor import ContainerExecutor
 from support.contracts.executor_contract import SLOT_US, ListSink, assignment

@@ -21,7 +21,7 @@ from urllib.request import Request, urlopen
 from everbell.config.addresses import rqlite_address
 from everbell.stores.rqlite import Client, RqliteStore
 from everbell.stores.rqlite.versions import election_flags, parse_version
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from support.processes.free_ports import free_port
 from support.requirements import RQLITED, require
 

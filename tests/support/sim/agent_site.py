@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import Mock
 
 from everbell.config.schema import Settings
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.run import Outcome
 from everbell.executors.notify.reader import AlertReader
 from everbell.ports.store import RunFilter

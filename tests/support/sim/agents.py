@@ -13,8 +13,8 @@ import msgspec
 from everbell.domain.agents.agents import PROTOCOL, Agent
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import ConflictError, StoreError, StoreUnavailable
-from everbell.domain.job import US
 from everbell.domain.run import Run
+from everbell.domain.times import US
 from everbell.engine.agents.attempt import Workplace
 from everbell.engine.agents.dispatch import Dispatcher
 from everbell.engine.agents.loop import AgentEngine, Installation

@@ -11,8 +11,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.domain.job import US, Action, Definition, HttpAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import Action, HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Outcome, Run
+from everbell.domain.times import US
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine

@@ -7,8 +7,8 @@ from typing import Literal
 
 import msgspec
 
+from everbell.domain.holds import Hold
 from everbell.domain.job import Job, JobVersion
-from everbell.domain.records import Hold
 from everbell.domain.run import Attempt, Run, RunKey
 
 

@@ -10,19 +10,12 @@ from typing import Any, Literal
 import msgspec
 
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError
-from everbell.domain.job import (
-    US,
-    CommandAction,
-    Definition,
-    HttpAction,
-    Job,
-    Misfire,
-    Needs,
-    OnFailure,
-    Retry,
-    Then,
-)
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction, HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire, Needs, OnFailure, Retry, Then
 from everbell.domain.run import ACTIVE
+from everbell.domain.times import US
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.shapes.job_draft import Draft
 from everbell.testing.virtual import SimClock

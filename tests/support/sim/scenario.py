@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 
 from everbell.config.schema import Agents, Engine, Execution, NodeSettings, Role, Settings
-from everbell.domain.job import US
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.run import Run
+from everbell.domain.times import US
 from everbell.engine.base.node_clock import CONFIRM_S
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
@@ -196,7 +196,7 @@ class _Simulation:
             settings=settings,
             secret_key=SECRET,
             checks=dict.fromkeys(("http", "command", "script"), lambda _action: None),
-            hints=self.cluster,
+            signals=self.cluster,
         )
         self.services = services
         self.fleet = Fleet(self.cluster, options.agents, options.workers, set(options.faults))

@@ -114,7 +114,7 @@ def python_names():
 
 def records():
     """Describe the records of a stored job: their keys, and the choices of those that have some."""
-    from everbell.domain.job import Definition
+    from everbell.domain.job import Definition  # where every release has it
 
     def choices(schema):
         inner = [*schema.get("anyOf", ()), *filter(None, [schema.get("items")])]

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 import everbell
-from everbell.domain.job import Definition
+from everbell.domain.job import Definition  # where every release has it
 from everbell.domain.run_input import RunInput
 
 

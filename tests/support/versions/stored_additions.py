@@ -16,7 +16,7 @@ from urllib.request import Request, urlopen
 import msgspec
 import psycopg
 
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run_input import RunInput
 from support.versions.releases import Release, checkout, environment
 

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Definition, NotifyAction
 from everbell.domain.jobs.action_rules import read_url
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Outcome
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.executor import ProgramMail

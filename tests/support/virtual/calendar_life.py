@@ -13,8 +13,10 @@ from urllib.parse import parse_qs, urlsplit
 from msgspec.structs import replace
 
 from everbell.config.schema import Engine, NodeSettings, Settings
-from everbell.domain.job import US, Definition, HttpAction
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Outcome
+from everbell.domain.times import US
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -104,7 +106,7 @@ class CalendarLife:
             settings=_SETTINGS,
             secret_key=SECRET,
             checks={"http": self.receiver.check},
-            hints=self.engine,
+            signals=self.engine,
             warn=self.notes.append,
         )
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.testing.virtual import SimClock
 from support.virtual.engine_bench import BASE_US
 

@@ -10,11 +10,15 @@ from unittest.mock import AsyncMock, Mock
 from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks, Engine, Execution, NodeSettings, Settings
-from everbell.domain.job import US, Action, CommandAction, Definition, Job
-from everbell.domain.records import Hold, Project
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import Action, CommandAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.projects.project import Project
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.runs.run_rules import Moment
+from everbell.domain.times import US
 from everbell.engine.base.dependencies import NodeDependencies, Transports
 from everbell.engine.base.node_clock import NodeClock
 from everbell.engine.cluster.heartbeat import Heartbeat, Identity

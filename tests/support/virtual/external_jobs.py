@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import Definition, ExternalAction
+from everbell.domain.jobs.actions import ExternalAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.urls.job_urls import ping_token
 from everbell.executors.external import ExternalExecutor
 from everbell.shapes.job_draft import Draft

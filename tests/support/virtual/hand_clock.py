@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 
 BASE_US = 1_700_000_000 * US
 

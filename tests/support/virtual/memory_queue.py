@@ -6,8 +6,8 @@ import asyncio
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Sequence
 
-from everbell.domain.job import US
 from everbell.domain.run import RunKey
+from everbell.domain.times import US
 from everbell.ports.clock import Clock
 from everbell.ports.queue import Message, Offer
 from everbell.ports.registry import ProcessInfo

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 
 from aiohttp import web
 
-from everbell.domain.job import HttpAction, OAuth
+from everbell.domain.jobs.actions import HttpAction, OAuth
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from support.eventually import eventually

@@ -5,7 +5,10 @@ from urllib.parse import parse_qs, urlsplit
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Definition, HttpAction, Misfire
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire
+from everbell.domain.times import US
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL

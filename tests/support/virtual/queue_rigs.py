@@ -13,7 +13,7 @@ from everbell.ports.queue import MessageQueues, ReadyQueue
 from everbell.ports.registry import Registry
 from everbell.ports.wakeups import WakeUps
 from everbell.queues.redis import RedisParts, open_redis
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.servers.redis_server import RedisServer
 from support.virtual.memory_queue import (
     MemoryBroker,

@@ -14,7 +14,8 @@ from everbell import context
 from everbell.config.schema import Settings
 from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.job import Definition, HttpAction, PythonAction
+from everbell.domain.jobs.actions import HttpAction, PythonAction
+from everbell.domain.jobs.definition import Definition
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -135,7 +136,7 @@ class NodeWithReceivers:
         self.node = NodeEngine(settings, parts, Identity(name, "host", 1, "1", 1))
         checks = {kind: executor.check for kind, executor in executors.items()}
         self.services = Services(
-            store=self.store, settings=settings, checks=checks, hints=self.node, **shared
+            store=self.store, settings=settings, checks=checks, signals=self.node, **shared
         )
 
     def _work(self):

@@ -7,7 +7,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from everbell.config.schema import Callbacks, Engine, NodeSettings, Role, Settings
-from everbell.domain.job import CommandAction, Definition, HttpAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction, HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import FINAL, Outcome, Run
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import RunFilter
@@ -67,7 +69,7 @@ class Small:
             settings=settings,
             secret_key=SECRET,
             checks=dict.fromkeys(("http", "command"), lambda _: None),
-            hints=self.cluster,
+            signals=self.cluster,
         )
         self.script: dict[tuple[str, str], list[tuple[float, Outcome]]] = {}
         self.calls: list[tuple[str, str, int]] = []

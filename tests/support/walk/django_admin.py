@@ -17,8 +17,8 @@ from django.db import connections
 from django.test import Client
 from django.urls import resolve
 
-from everbell.domain.job import US
-from everbell.telemetry.clock import SystemClock
+from everbell.domain.times import US
+from everbell.system import SystemClock
 from support.walk.dashboard import effects_in
 from support.walk.pages import Link, Page, has_class, text_of
 from support.walk.walker import Effect

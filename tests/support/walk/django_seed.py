@@ -11,7 +11,7 @@ from django.core.management import call_command
 from django.test import override_settings
 from django.utils import timezone
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.ports.output import OutputChunk
 from support.contracts.making import end
 from support.databases.failing import end_queued

@@ -4,8 +4,7 @@ from msgspec.structs import replace
 
 from everbell import __version__
 from everbell.domain.cluster.formats import FORMAT
-from everbell.domain.job import US
-from everbell.domain.times import DAY_US, iso
+from everbell.domain.times import DAY_US, US, iso
 from support.callers.diamond import failed_diamond
 from support.contracts.making import decision, end, node
 from support.databases.failing import end_queued

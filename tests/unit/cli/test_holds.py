@@ -12,7 +12,7 @@ import pytest
 
 from everbell.cli.messages import EXIT_NOT_FOUND, EXIT_USAGE
 from everbell.domain.questions import Doubt
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.usecases import holds
 from support.callers.keyboard import type_on_terminal
 

@@ -48,7 +48,7 @@ def test_help_loads_nothing_heavy():
     code = (
         "import sys; from everbell.cli.main import run; run(['--help']); "
         "heavy = {'msgspec', 'yaml', 'starlette', 'uvicorn', 'aiohttp', 'apsw', 'asyncio', "
-        "'http.client', 'everbell.config.schema', 'everbell.domain.job'} & set(sys.modules); "
+        "'http.client', 'everbell.config.schema', 'everbell.domain.record'} & set(sys.modules); "
         "print(sorted(heavy), len([m for m in sys.modules if m.startswith('everbell')]), "
         "file=sys.stderr)"
     )

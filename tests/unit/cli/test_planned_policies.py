@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.domain.times import HOUR_US
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.callers.interfaces import Interfaces
 
 ACTION = {"kind": "http", "url": "http://127.0.0.1:9/?from=${run.previous_slot}", "template": True}

@@ -9,7 +9,7 @@ import pytest
 
 from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import CommandAction
+from everbell.domain.jobs.actions import CommandAction
 from everbell.executors.process.programs import check_command
 
 COMMANDS = [

@@ -15,7 +15,7 @@ from apscheduler.triggers.interval import IntervalTrigger
 
 from everbell.compat.apscheduler import job_body, read_state
 from everbell.compat.both_days import NotImported
-from everbell.domain.job import compile_schedule
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.schedule import parse_schedule
 from everbell.shapes.job import to_draft
 

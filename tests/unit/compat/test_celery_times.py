@@ -9,8 +9,10 @@ from celery import Celery
 from celery.schedules import crontab
 
 from everbell.compat.celery_beat import as_entry, entry_times
-from everbell.domain.job import US, Definition, PythonAction
+from everbell.domain.jobs.actions import PythonAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import read_schedule
+from everbell.domain.times import US
 from support.effort import EFFORT
 
 BERLIN = ZoneInfo("Europe/Berlin")

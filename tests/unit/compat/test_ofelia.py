@@ -14,8 +14,8 @@ import pytest
 
 from everbell.compat import ofelia_schedules, ofelia_words
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import US
 from everbell.domain.schedule import parse_schedule
+from everbell.domain.times import US
 from support.effort import EFFORT
 from support.requirements import require
 

@@ -4,7 +4,8 @@ import asyncio
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Retry
+from everbell.domain.jobs.policies import Retry
+from everbell.domain.times import US
 from everbell.usecases.health.doctor import check_nodes, check_work
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster

@@ -11,7 +11,7 @@ from everbell.domain.errors import ContentRefused, EverbellError, StoreUnavailab
 from everbell.stores.postgres.errors import translate
 from everbell.stores.rqlite import Client
 from everbell.stores.sqlite.errors import translated
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 
 
 @pytest.mark.parametrize(

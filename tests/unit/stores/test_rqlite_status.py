@@ -5,7 +5,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from everbell.stores.rqlite.client import Client, RqliteAddress
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 
 
 @pytest.fixture

@@ -12,15 +12,15 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain import job
 from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.errors import ConflictError
+from everbell.domain.jobs import actions, policies
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.compact import compact, spare_bytes
 from support.callers.job_values import STORED_DEFAULTS
 from support.contracts.making import NOW, add_job, add_jobs, definition, new_job
 
-STORED_RECORDS = list(dict.fromkeys([*STORED_DEFAULTS, *get_args(job.Action)]))
+STORED_RECORDS = list(dict.fromkeys([*STORED_DEFAULTS, *get_args(actions.Action)]))
 UNREADABLE = '{"newer": 1}'
 
 
@@ -38,8 +38,8 @@ def test_no_default_has_changed(kind):
 
 @pytest.mark.parametrize("data", [0, False, "", [], {}, {"kind": None}, [[1], {"a": []}]])
 def test_empty_values_are_kept(data):
-    action = job.PythonAction(function="a:b", args=(data,), kwargs={"x": data})
-    given = definition(action=action, data=data, retry=job.Retry(), start_us=0, repeat=False)
+    action = actions.PythonAction(function="a:b", args=(data,), kwargs={"x": data})
+    given = definition(action=action, data=data, retry=policies.Retry(), start_us=0, repeat=False)
 
     decoded, error = decode(encode(given), name="")
 

@@ -9,7 +9,7 @@ from everbell.config.schema import Log
 from everbell.domain.errors import ConfigError
 from everbell.domain.run import Run, RunKey
 from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.telemetry.logs import get_logger, reopen_files, set_up
 
 

@@ -13,11 +13,12 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from everbell.domain.errors import NotFoundError, StoreUnavailable
 from everbell.domain.health.long_run import LongRun
-from everbell.domain.job import US, CommandAction, HttpAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction
 from everbell.domain.ledger.decision import Decision, UnclaimedSlot
 from everbell.domain.run import Outcome, Run, RunKey
+from everbell.domain.times import US
 from everbell.ports.store import Decided, Finish, Finished
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.telemetry.instruments import metered
 from everbell.telemetry.metrics import (
     MAX_JOBS,

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.telemetry.systemd import Supervisor
 
 

@@ -9,7 +9,8 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from everbell.config.schema import Execution, Telemetry
 from everbell.domain.errors import ConfigError
-from everbell.domain.job import CommandAction, HttpAction, Retry
+from everbell.domain.jobs.actions import CommandAction, HttpAction
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import Outcome
 from everbell.executors.http import callback
 from everbell.executors.process.environment import environment

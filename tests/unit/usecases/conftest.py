@@ -47,6 +47,6 @@ async def services():
         settings=Settings(),
         secret_key=b"k" * 32,
         checks={"http": lambda action: None},
-        hints=ports,
+        signals=ports,
     )
     await store.close()

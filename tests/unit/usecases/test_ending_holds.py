@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import US, Misfire, Needs
+from everbell.domain.jobs.policies import Misfire, Needs
 from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.run import RunKey
-from everbell.domain.times import iso
+from everbell.domain.times import US, iso
 from everbell.ports.work import WorkFilter
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds, planned_holds

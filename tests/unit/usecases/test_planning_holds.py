@@ -5,8 +5,7 @@ from dataclasses import replace
 import pytest
 
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import US
-from everbell.domain.times import time_text
+from everbell.domain.times import US, time_text
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database import restoring

@@ -9,7 +9,7 @@ from everbell.config.extras import extra_hint
 from everbell.core.alerts.alerts import read_alerts
 from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.errors import NotFoundError, RefusedError
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.executors.notify import chat
 from everbell.ports.store import DefinitionStore
 from everbell.usecases.health.doctor import WARN, Finding

@@ -11,7 +11,7 @@ import json
 from collections.abc import Awaitable, Callable, Iterable
 
 from everbell.domain import meta_keys
-from everbell.domain.records import Hold
+from everbell.domain.holds import Hold
 from everbell.domain.secrets.secrets import derive_cluster_secret
 from everbell.domain.times import DAY_US, iso
 from everbell.executors.notify.message import Message, NodeNews

@@ -25,7 +25,7 @@ from everbell.domain.database.upgrade import needs_upgrade
 from everbell.domain.secrets.secrets import key_check
 from everbell.ports.migration import Source, TargetState
 from everbell.shapes.times import iso
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.database.migration import Moved, move, plan
 
 COLUMNS: list[Column] = [

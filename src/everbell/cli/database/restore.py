@@ -45,7 +45,7 @@ from everbell.domain.database.restore_relation import COPY_HINT, COPY_PROBLEM
 from everbell.domain.errors import ConfigError, ConflictError, NotFoundError, StoreError
 from everbell.domain.secrets.secrets import key_check, key_id
 from everbell.shapes.times import iso
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 if TYPE_CHECKING:
     from everbell.bootstrap.copies import RestoreTarget

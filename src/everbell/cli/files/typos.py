@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from everbell.domain.errors import FieldProblem
-from everbell.domain.job import needed_names
+from everbell.domain.jobs.definition import needed_names
 from everbell.shapes.job_draft import Draft
 
 MIN_LENGTH = 4

@@ -12,7 +12,7 @@ from everbell.config.schema import Settings
 from everbell.config.sign_in import redirect_url, signed_out_url
 from everbell.ports.identity import Flow, ProviderUnavailable
 from everbell.ports.store import Page
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
 from everbell.usecases.rights.credentials import MAX_PEOPLE
 

@@ -40,7 +40,8 @@ from everbell.compat.crontab import Choices, Crontab, Finding, Owner, files, job
 from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment, cron_environment
 from everbell.compat.crontab.model import Dialect
 from everbell.compat.crontab.moved import TAG
-from everbell.domain.job import Definition, Misfire
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.machines.machines import commands_user
 
 if TYPE_CHECKING:

@@ -12,7 +12,8 @@ from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.jobs.job_action import ACTION_OPTIONS
 from everbell.cli.values import DURATION, default_help, field_type, zones
 from everbell.domain.fields import WEEKDAYS
-from everbell.domain.job import Definition, Dst, Misfire, Needs, OnDayOff, OnFailure, Retry, Then
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Dst, Misfire, Needs, OnDayOff, OnFailure, Retry, Then
 
 RULES = (
     click.option(

@@ -13,7 +13,7 @@ from everbell.cli.messages import UsageError, note, say
 from everbell.cli.output import count
 from everbell.domain.fields import MAX_EXCLUSIONS
 from everbell.domain.jobs.holidays import coming_exclusions, day_of
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.responses import JobJson

@@ -9,7 +9,7 @@ from everbell.cli.jobs.job_action import action_body
 from everbell.cli.jobs.one_time_notes import daily_schedule
 from everbell.cli.messages import UsageError, say
 from everbell.cli.values import DURATION, job_end_in, read_data, time_in
-from everbell.domain.job import ThenOn
+from everbell.domain.jobs.policies import ThenOn
 from everbell.domain.times import counts_from_now, duration_text, parse_duration
 
 _FIELDS = {

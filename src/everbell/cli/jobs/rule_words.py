@@ -19,7 +19,7 @@ def _needs(needs: NeedsJson) -> str:
 def _expected(rules: Mapping[str, Any]) -> str:
     # Imported here: short commands don't need the rules of jobs.
     from everbell.domain.attempts.expect import in_words
-    from everbell.domain.job import Expect
+    from everbell.domain.jobs.policies import Expect
 
     names = Expect.__struct_fields__
     return in_words(Expect(**{name: rules.get(name.removesuffix("_s")) for name in names}))
@@ -28,7 +28,7 @@ def _expected(rules: Mapping[str, Any]) -> str:
 def _retries(rule: Mapping[str, Any]) -> str:
     # Imported here: short commands don't need the rules of jobs.
     from everbell.domain.attempts.retry_words import waits_in_words
-    from everbell.domain.job import Retry
+    from everbell.domain.jobs.policies import Retry
 
     retry = Retry(**{name: rule[name.removesuffix("_s")] for name in Retry.__struct_fields__})
     if not retry.max or not retry.on:

@@ -13,7 +13,7 @@ import socket
 from collections.abc import Iterator
 
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreUnavailable
-from everbell.domain.job import US
+from everbell.domain.times import US
 
 BOOTING_US = 600 * US
 """After this time, the error is final again, so that a lost database triggers `OnFailure=`."""
@@ -38,7 +38,7 @@ def _may_appear(error: ConfigError) -> bool:
 
 
 def _is_service_of_booting_machine() -> bool:
-    from everbell.telemetry.clock import SystemClock
+    from everbell.system import SystemClock
     from everbell.usecases.machines.boot import this_boot
 
     if "NOTIFY_SOCKET" not in os.environ:

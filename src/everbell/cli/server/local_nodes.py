@@ -30,8 +30,8 @@ from everbell.cli.base import State
 from everbell.cli.connection import connect
 from everbell.config.addresses import CLUSTER_LOCK
 from everbell.config.loader import Loaded
+from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
 from everbell.domain.machines.machines import directory_label, has_directory
-from everbell.domain.records import FINISHING_ROLE, LIVING
 
 if TYPE_CHECKING:
     from typing import NotRequired

@@ -18,7 +18,7 @@ from everbell.cli.takes_command import TakesCommand
 from everbell.cli.urls.ping_command import execute
 from everbell.domain.errors import EverbellError
 from everbell.domain.urls.pings import MAX_TEXT
-from everbell.telemetry.clock import SystemEntropy
+from everbell.system import SystemEntropy
 
 if TYPE_CHECKING:
     from everbell.client.errors import ClientError

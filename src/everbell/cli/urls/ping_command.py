@@ -11,7 +11,7 @@ import sys
 
 from everbell.cli.messages import say
 from everbell.domain.urls.pings import MAX_TEXT
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 NOT_FOUND = 127
 NOT_EXECUTABLE = 126

@@ -7,8 +7,9 @@ from typing import Any, Literal
 
 from everbell.compat.names import JobField, Setting
 from everbell.domain.fields import MAX_URL
-from everbell.domain.job import Definition, HttpAction
-from everbell.domain.records import Scope
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.rights.levels import Scope
 from everbell.domain.run import Run
 
 CONFIG_FILE = "config.yml"

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple, Protocol
 
 from everbell.domain.errors import FieldProblem, LimitError, ValidationError
-from everbell.domain.records import Scope
+from everbell.domain.rights.levels import Scope
 from everbell.domain.run import Run
 from everbell.ports.store import Page, RunFilter
 

@@ -47,10 +47,12 @@ from everbell.domain.alerts.alerts import (
     summary_due_us,
 )
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import US, AlertOn, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.remembered import topic
 from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import is_later
+from everbell.domain.times import US
 from everbell.ports.bulk import BulkStore, Remembered
 from everbell.ports.clock import Clock
 from everbell.ports.health import PendingReport

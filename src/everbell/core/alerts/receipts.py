@@ -20,7 +20,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.domain.remembered import Topic
 from everbell.ports.store import DefinitionStore
 

@@ -18,7 +18,8 @@ from typing import Any
 
 from everbell.core.attempts.functions import message_of
 from everbell.core.libraries import loaded_module
-from everbell.domain.job import Job, PythonAction
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.run import Outcome, Run
 from everbell.ports.observer import LOG_HIDES
 

@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 from everbell.core.results import recent_results, recent_results_of_jobs
 from everbell.domain.health.long_run import HISTORY, SHORTEST_S, is_short
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import PLANNED, Run, RunKey
+from everbell.domain.times import US
 from everbell.ports.store import RunFilter, Store
 
 QUICK_US = 300 * US

@@ -14,15 +14,17 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import NamedTuple
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.health.stalls import OVERDUE_US
-from everbell.domain.job import US, Job
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.machines.machines import matches
 from everbell.domain.machines.no_machine import is_drained
-from everbell.domain.records import Hold, Node
 from everbell.domain.remembered import topic
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_later
+from everbell.domain.times import US
 from everbell.ports.store import DefinitionStore, Store
 
 RESUMED_US = 120 * US

@@ -18,14 +18,16 @@ from msgspec.structs import replace
 
 from everbell.core.secrets.redaction import Redaction
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.projects.hints import project_flag
-from everbell.domain.records import Project, Secret
+from everbell.domain.projects.project import Project
 from everbell.domain.secrets.references import as_plain_text, fill, names_in, recipients, refusal
 from everbell.domain.secrets.secrets import unseal
 from everbell.domain.secrets.shell_text import interpreted_secret, variable_hint
+from everbell.domain.secrets.stored_secret import Secret
 from everbell.ports.store import DefinitionStore
 
 _ReadKey = tuple[int, frozenset[str]]

@@ -9,10 +9,10 @@ admitted process (its *session*) keeps sending requests.
 from __future__ import annotations
 
 from everbell.domain.agents.agents import is_online
+from everbell.domain.cluster.node import Node
 from everbell.domain.health.server import ServerProblem
-from everbell.domain.job import US, Record
-from everbell.domain.records import Node
-from everbell.domain.times import time_text
+from everbell.domain.record import Record
+from everbell.domain.times import US, time_text
 
 REPORTED_US = 900 * US
 """How long a second instance is reported after its last attempt to connect."""

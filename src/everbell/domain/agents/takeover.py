@@ -16,8 +16,9 @@ from collections import Counter
 from collections.abc import Sequence
 
 from everbell.domain.agents.agents import can_run, is_online, latest_sessions
-from everbell.domain.job import US, Job
-from everbell.domain.records import Node
+from everbell.domain.cluster.node import Node
+from everbell.domain.job import Job
+from everbell.domain.times import US
 
 MAY_STILL_RUN = "there was no contact with its agent, so the command may still be running there"
 END_UNKNOWN = "its agent was out of contact, so the command may have continued, or finished, there"

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import msgspec
 
-from everbell.domain.job import AlertOn, Job, Record
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import AlertOn
+from everbell.domain.record import Record
 from everbell.domain.remembered import Topic, topic
 
 

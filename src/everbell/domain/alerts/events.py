@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Literal
 
-from everbell.domain.job import AlertOn, Record
+from everbell.domain.jobs.actions import AlertOn
+from everbell.domain.record import Record
 
 Level = Literal["failure", "warning", "success", "info"]
 """How serious an event is, the most serious first."""

@@ -8,9 +8,10 @@ from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from everbell.domain.alerts.alerts import PROBLEMS, REST
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
+from everbell.domain.times import US
 
 
 class Reminder(NamedTuple):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
 
 _ADDED_TEMPLATE = (
     "&message=%7B%7Bor%20.message%20%28printf%20%22%25.999s%22%20.job.data.text%29%7D%7D"

@@ -13,8 +13,10 @@ from msgspec.structs import fields, replace
 
 from everbell.domain.errors import FieldProblem
 from everbell.domain.hint_codes import joined_text, not_on_pages
-from everbell.domain.job import Action, Definition, Expect, ExternalAction
+from everbell.domain.jobs.actions import Action, ExternalAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.policies import Expect
 from everbell.domain.reasons import EXPECT
 from everbell.domain.run import Outcome
 from everbell.domain.times import duration_text, rough_duration

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from everbell.domain.attempts.retries import delay_without_jitter_s
-from everbell.domain.job import MAX_RETRIES, Retry
+from everbell.domain.jobs.policies import MAX_RETRIES, Retry
 from everbell.domain.times import duration_text
 
 _LISTED_WAITS = 6

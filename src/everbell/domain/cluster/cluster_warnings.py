@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from everbell.domain.records import Node
+from everbell.domain.cluster.node import Node
 
 _GONE = frozenset({"dead", "left"})
 WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "only agents run jobs"}

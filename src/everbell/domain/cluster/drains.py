@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.questions import Doubt
-from everbell.domain.records import LIVING, Node
 
 _ROLES_FOR_RUNS = frozenset({"scheduler", "worker"})
 

@@ -13,9 +13,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from everbell.domain.agents.agents import is_online
-from everbell.domain.job import US, Record
+from everbell.domain.cluster.node import Node
 from everbell.domain.machines.machines import has_directory
-from everbell.domain.records import Node
+from everbell.domain.record import Record
+from everbell.domain.times import US
 
 LOST_US = 300 * US
 """A machine is reported after this long. A reboot takes less."""

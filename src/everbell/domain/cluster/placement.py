@@ -39,9 +39,9 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.resources import CLEARLY_LESS, NO_USES, Uses, moves, noticeable
-from everbell.domain.job import Record
-from everbell.domain.records import Node
+from everbell.domain.record import Record
 
 SHARDS = 1024
 """The number of shards: enough to give each of many nodes its fair share."""

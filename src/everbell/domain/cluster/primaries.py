@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 
 class WritableServer(Record, frozen=True, kw_only=True):

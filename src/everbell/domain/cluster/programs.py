@@ -10,7 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from everbell.domain.job import Definition, PythonAction
+from everbell.domain.jobs.actions import PythonAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import PROGRAM_LABEL
 
 _ANY_PROGRAM = f"{PROGRAM_LABEL}="

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 
 class Replication(Record, frozen=True):

@@ -11,10 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from everbell.domain.job import US
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.machines.machines import matches
-from everbell.domain.records import LIVING, Node
-from everbell.domain.times import DAY_US
+from everbell.domain.times import DAY_US, US
 
 HARMLESS_US = US
 """A smaller difference is ignored, because heartbeats don't show a time more exactly."""

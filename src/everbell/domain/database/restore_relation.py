@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 COPY_PROBLEM = "this database is a restored copy, so no node starts on it"
 COPY_HINT = "if the original has stopped for good, run `{}everbell restore --activate`"

@@ -9,7 +9,10 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import astuple
 
-from everbell.domain.job import CommandAction, Definition, Job, Record
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.record import Record
 
 T = TypeVar("T")
 _decode = msgspec.json.Decoder(Definition).decode
@@ -23,7 +26,7 @@ CURRENT = ""
 def encode(definition: Definition) -> str:
     """Return the stored form of a definition: only the fields that differ from their defaults.
 
-    So a default in ``domain.job`` must never change.
+    So a default of a definition, an action or a policy must never change.
     """
     return _encode(short_form(definition)).decode()
 

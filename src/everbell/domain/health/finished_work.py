@@ -12,14 +12,16 @@ from msgspec.structs import replace
 
 from everbell.domain.health.facts import Facts
 from everbell.domain.health.long_run import is_long
-from everbell.domain.job import US, Job, Record
+from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import NEEDS
+from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.repair_advice import Origin, advise
 from everbell.domain.runs.work import gave_way
+from everbell.domain.times import US
 
 INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "rescheduled")
 """Reasons of slots that a person's change, the job's check or a needed job skipped."""

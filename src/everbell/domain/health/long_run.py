@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from statistics import median
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.domain.run import Run
 from everbell.domain.times import rough_duration
 

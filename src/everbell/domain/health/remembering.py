@@ -22,8 +22,9 @@ from everbell.domain.health.finished_work import (
 )
 from everbell.domain.health.health import problems
 from everbell.domain.health.stalls import is_container_gone
-from everbell.domain.job import US, Record
+from everbell.domain.record import Record
 from everbell.domain.run import Run
+from everbell.domain.times import US
 
 REMEMBERED_FAILURES = 10
 """The most failed runs that a record keeps of those that ``job.failures`` doesn't count."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from operator import attrgetter
 
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 
 NOT_IN_KEY = (
     "batch",  # it is true in all of them

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from everbell.domain.job import Definition, PythonAction
+from everbell.domain.jobs.actions import PythonAction
+from everbell.domain.jobs.definition import Definition
 
 _FUNCTIONS = "everbell.integrations.celery.jobs:send_"
 """How the stored functions of entries begin. A digest of the job's name follows."""

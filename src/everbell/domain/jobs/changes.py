@@ -13,8 +13,9 @@ import msgspec
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from everbell.domain.job import INTERNAL, Definition, Record
+from everbell.domain.jobs.definition import INTERNAL, Definition
 from everbell.domain.json_values import is_same_json
+from everbell.domain.record import Record
 
 R = TypeVar("R", bound=Record)
 COMPARED_LINES = 2000

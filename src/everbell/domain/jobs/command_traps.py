@@ -13,7 +13,8 @@ from typing import Literal, NamedTuple
 from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.errors import FieldProblem
 from everbell.domain.hint_codes import joined_text, not_on_pages, restated
-from everbell.domain.job import Action, Definition, ScriptAction
+from everbell.domain.jobs.actions import Action, ScriptAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.directory_needs import directory_need
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, command_with_text

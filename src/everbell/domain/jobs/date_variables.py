@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem
 from everbell.domain.hint_codes import joined_text, restated
-from everbell.domain.job import Action, CommandAction, ContainerAction, Definition, ScriptAction
+from everbell.domain.jobs.actions import Action, CommandAction, ContainerAction, ScriptAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.run_values import NAMES, VALUE_OF_VARIABLE
 
 SLOT_VARIABLE = "EVERBELL_SLOT"

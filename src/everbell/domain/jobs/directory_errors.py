@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from everbell.domain.job import Action
+from everbell.domain.jobs.actions import Action
 from everbell.domain.jobs.directory_notes import (
     is_dot_path,
     possible_paths,

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from datetime import date, timedelta
 
 from everbell.domain.fields import DAY_S, WEEKDAYS
-from everbell.domain.job import US, Definition
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.times import US
 
 NOTICE = timedelta(days=60)
 """How long before a job's last holiday ``everbell doctor`` starts to warn."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from everbell.domain.hint_codes import joined_text, restated
-from everbell.domain.job import Action, ContainerAction, Definition, Misfire, MisfirePolicy
+from everbell.domain.jobs.actions import Action, ContainerAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire, MisfirePolicy
 
 CRON_WINDOW_S = 60
 """The window of an imported crontab line, which starts within its own minute or not at all.

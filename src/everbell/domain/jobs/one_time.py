@@ -18,13 +18,15 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import US, Definition, Job, Pin, compile_schedule
+from everbell.domain.job import Job
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition, Pin
 from everbell.domain.jobs.edits import has_same_run, reschedules
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import DAY_S
 from everbell.domain.schedule.occurrences import can_move, can_name, months_around, occurrences
 from everbell.domain.schedule.phrases import counts_from_start
-from everbell.domain.times import local_text
+from everbell.domain.times import US, local_text
 
 FAR_US = 2 * DAY_S * US
 """A new time zone moves a run by less than this."""

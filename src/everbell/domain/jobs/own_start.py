@@ -8,7 +8,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import CommandAction, Definition, PythonAction, with_own_bounds
+from everbell.domain.jobs.actions import CommandAction, PythonAction
+from everbell.domain.jobs.compiled_schedule import with_own_bounds
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.own_bounds import split_bounds

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction
 
 # Only the type checker tells them from ``Job``, because records of different classes are never
 # equal. ``NewType`` would do the same, but mypy crashes on a ``NewType`` of a record.

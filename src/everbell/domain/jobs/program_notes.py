@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.job import OUTPUT_TAG, Definition, Job, PythonAction
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import OUTPUT_TAG, PythonAction
 from everbell.domain.jobs.changes import changed_fields
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edits import with_stored_parts
 from everbell.domain.questions import Doubt
 

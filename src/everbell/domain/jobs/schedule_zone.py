@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule.parse import zone_in_prefix
 
 

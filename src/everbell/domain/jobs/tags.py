@@ -10,7 +10,9 @@ from shlex import quote
 
 from everbell.domain.alerts.alerts import MAILTO_PREFIX, reports
 from everbell.domain.hint_codes import joined_text, restated
-from everbell.domain.job import OUTPUT_TAG, Definition, Job, NotifyAction
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import OUTPUT_TAG, NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.machines.machines import AT_BOOT
 

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from everbell.domain.job import Definition, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edited_job import Moment
 from everbell.domain.jobs.edits import with_schedule_of
 from everbell.domain.jobs.importers import is_importer

@@ -15,7 +15,8 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import Definition, compile_schedule
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import MAX_US, midnight_us
 from everbell.domain.schedule.intervals import EverySchedule

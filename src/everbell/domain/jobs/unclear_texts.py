@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem, ScheduleError
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import at_field, read_schedule
 from everbell.domain.jobs.typed_schedule import bare_schedule, with_last_day
 from everbell.domain.schedule import Schedule

@@ -17,8 +17,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import Job, JobVersion, Record, compile_schedule
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.ledger.rewind import AHEAD_US
+from everbell.domain.record import Record
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.zone_updates import zone_shift_us

@@ -12,9 +12,9 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Record
+from everbell.domain.holds import ReleaseChoice
 from everbell.domain.ledger.rewind import AHEAD_US
-from everbell.domain.records import ReleaseChoice
+from everbell.domain.record import Record
 from everbell.domain.run import Run, RunKey, Trigger
 from everbell.domain.runs.keys import work_in_key
 from everbell.domain.runs.waiting import Wait

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.domain.records import Node
+from everbell.domain.cluster.node import Node
 from everbell.domain.times import DAY_US, time_text
 
 RESTORED = "from before a restore"

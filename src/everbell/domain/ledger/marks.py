@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Literal
 
-from everbell.domain.job import US, Record
+from everbell.domain.record import Record
 from everbell.domain.run import Run, State, Trigger
 from everbell.domain.runs.run_rules import is_between_attempts
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 
 Mark = Literal[
     "ran",

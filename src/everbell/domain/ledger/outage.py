@@ -12,9 +12,10 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition, Record
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.planner import PlannerOptions, plan
+from everbell.domain.record import Record
 from everbell.domain.run import Trigger
 from everbell.domain.schedule import Schedule
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 
 ITERATIONS_PER_LOOK_AHEAD = 5
 """Maximum iterations per look-ahead while slots follow one another closely."""

@@ -16,10 +16,13 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import US, Job, JobVersion, Record, compile_schedule
-from everbell.domain.records import Node
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.record import Record
 from everbell.domain.run import UNDECIDED_MAX, Run
+from everbell.domain.times import US
 
 AHEAD_US = US
 """A correct clock never decides a slot this long (microseconds) before its time."""

@@ -6,7 +6,7 @@ were imported from those should stop too.
 
 from __future__ import annotations
 
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.times import DAY_US
 
 # The positions of fields in a line. All three are numbers of days; dates count from 1970.

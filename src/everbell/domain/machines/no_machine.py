@@ -20,9 +20,10 @@ from everbell.domain.agents.agents import (
 )
 from everbell.domain.cluster.formats import new_for_agent
 from everbell.domain.cluster.lost_machines import unreplaced
-from everbell.domain.job import Definition, Job
+from everbell.domain.cluster.node import Node
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import CONTAINERS, label_wanted, matches
-from everbell.domain.records import Node
 from everbell.domain.times import time_text
 
 

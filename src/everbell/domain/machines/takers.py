@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from everbell.domain.agents.agents import is_online
-from everbell.domain.records import Node
+from everbell.domain.cluster.node import Node
 
 UNBOUND = ""
 """The ``run_on`` of a job that any node runs, but no agent."""

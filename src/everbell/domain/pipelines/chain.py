@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import hashlib
 
-from everbell.domain.job import Definition, Then
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Then
 from everbell.domain.run import RunKey, State
 from everbell.domain.runs.keys import comes_from_later, link_key
 

@@ -18,12 +18,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
-from everbell.domain.job import US, Needs, Record
+from everbell.domain.jobs.policies import Needs
 from everbell.domain.reasons import NEEDS, NEEDS_MET
+from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.runs.keys import is_backfill, is_of_slot, is_replacement, is_retry
 from everbell.domain.runs.work import deciding_run
-from everbell.domain.times import time_text
+from everbell.domain.times import US, time_text
 
 WAIT_SHARE = 0.9
 """A slot waits for at most this part of the time to the next one."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from graphlib import CycleError, TopologicalSorter
 
-from everbell.domain.job import Job, needed_names
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import needed_names
 
 
 def needed_first(jobs: Sequence[Job]) -> list[Job]:

@@ -7,8 +7,8 @@ import shlex
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from everbell.domain.job import Record
-from everbell.domain.records import Scope
+from everbell.domain.record import Record
+from everbell.domain.rights.levels import Scope
 from everbell.domain.shell.words import split_words
 
 ROLES: dict[str, tuple[Scope, ...]] = {

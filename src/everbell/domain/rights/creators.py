@@ -11,7 +11,7 @@ from typing import Literal
 
 from everbell.domain.amounts import count
 from everbell.domain.hint_codes import joined_text, not_on_pages
-from everbell.domain.records import Creator, Credential
+from everbell.domain.rights.credentials import Creator, Credential
 
 NAMED_KEYS = 8
 NAME_LENGTH = 30

@@ -5,9 +5,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from everbell.domain.job import US
-from everbell.domain.records import Credential
-from everbell.domain.times import DAY_US
+from everbell.domain.rights.credentials import Credential
+from everbell.domain.times import DAY_US, US
 
 NOTICE_US = 14 * DAY_US
 """Long enough to deploy a new key, even after a week of vacation."""

@@ -9,11 +9,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from everbell.domain.fields import MASK
-from everbell.domain.job import (
-    Action,
-    Definition,
-)
 from everbell.domain.jobs.action_rules import MAIL, SECRET_REFERENCE
+from everbell.domain.jobs.actions import Action
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 
 _ONLY_SECRET = re.compile(rf"((Basic|Bearer|Token) )?{SECRET_REFERENCE.pattern}")

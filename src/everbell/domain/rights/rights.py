@@ -22,10 +22,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from everbell.domain.job import INTERNAL, Definition, Rights
 from everbell.domain.jobs.changes import changed_fields
+from everbell.domain.jobs.definition import INTERNAL, Definition
 from everbell.domain.jobs.kinds import kinds_in
-from everbell.domain.records import Scope
+from everbell.domain.rights.levels import Rights, Scope
 
 Followers = Mapping[str, Definition | None]
 """The jobs that a chain reaches, by their names in ``then``; None = there is no such job."""

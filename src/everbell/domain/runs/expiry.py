@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from everbell.domain.fields import DAY_S
-from everbell.domain.job import US
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import Run, State
 from everbell.domain.runs.keys import is_backfill
+from everbell.domain.times import US
 
 RESULTS: tuple[State, ...] = ("succeeded", "failed", "timed_out", "lost")
 """The states of runs that were tried, so that a person may want to read how they ended."""

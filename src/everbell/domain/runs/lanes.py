@@ -13,7 +13,8 @@ import zlib
 from functools import lru_cache
 from typing import NamedTuple
 
-from everbell.domain.job import Action, Definition
+from everbell.domain.jobs.actions import Action
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of, kinds_in
 
 ANY_LANE = 0

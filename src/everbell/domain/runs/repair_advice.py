@@ -16,7 +16,7 @@ from shlex import quote
 from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.ledger.why import is_retired
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run
@@ -24,7 +24,7 @@ from everbell.domain.runs.keys import slot_in_key
 from everbell.domain.runs.owed import is_undone, owes_each_slot
 from everbell.domain.runs.work import does_work, has_surely_failed, never_ran, obstacles
 from everbell.domain.schedule.base import aware
-from everbell.domain.times import iso
+from everbell.domain.times import US, iso
 
 Origin = Literal["slot", "listed", "single", "manual", "expired"]
 """What kind of work a run has left undone, which decides how it can be repeated:

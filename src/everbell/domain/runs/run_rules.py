@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
-from everbell.domain.job import Definition, Job
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import ACTIVE, Run, RunKey
 from everbell.domain.runs.keys import has_chosen_time

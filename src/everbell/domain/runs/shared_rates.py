@@ -9,9 +9,9 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 
-from everbell.domain.job import US
+from everbell.domain.cluster.node import Node
 from everbell.domain.machines.takers import is_live_worker
-from everbell.domain.records import Node
+from everbell.domain.times import US
 
 GRACE_S = 0.02
 """A tick can be used this late. Timers count milliseconds, so a high rate needs several at once."""

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from everbell.domain.job import Job, Record
+from everbell.domain.job import Job
+from everbell.domain.record import Record
 from everbell.domain.runs.owed import OwedSlot
 
 LIST_COMMAND = "everbell failed list --include scheduled"

@@ -9,16 +9,16 @@ from zoneinfo import ZoneInfo
 
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import UserError
+from everbell.domain.times import US
 
-SECOND_US = 1_000_000
 DAY_S = 86_400
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 EPOCH_ORDINAL = EPOCH.toordinal()
 # Local time may differ from UTC by up to a day, so stay away from both ends of `datetime`.
 MIN_S = -2_208_988_800  # 1900-01-01
 MAX_S = 253_402_214_400  # 9999-12-31
-MAX_US = MAX_S * SECOND_US
-LINT_FROM_US = 1_735_689_600 * SECOND_US
+MAX_US = MAX_S * US
+LINT_FROM_US = 1_735_689_600 * US
 """2025-01-01: the start of the search for clock changes if the current time isn't given."""
 _US = timedelta(microseconds=1)
 
@@ -218,7 +218,7 @@ class BoundedSchedule(Schedule):
         """Return the schedule in words."""
         words = self._inner.describe()
         if self._shift:
-            words += f", {self._shift / SECOND_US:g} seconds late (jitter)"
+            words += f", {self._shift / US:g} seconds late (jitter)"
         # This is how `with_own_bounds` represents a schedule that was cancelled before its start.
         if self._end is not None and self._start == self._end and self.next_us(0) is None:
             end = bound_text(self._end, self._tz)
@@ -232,7 +232,7 @@ class BoundedSchedule(Schedule):
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
         """Return the warnings of the inner schedule, and one if the bounds leave no slot."""
         warnings = self._inner.lint(after_us)
-        if self.next_us(MIN_S * SECOND_US) is None:
+        if self.next_us(MIN_S * US) is None:
             warnings.append("there is no slot between the start and the end: this never runs")
         return warnings
 

@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 
 from everbell.domain.fields import WEEKDAYS
 from everbell.domain.hint_codes import joined_text, restated
-from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, SECOND_US, Schedule, aware, to_us
+from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, Schedule, aware, to_us
 from everbell.domain.schedule.days import DayTable
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.fields import MONTHS
@@ -25,7 +25,7 @@ from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import join_words
 from everbell.domain.schedule.working_days import MOVE_MAX, MovedDays, WorkingDays
 from everbell.domain.schedule.zones import get_zone
-from everbell.domain.times import DAY_US
+from everbell.domain.times import DAY_US, US
 
 _YEAR_DAYS = 366
 _MONTHLY_MAX = 13
@@ -141,13 +141,13 @@ def _has_slot_on(schedule: Schedule, day: int) -> bool:
 
 def _day_end_us(schedule: Schedule, at_us: int) -> int:
     """Return the next local midnight after a point in time, or a clock change before it."""
-    at_s = at_us // SECOND_US
+    at_s = at_us // US
     # A segment is a period with one offset to UTC; None = outside the years 1900 to 9999.
     segment = get_zone(schedule.tz, schedule.text, 0).segment(at_s)
     if segment is None:
         return at_us + DAY_US
     midnight_s = at_s + DAY_S - (at_s + segment.offset) % DAY_S
-    return min(midnight_s, segment.end) * SECOND_US
+    return min(midnight_s, segment.end) * US
 
 
 def _days(schedule: Schedule) -> DayTable | None:
@@ -157,7 +157,7 @@ def _days(schedule: Schedule) -> DayTable | None:
 
 def _day(schedule: Schedule, at_us: int) -> int:
     """Return the local day of a point in time; 0 outside the years 1900 to 9999."""
-    at_s = at_us // SECOND_US
+    at_s = at_us // US
     segment = get_zone(schedule.tz, schedule.text, 0).segment(at_s)
     return 0 if segment is None else (at_s + segment.offset) // DAY_S
 

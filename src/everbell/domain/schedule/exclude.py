@@ -16,11 +16,12 @@ from typing import NoReturn
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_EXCLUSIONS, WEEKDAYS
 from everbell.domain.hint_codes import HintCode, joined_text, not_on_pages, restated, with_hint
-from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, SECOND_US, to_us
+from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, to_us
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.fields import WEEKDAY
 from everbell.domain.schedule.typos import corrected
 from everbell.domain.schedule.zones import Zone
+from everbell.domain.times import US
 
 MAX_ENTRY = 100
 WEEK_S = 7 * DAY_S
@@ -134,7 +135,7 @@ class Calendar:
         return next(excluding, "").strip()
 
     def _local_s(self, at_us: int) -> int:
-        return at_us // SECOND_US + self._zone.offset(at_us // SECOND_US)
+        return at_us // US + self._zone.offset(at_us // US)
 
     def around(self, at_us: int) -> Stretch | None:
         """Return the excluded period ``[start, end)`` (us) around a time; None = not excluded.
@@ -144,7 +145,7 @@ class Calendar:
         inside = _find(self._instants, at_us)
         if inside is not None:
             return inside
-        at_s = at_us // SECOND_US
+        at_s = at_us // US
         segment = self._segment
         if segment is None or not segment.start <= at_s < segment.end:
             segment = self._segment = self._zone.segment(at_s)
@@ -156,7 +157,7 @@ class Calendar:
         local_start, local_end = stretch
         start_s = max(local_start - segment.offset, segment.start)
         end_s = min(local_end - segment.offset, segment.end)
-        return start_s * SECOND_US, end_s * SECOND_US
+        return start_s * US, end_s * US
 
     def _local(self, local: int) -> Stretch | None:
         """Return the excluded time around a local second (as if UTC)."""
@@ -288,12 +289,12 @@ class _Entry:
             self.fail(at, f"can't read {text[:40]!r} as a time", _HINT)
         if moment.tzinfo is not None:
             return to_us(moment)
-        local_s, fraction_us = divmod(to_us(moment.replace(tzinfo=UTC)), SECOND_US)
+        local_s, fraction_us = divmod(to_us(moment.replace(tzinfo=UTC)), US)
         instants_s, gap_end = self._zone.instants(local_s)
         if instants_s:
-            return instants_s[occurrence] * SECOND_US + fraction_us
+            return instants_s[occurrence] * US + fraction_us
         at_s = local_s if gap_end is None else gap_end
-        return at_s * SECOND_US
+        return at_s * US
 
     def _window(self, body: str, at: int) -> None:
         match = _WINDOW.fullmatch(body)

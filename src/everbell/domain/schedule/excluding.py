@@ -5,21 +5,15 @@ from __future__ import annotations
 import re
 
 from everbell.domain.budget import check_budget
-from everbell.domain.schedule.base import (
-    DAY_S,
-    LINT_FROM_US,
-    MAX_US,
-    MIN_S,
-    SECOND_US,
-    Schedule,
-)
+from everbell.domain.schedule.base import DAY_S, LINT_FROM_US, MAX_US, MIN_S, Schedule
 from everbell.domain.schedule.exclude import Calendar
 from everbell.domain.schedule.words import join_words
+from everbell.domain.times import US
 
 # How many excluded periods one step skips: ten years with one per day, about 20 ms.
 ROUNDS = 4_000
 # If a step only finds excluded slots, it stops after this time.
-HORIZON_US = 40 * 366 * DAY_S * SECOND_US
+HORIZON_US = 40 * 366 * DAY_S * US
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 _SHOWN = 5
 
@@ -102,12 +96,12 @@ class ExcludingSchedule(Schedule):
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
         """Return the warnings of the inner schedule, and those about the exclusions."""
         warnings = [*self.inner.lint(after_us), *self.calendar.warnings[:_SHOWN]]
-        if self.inner.next_us(MIN_S * SECOND_US) is not None and not self._has_slots():
+        if self.inner.next_us(MIN_S * US) is not None and not self._has_slots():
             warnings.append("the exclusions leave no slot: this never runs")
         return warnings
 
     def _has_slots(self) -> bool:
-        first = self.inner.next_us(MIN_S * SECOND_US)
+        first = self.inner.next_us(MIN_S * US)
         last = self.inner.previous_us(MAX_US)
         if first is not None and self.next_us(first - 1) is not None:
             return True

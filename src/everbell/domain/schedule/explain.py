@@ -15,7 +15,7 @@ from typing import Literal
 import msgspec
 
 from everbell.domain.budget import check_budget
-from everbell.domain.schedule.base import DAY_S, SECOND_US, Schedule
+from everbell.domain.schedule.base import DAY_S, Schedule
 from everbell.domain.schedule.days_off import moved_note, too_far_warning
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.intervals import EverySchedule
@@ -24,6 +24,7 @@ from everbell.domain.schedule.joined import wall_parts
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import clock_words, duration_words
 from everbell.domain.schedule.zones import Segment, Zone, get_zone
+from everbell.domain.times import US
 
 Mark = Literal["", "after_gap", "first_pass", "second_pass"]
 CHANGES = 2
@@ -77,12 +78,12 @@ def explain(schedule: Schedule, after_us: int, count: int) -> Explanation:
         excluded=_excluded(schedule, after_us, slots, count),
         changes=tuple(
             ClockChange(
-                at_us=segment.start * SECOND_US,
+                at_us=segment.start * US,
                 before_s=segment.before,
                 after_s=segment.offset,
                 note=_at_change(schedule, segment),
             )
-            for segment in _changes(zone, after_us // SECOND_US)
+            for segment in _changes(zone, after_us // US)
         ),
     )
 
@@ -96,7 +97,7 @@ def mark_slots(schedule: Schedule, slots: list[int]) -> tuple[Slot, ...]:
     for at in slots:
         check_budget()
         written_us = written_time_us(schedule, at)
-        mark, note = _mark(core, zone, written_us // SECOND_US)
+        mark, note = _mark(core, zone, written_us // US)
         notes = [text for text in (moved_note(schedule, at), note) if text]
         if before is not None:
             notes += _elapsed(core, zone, written_time_us(schedule, before), written_us)
@@ -128,22 +129,22 @@ def _mark(core: Schedule, zone: Zone, at_s: int) -> tuple[Mark, str]:
 
 def _elapsed(core: Schedule, zone: Zone, before_us: int, at_us: int) -> list[str]:
     """Return a note if the clocks changed between two slots; otherwise an empty list."""
-    first = zone.segment(before_us // SECOND_US)
-    second = zone.segment(at_us // SECOND_US)
+    first = zone.segment(before_us // US)
+    second = zone.segment(at_us // US)
     if first is None or second is None or first.offset == second.offset:
         return []
     moved = second.offset - first.offset
     change = f"clocks went {_direction(moved)} {_duration(abs(moved))}"
     if isinstance(core, EverySchedule):
         return [f"local time moves: {change}"]
-    return [f"{_duration((at_us - before_us) // SECOND_US)} after the one before: {change}"]
+    return [f"{_duration((at_us - before_us) // US)} after the one before: {change}"]
 
 
 def _excluded(schedule: Schedule, after_us: int, slots: list[int], count: int) -> tuple[Slot, ...]:
     """Return the excluded times among the slots, at most ``count``."""
     if not isinstance(schedule, ExcludingSchedule) or count < 1:
         return ()
-    until = slots[-1] if slots else after_us + _EXCLUDED_DAYS * DAY_S * SECOND_US
+    until = slots[-1] if slots else after_us + _EXCLUDED_DAYS * DAY_S * US
     excluded = schedule.excluded_us(after_us, until, count)
     return tuple(Slot(at_us=at, note="excluded", excluded=True) for at in excluded)
 
@@ -192,8 +193,8 @@ def _part_at_change(schedule: Schedule, core: WallSchedule, change: Segment) -> 
     # The part has a time there, but the whole schedule may still drop it. Look for a real slot at
     # the end of the gap, or in either pass of the repeated time.
     repeated_s = abs(moved) if moved < 0 else 0
-    first_us = (change.start - repeated_s) * SECOND_US + shift
-    last_us = (change.start + repeated_s) * SECOND_US + shift
+    first_us = (change.start - repeated_s) * US + shift
+    last_us = (change.start + repeated_s) * US + shift
     if not schedule.slots_us(first_us - 1, 1, until_us=last_us):
         return "nothing: excluded, or outside start and end"
 
@@ -209,7 +210,7 @@ def _direction(moved_s: int) -> str:
 
 def _duration(seconds: int) -> str:
     """Return a duration such as ``23 hours``, which keeps the number even if it is 1."""
-    words = duration_words(seconds * SECOND_US)
+    words = duration_words(seconds * US)
     return words if words[:1].isdigit() else f"1 {words}"
 
 

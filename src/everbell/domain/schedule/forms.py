@@ -11,7 +11,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 
 from everbell.domain.fields import WEEKDAYS
-from everbell.domain.schedule.base import DAY_S, MAX_US, MIN_S, SECOND_US, Schedule, to_us
+from everbell.domain.schedule.base import DAY_S, MAX_US, MIN_S, Schedule, to_us
 from everbell.domain.schedule.clock_times import ListTimes
 from everbell.domain.schedule.days import ALL_DAYS, ALL_WEEKDAYS, DayRule, DayTable
 from everbell.domain.schedule.durations import parse_clock, parse_go_duration
@@ -21,6 +21,7 @@ from everbell.domain.schedule.options import Options
 from everbell.domain.schedule.typos import corrected
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import clock_words, join_words
+from everbell.domain.times import US
 
 UNITS = {
     "second": 1,
@@ -53,7 +54,7 @@ def interval(options: Options, us: int, at: int) -> EverySchedule:
     """Return an interval of ``us`` microseconds. Raises ScheduleError if it is out of range."""
     if us <= 0:
         options.fail(at, "the interval is not positive", "give at least 1 second, such as 1s")
-    if us < SECOND_US and not options.sub_second:
+    if us < US and not options.sub_second:
         options.fail(
             at,
             "the interval is below 1 second",
@@ -68,7 +69,7 @@ def _every_words(options: Options, word: str, rest: str, at: int) -> Schedule:
     """``every 10 seconds``, ``every minute``, ``every 1h30m``, ``every monday at 10:00``."""
     words = rest.lower().split()
     if len(words) == 1 and words[0] in UNITS:
-        return interval(options, UNITS[words[0]] * SECOND_US, at)
+        return interval(options, UNITS[words[0]] * US, at)
     if words and words[0].removesuffix(",").split(",")[0] in WEEKDAY.names:
         return _weekday(options, word, rest, at)
     if len(words) == 1 and re.match(r"[0-9.]", words[0]):
@@ -85,7 +86,7 @@ def _every_words(options: Options, word: str, rest: str, at: int) -> Schedule:
         if meant == "months":
             hint = _MONTHS_HINT
         options.fail(at + rest.lower().rindex(unit), f"unknown unit {unit[:20]!r}", hint)
-    return interval(options, int(number) * size * SECOND_US, at)
+    return interval(options, int(number) * size * US, at)
 
 
 def _interval_text(options: Options, _word: str, rest: str, at: int) -> Schedule:
@@ -101,7 +102,7 @@ def _interval_text(options: Options, _word: str, rest: str, at: int) -> Schedule
     seconds = 0
     for part in parts:
         seconds = seconds * 60 + part
-    return interval(options, seconds * SECOND_US, at)
+    return interval(options, seconds * US, at)
 
 
 def _clock_schedule(
@@ -194,7 +195,7 @@ def parse_at(options: Options, rest: str, at: int) -> Schedule:
         instants_us: tuple[int, ...] = (to_us(instant),)
     else:
         instants_us = _local_instants(options, to_us(instant.replace(tzinfo=UTC)), at)
-    if not instants_us or not all(MIN_S * SECOND_US <= at_us < MAX_US for at_us in instants_us):
+    if not instants_us or not all(MIN_S * US <= at_us < MAX_US for at_us in instants_us):
         options.fail(at, "the time is outside the years 1900 to 9999", hint)
     return AtSchedule(options.identity, instants_us)
 
@@ -206,13 +207,13 @@ def _local_instants(options: Options, local_us: int, at: int) -> tuple[int, ...]
     change skips runs right after the change if ``options.gap`` is set, and otherwise raises
     ScheduleError.
     """
-    seconds, gap_end = options.zone.instants(local_us // SECOND_US)
-    instants_us = [at_s * SECOND_US + local_us % SECOND_US for at_s in seconds]
+    seconds, gap_end = options.zone.instants(local_us // US)
+    instants_us = [at_s * US + local_us % US for at_s in seconds]
     if len(instants_us) > 1 and options.overlap != "both":
         return (instants_us[0] if options.overlap == "first" else instants_us[-1],)
     if not instants_us and gap_end is not None:
         if options.gap:
-            return (gap_end * SECOND_US,)
+            return (gap_end * US,)
         options.fail(
             at,
             f"this local time does not exist in {options.zone.name}: clocks go forward",

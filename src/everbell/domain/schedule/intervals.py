@@ -6,8 +6,9 @@ from bisect import bisect_left, bisect_right
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from everbell.domain.schedule.base import LINT_FROM_US, MAX_US, SECOND_US, Schedule, aware
+from everbell.domain.schedule.base import LINT_FROM_US, MAX_US, Schedule, aware
 from everbell.domain.schedule.words import duration_words
+from everbell.domain.times import US
 
 
 class EverySchedule(Schedule):
@@ -49,7 +50,7 @@ class EverySchedule(Schedule):
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:  # noqa: ARG002
         """Return a warning about very short intervals."""
-        if self._interval <= SECOND_US:
+        if self._interval <= US:
             return [f"runs every {duration_words(self._interval)}: is this intended?"]
         return []
 

@@ -16,17 +16,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
-from everbell.domain.schedule.base import (
-    DAY_S,
-    LINT_FROM_US,
-    MAX_US,
-    MIN_S,
-    SECOND_US,
-    Schedule,
-)
+from everbell.domain.schedule.base import DAY_S, LINT_FROM_US, MAX_US, MIN_S, Schedule
 from everbell.domain.schedule.clock_times import ClockTimes
 from everbell.domain.schedule.days import DayTable, Window
 from everbell.domain.schedule.zones import Segment, Zone
+from everbell.domain.times import US
 
 # Maximum rounds of a search, after which a schedule counts as never running again. One year only
 # takes two or three rounds if all of its matches are skipped, so this is more than 60 years.
@@ -91,7 +85,7 @@ class WallSchedule(Schedule):
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
         """Return warnings about texts that are valid, but often not what was meant."""
-        coming = self._upcoming_changes(after_us // SECOND_US)
+        coming = self._upcoming_changes(after_us // US)
         return [*self._lint(), *self._gap_warning(coming), *self._overlap_warning(coming)]
 
     def text_warnings(self) -> tuple[str, ...]:
@@ -152,23 +146,23 @@ class WallSchedule(Schedule):
 
     def next_us(self, after_us: int) -> int | None:
         """Return the first slot after a point in time, or None if there is none."""
-        low = after_us // SECOND_US + 1
+        low = after_us // US + 1
         start, end, offset = self._window
         if start <= low < end:
             local = self._local_next(low + offset)
             if local is not None and local - offset < end:
-                return (local - offset) * SECOND_US
+                return (local - offset) * US
         return self._search_next(low)
 
     def previous_us(self, before_us: int) -> int | None:
         """Return the last slot before a point in time, or None if there was none."""
-        high = (before_us - 1) // SECOND_US
+        high = (before_us - 1) // US
         start, end, offset = self._window
         if start <= high < end:
             local = self._local_previous(high + offset)
             if local is not None and local - offset >= start:
-                return (local - offset) * SECOND_US
-        return self._search_previous(min(high, MAX_US // SECOND_US - 1))
+                return (local - offset) * US
+        return self._search_previous(min(high, MAX_US // US - 1))
 
     def _effective(self, segment: Segment) -> tuple[int, int]:
         """Return the part ``[first, end)`` of a segment in which local matches are slots."""
@@ -202,13 +196,13 @@ class WallSchedule(Schedule):
             if segment is None:
                 return None
             if low <= segment.start and self._runs_after_gap(segment):
-                return segment.start * SECOND_US
+                return segment.start * US
             first, end = self._effective(segment)
             offset = segment.offset
             local = self._local_next(max(low, first) + offset)
             if local is not None and local - offset < end:
                 self._remember(first, end, segment)
-                return (local - offset) * SECOND_US
+                return (local - offset) * US
 
             # This segment has no further slot.
             is_near_change = segment.end - low <= _SAFE
@@ -234,9 +228,9 @@ class WallSchedule(Schedule):
             local = self._local_previous(min(high, end - 1) + offset)
             if local is not None and local - offset >= first:
                 self._remember(first, end, segment)
-                return (local - offset) * SECOND_US
+                return (local - offset) * US
             if self._runs_after_gap(segment):
-                return segment.start * SECOND_US
+                return segment.start * US
             is_near_change = high - segment.start <= _SAFE
             if local is None and not is_near_change:
                 return None
@@ -295,7 +289,7 @@ class WallSchedule(Schedule):
 
     def _upcoming_changes(self, after_s: int) -> list[Segment]:
         """Return the clock changes of the time zone within ten years."""
-        valid_s = min(max(after_s, MIN_S), MAX_US // SECOND_US)
+        valid_s = min(max(after_s, MIN_S), MAX_US // US)
         year = datetime.fromtimestamp(valid_s, UTC).year
         changes = self._zone.transitions(year, min(year + _LINT_YEARS, _LAST_YEAR))
         until_s = after_s + _LINT_YEARS * _YEAR_S

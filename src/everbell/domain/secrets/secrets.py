@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from everbell.domain.errors import RefusedError
-from everbell.domain.records import Secret
+from everbell.domain.secrets.stored_secret import Secret
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM

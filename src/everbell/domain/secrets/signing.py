@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.domain.secrets.secrets import derive_webhook_secret
 
 SALT_BYTES = 5

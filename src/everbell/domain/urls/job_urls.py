@@ -18,8 +18,11 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition, ExternalAction, Job, Record
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import ExternalAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.record import Record
 
 
 def ping_token(secret_key: bytes, job: Job) -> str | None:

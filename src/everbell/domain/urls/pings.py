@@ -13,11 +13,12 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from everbell.domain.job import US, Record
+from everbell.domain.record import Record
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import PLANNED, RunKey, Trigger
 from everbell.domain.runs.keys import is_retry
 from everbell.domain.schedule import Schedule
+from everbell.domain.times import US
 
 EARLY_US = 60 * US
 """How long before its planned time a run can be reported: clocks differ, and jobs can be short."""

@@ -11,7 +11,8 @@ from shlex import quote
 from msgspec.structs import replace
 
 from everbell.domain.hint_codes import joined_text, not_on_pages, restated
-from everbell.domain.job import Definition, ExternalAction
+from everbell.domain.jobs.actions import ExternalAction
+from everbell.domain.jobs.definition import Definition
 
 
 def with_current_urls(wanted: Definition, current: Definition) -> Definition:

@@ -21,11 +21,11 @@ from everbell.config.schema import Settings
 from everbell.core.clones import record_refusal
 from everbell.domain.agents.agents import Agent, Session, is_online, latest_sessions
 from everbell.domain.agents.clones import Refusal
+from everbell.domain.cluster.node import AGENT_ROLES, Node, name_scope
 from everbell.domain.errors import ConflictError, StoreConflict, StoreError, StoreUnavailable
 from everbell.domain.health.crashed_tasks import crashes_text
-from everbell.domain.job import US
-from everbell.domain.records import AGENT_ROLES, Node, name_scope
 from everbell.domain.remembered import topic
+from everbell.domain.times import US
 from everbell.engine.cluster.heartbeat import Heartbeat
 from everbell.ports.agents import Sync
 from everbell.ports.store import Store

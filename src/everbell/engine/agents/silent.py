@@ -29,12 +29,13 @@ from everbell.domain.agents.takeover import (
 )
 from everbell.domain.alerts.alerts import AlertEvent, reports
 from everbell.domain.attempts.retries import is_retry_ahead, recover
+from everbell.domain.cluster.node import LIVING
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.reasons import NO_CONTACT
-from everbell.domain.records import LIVING
 from everbell.domain.run import Outcome, Run, RunKey
+from everbell.domain.times import US
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.cluster.heartbeat import Heartbeat
 from everbell.ports.store import Store, Verdict

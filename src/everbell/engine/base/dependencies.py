@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from everbell.config.schema import Engine, Settings
-from everbell.domain.job import US
 from everbell.domain.ledger.planner import PlannerOptions
 from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import CaptureSink, Executor, OutputBudget
 from everbell.ports.load import LoadMeter

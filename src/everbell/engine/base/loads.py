@@ -19,8 +19,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from everbell.domain.cluster.placement import SHARDS, shard_of, weight
 from everbell.domain.cluster.resources import NO_USES, Uses
-from everbell.domain.job import US
 from everbell.domain.ledger.decision import Decision, DueJob
+from everbell.domain.times import US
 from everbell.ports.clock import Clock
 from everbell.ports.store import Finish
 

@@ -17,10 +17,10 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, place
 from everbell.domain.cluster.resources import Uses
-from everbell.domain.job import Record
-from everbell.domain.records import Node
+from everbell.domain.record import Record
 from everbell.ports.clock import Clock
 from everbell.ports.cluster import ClusterStore, ShardAssignment
 

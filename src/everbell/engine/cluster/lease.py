@@ -12,7 +12,7 @@ same age, ``settings.lease``.
 from __future__ import annotations
 
 from everbell.config.schema import NodeSettings
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.ports.clock import Clock
 
 

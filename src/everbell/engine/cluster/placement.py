@@ -23,9 +23,9 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from everbell.domain.agents.agents import is_online
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, capacities_of
-from everbell.domain.job import Record
-from everbell.domain.records import Node
+from everbell.domain.record import Record
 from everbell.domain.times import DAY_US
 from everbell.engine.base.loads import Loads
 from everbell.engine.base.service import Service

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.run_time import NodeTime, node_times, shift_to_run_time_us
-from everbell.domain.records import Node
 from everbell.domain.times import MINUTE_US
 from everbell.engine.base.node_clock import NodeClock
 

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.machines.takers import UNBOUND, is_live_worker, taken_since_us
-from everbell.domain.records import Node
 
 
 class DecidedJobs:

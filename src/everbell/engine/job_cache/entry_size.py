@@ -6,7 +6,7 @@ import sys
 
 import msgspec
 
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 
 ORDINARY_BYTES = 3000
 """The memory of an ordinary job, together with its parsed schedule."""

@@ -22,8 +22,8 @@ from contextlib import suppress
 
 from everbell.domain.audit import AuditEntry, digest
 from everbell.domain.errors import NotFoundError
+from everbell.domain.holds import Hold
 from everbell.domain.job import Job
-from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import holding
 from everbell.ports.clock import Clock

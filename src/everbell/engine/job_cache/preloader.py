@@ -14,7 +14,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import NamedTuple
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock

@@ -22,13 +22,14 @@ from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.health.records import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import AlertEvent, reports
+from everbell.domain.cluster.node import Node
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreConflict, StoreError
-from everbell.domain.job import Job, compile_schedule
+from everbell.domain.job import Job
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PLANNING_ERRORS, PlannerOptions, plan, quarantine
 from everbell.domain.machines.machines import matches
-from everbell.domain.records import Node
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
 from everbell.engine.base.dependencies import RunEvents

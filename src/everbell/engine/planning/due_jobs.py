@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import Collection
 from functools import partial
 
-from everbell.domain.job import US
 from everbell.domain.ledger.decision import DueJob
+from everbell.domain.times import US
 from everbell.engine.base.loads import Loads
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.results.finisher import Finisher

@@ -13,13 +13,13 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.holds import Hold
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.pauses import BLOCKED_S
 from everbell.domain.ledger.planner import PLANNING_ERRORS, PlannerOptions, SlotPlan, plan
 from everbell.domain.machines.machines import matches
-from everbell.domain.records import Hold
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from everbell.engine.base.dependencies import RunEvents
 from everbell.engine.job_cache.catalog import Catalog, Entry
 from everbell.engine.job_cache.decided_jobs import DecidedJobs

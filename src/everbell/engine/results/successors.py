@@ -36,10 +36,12 @@ from everbell.core.health.records import read_record
 from everbell.core.pipelines.chains import followers, same_time
 from everbell.domain.alerts.alerts import AlertEvent, has_event, is_late, output_event, reports
 from everbell.domain.health.stalls import OVERDUE_US
-from everbell.domain.job import AlertOn, Job, Record
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, NewRun, RetryDecision, Run, RunKey, State
 from everbell.domain.runs.owed import as_planned
 from everbell.domain.runs.work import may_be_other_work

@@ -13,14 +13,16 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.config.schema import NodeSettings
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import US, Job, Needs, compile_schedule
+from everbell.domain.job import Job
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.policies import Needs
 from everbell.domain.ledger.outage import Outage
 from everbell.domain.pipelines.needs import wait_us
-from everbell.domain.records import LIVING, Node
 from everbell.domain.remembered import topic
 from everbell.domain.run import RunKey
-from everbell.domain.times import duration_text
+from everbell.domain.times import US, duration_text
 from everbell.ports.needs import MovedWait, WaitingRun
 from everbell.ports.store import DefinitionStore, Store
 

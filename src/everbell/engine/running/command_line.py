@@ -9,9 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from everbell.domain.agents.agents import is_online, node_runs
-from everbell.domain.job import US
+from everbell.domain.cluster.node import Node
 from everbell.domain.pipelines.needs import is_waiting
-from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.run_rules import may_start
 from everbell.domain.runs.start_order import (
@@ -21,6 +20,7 @@ from everbell.domain.runs.start_order import (
     is_late_slot,
     is_program,
 )
+from everbell.domain.times import US
 from everbell.engine.job_cache.catalog import Catalog, Entry
 from everbell.engine.job_cache.decided_jobs import DecidedJobs
 from everbell.ports.clock import Clock

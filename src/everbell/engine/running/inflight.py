@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 
 from everbell.core.secrets.redaction import Redaction
-from everbell.domain.job import US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.admission import Admission, Permit, Steps
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
+from everbell.domain.times import US
 from everbell.engine.running.lanes import LocalRun, Phase, WorkerQueue
 from everbell.ports.clock import Clock
 from everbell.ports.executor import CaptureSink

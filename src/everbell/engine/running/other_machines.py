@@ -22,15 +22,17 @@ from msgspec.structs import replace
 
 from everbell.domain.agents.agents import is_loopback
 from everbell.domain.attempts.retries import stores_its_start
+from everbell.domain.cluster.node import Node
 from everbell.domain.errors import EverbellError
-from everbell.domain.job import US, Action, HttpAction, Job
+from everbell.domain.job import Job
 from everbell.domain.jobs.action_rules import read_url
+from everbell.domain.jobs.actions import Action, HttpAction
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.machines import matches
 from everbell.domain.machines.takers import is_live_worker
-from everbell.domain.records import Node
 from everbell.domain.run import Attempt as EndedAttempt
 from everbell.domain.run import Outcome, Run, RunKey
+from everbell.domain.times import US
 from everbell.engine.base.service import until_available
 from everbell.engine.running.inflight import Attempt
 from everbell.engine.running.lanes import LocalRun

@@ -14,10 +14,10 @@ import math
 from collections.abc import Sequence
 
 from everbell.config.schema import Settings
-from everbell.domain.job import US
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import Lane
+from everbell.domain.times import US
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.running.inflight import InFlight
 from everbell.engine.running.other_machines import OtherMachines

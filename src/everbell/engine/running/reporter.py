@@ -11,8 +11,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 
-from everbell.domain.job import US
 from everbell.domain.run import Run
+from everbell.domain.times import US
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.engine.running.attempt import AttemptRunner
 from everbell.engine.running.blocked_lanes import BlockedLanes

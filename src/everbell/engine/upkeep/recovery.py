@@ -19,10 +19,10 @@ from collections.abc import Callable, Sequence
 from everbell.core.batching import together
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.attempts.retries import Defaults, has_only_waited, is_retry_ahead, recover
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.records import LIVING, Node
 from everbell.domain.run import RetryDecision, Run, RunKey
 from everbell.domain.runs.work import listing_of
 from everbell.engine.agents.silent import SilentAgents

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from everbell.domain.job import US
-from everbell.domain.records import LIVING, Node
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.run import ACTIVE
+from everbell.domain.times import US
 from everbell.engine.base.node_clock import NodeClock
 from everbell.engine.base.service import Service, Wakeup
 from everbell.engine.job_cache.planned_holds import PlannedHolds

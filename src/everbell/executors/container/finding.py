@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.compat.container_labels import PREFIXES, asks_for
-from everbell.domain.job import ContainerAction
+from everbell.domain.jobs.actions import ContainerAction
 from everbell.domain.machines.containers import (
     COMPOSE,
     SWARM_SERVICE,

@@ -13,7 +13,7 @@ import msgspec
 from everbell.compat.scheduler0 import webhook_item
 from everbell.domain import times
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.ports.executor import AttemptRequest
 
 JSON = "application/json"

@@ -13,7 +13,7 @@ from yarl import URL
 
 from everbell.domain.certificates import strict_check_hint
 from everbell.domain.connection_errors import TRUST_ADVICE, UNKNOWN_AUTHORITY, descriptor_shortage
-from everbell.domain.job import Tls
+from everbell.domain.jobs.actions import Tls
 
 HEAD_MAX = 64 * 1024
 """Bytes of the headers of a response."""

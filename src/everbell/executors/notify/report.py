@@ -14,7 +14,7 @@ from everbell.core.health.failures import Comparison
 from everbell.core.pipelines.repair import Repair
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.alerts.events import EventKind
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Run
 from everbell.domain.runs.repair_advice import Selection, SlotRetry
 from everbell.domain.runs.undone import UndoneSlots

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from everbell.domain.job import Definition, PythonAction
+from everbell.domain.jobs.actions import PythonAction
+from everbell.domain.jobs.definition import Definition
 
 _DJANGO_COMMAND = "everbell.django.calls:run_command"
 _DJANGO_TASK = "everbell.django.backend:run_task"

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from everbell.config.schema import Execution
 from everbell.domain.errors import MissingInProcess, MissingOnNode, RefusedError
-from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.machines.accounts import expired_accounts
 from everbell.domain.machines.machines import COMMANDS_LABEL, USER_LABEL
 from everbell.executors.launcher import linux

@@ -16,7 +16,8 @@ from collections.abc import Callable
 
 from everbell.core.attempts.functions import Functions, Target
 from everbell.core.late_jobs import declared_name
-from everbell.domain.job import Job, PythonAction
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import PythonAction
 
 log = logging.getLogger(__name__)
 

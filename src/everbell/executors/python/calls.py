@@ -38,7 +38,7 @@ class Call(Struct, frozen=True):
     cancel: asyncio.Event
     stop: list[str]
     """Receives the reason if the function should end, which it can see with ``stopping()``."""
-    holds: Callable[[], bool]
+    owns_run: Callable[[], bool]
     """Returns whether this node still owns the run. A call that had to wait starts only if so."""
     timeout_s: float
     grace_s: float
@@ -194,7 +194,7 @@ async def _guarded(call: Call, begun: Awaitable[Any], task: asyncio.Task[Any]) -
 async def in_thread(threads: Threads, call: Call) -> Result:
     """Call a function in a thread. Stop waiting if it doesn't end within the grace period."""
     context = copy_context()
-    submitted = threads.submit(partial(context.run, inline, call), call.holds)
+    submitted = threads.submit(partial(context.run, inline, call), call.owns_run)
 
     def give_up() -> None:
         if not submitted.end.done():

@@ -30,13 +30,13 @@ class Call:
     Either a thread starts it or ``drop`` cancels it.
     """
 
-    __slots__ = ("_open", "abandoned", "answer", "at", "dropped", "end", "holds", "work")
+    __slots__ = ("_open", "abandoned", "answer", "at", "dropped", "end", "owns_run", "work")
 
     def __init__(
-        self, work: Callable[[], Any], holds: Callable[[], bool], loop: asyncio.AbstractEventLoop
+        self, work: Callable[[], Any], owns_run: Callable[[], bool], loop: asyncio.AbstractEventLoop
     ) -> None:
         self.work = work
-        self.holds = holds
+        self.owns_run = owns_run
         """Returns whether this node certainly still owns the run. Call it on the event loop."""
         self.at = loop.time()
         self.end: asyncio.Future[None] = loop.create_future()
@@ -86,16 +86,16 @@ class Threads:
         """Whether no call is running or waiting, not even an abandoned one."""
         return not (self._busy or self.stuck)
 
-    def submit(self, work: Callable[[], Any], holds: Callable[[], bool]) -> Call:
+    def submit(self, work: Callable[[], Any], owns_run: Callable[[], bool]) -> Call:
         """Run ``work``, which must not raise, in a thread. Call this in the event loop's thread.
 
         While a call waits for a thread, another node may take its run over, and the function would
-        run twice. So after a wait, the call is dropped unless ``holds`` confirms that the run is
+        run twice. So after a wait, the call is dropped unless ``owns_run`` confirms that the run is
         still ours.
         """
         loop = asyncio.get_running_loop()
         self._loop = loop
-        call = Call(work, holds, loop)
+        call = Call(work, owns_run, loop)
         useful = self._alive - len(self.stuck)
         if useful < min(self._busy + 1, self._limit) and self._alive < 2 * self._limit:
             name = f"everbell-python-{self._alive + 1}"
@@ -156,7 +156,7 @@ class Threads:
         return False
 
     def _check_lease(self, call: Call, answer: queue.SimpleQueue[bool]) -> None:
-        if not call.holds() and call.drop() and not call.end.done():
+        if not call.owns_run() and call.drop() and not call.end.done():
             call.end.set_result(None)
         answer.put(call.take())
 

@@ -19,10 +19,12 @@ from msgspec.structs import replace
 
 from everbell.core.attempts.functions import Skip, context
 from everbell.domain import meta_keys
-from everbell.domain.job import US, Job, Record
+from everbell.domain.job import Job
+from everbell.domain.record import Record
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.run_input import RunInput, encode_input
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.times import MINUTE_US, US
 from everbell.integrations.host import Host
 from everbell.ports.observer import Change
 from everbell.usecases.ids import short_id
@@ -30,7 +32,7 @@ from everbell.usecases.jobs import jobs
 
 T = TypeVar("T")
 
-_MINUTE_US = 60 * US
+
 _GAP_US = 1 * US
 """The least time between an extra run and its neighbors, so that they don't overlap."""
 _LONGEST_WAIT_S = 366 * 86_400
@@ -94,7 +96,7 @@ class AskedSchedule:
             last_run_at = last_run_at.astimezone(zone)  # the stored form has only an offset
         is_due, wait_s = self._schedule.is_due(last_run_at)
         if not isinstance(wait_s, int | float):
-            wait_s = _MINUTE_US / US
+            wait_s = MINUTE_US / US
         now_us = self._now_us()
         wait_us = round(max(0, min(wait_s, _LONGEST_WAIT_S)) * US)
         state = replace(state, asked_us=now_us, ask_again_us=now_us + wait_us)
@@ -106,7 +108,7 @@ class AskedSchedule:
         """Queue a run for the next question, unless the next minute's run comes in time."""
         now_us = self._now_us()
         due_us = max(state.ask_again_us, now_us + _GAP_US)
-        next_minute_us = (now_us // _MINUTE_US + 1) * _MINUTE_US
+        next_minute_us = (now_us // MINUTE_US + 1) * MINUTE_US
         if due_us + _GAP_US > next_minute_us:
             return
         services = self._app.services
@@ -119,7 +121,7 @@ class AskedSchedule:
             input=encode_input(RunInput(kwargs={"is_extra": True})),
         )
         await services.store.enqueue(run, now_us)
-        services.hints.changed(Change())
+        services.signals.changed(Change())
 
     def _read(self, job: Job) -> _State:
         key = meta_keys.celery_entry(job.uuid)

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from everbell.domain import meta_keys
+from everbell.domain.cluster.node import Node
 from everbell.domain.errors import OlderDump, StoreCorrupt, StoreError, StoreUnavailable
-from everbell.domain.records import Node
 from everbell.stores.postgres.connection import QUICK_S, SCHEMA
 from everbell.stores.postgres.transaction import PostgresSql
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 _SET_OPTION = 16
 """Since this version of PostgreSQL, a membership can forbid SET ROLE."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import apsw
 
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.stores import rows
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES

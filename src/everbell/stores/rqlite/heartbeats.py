@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import apsw
 
-from everbell.domain.records import Node
+from everbell.domain.cluster.node import Node
 from everbell.ports.store import HeartbeatReply
 from everbell.stores import rows
 from everbell.stores.rqlite.client import Client

@@ -9,6 +9,7 @@ import apsw
 from msgspec.structs import replace
 
 from everbell.domain.cluster.lost_machines import LostMachine
+from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.database.upgrade import Announce, unannounced
@@ -16,7 +17,6 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.meta_keys import MetaKey
 from everbell.domain.projects.sharing import Capacity
-from everbell.domain.records import LIVING, Node
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import (
     Decided,

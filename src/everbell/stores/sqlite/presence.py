@@ -17,7 +17,7 @@ from weakref import WeakSet
 
 from msgspec.structs import replace
 
-from everbell.domain.records import LIVING, Node
+from everbell.domain.cluster.node import LIVING, Node
 
 LOCK = "-node-"
 """Separates the name of the database from the node's id in the name of the lock file."""

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Literal, cast
 
 import apsw
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.database.upgrade import Announce, unannounced
 from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.projects.sharing import Capacity
-from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
 from everbell.ports.cluster import NO_END_US, HeartbeatReply
 from everbell.stores.sqlite.connection import (

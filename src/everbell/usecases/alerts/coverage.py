@@ -16,8 +16,9 @@ from everbell.core.lookup import all_jobs
 from everbell.core.projects import read_hint_project
 from everbell.domain.alerts.alerts import has_event, is_alert, reports
 from everbell.domain.amounts import count
-from everbell.domain.job import OUTPUT_TAG, Job, NotifyAction
+from everbell.domain.job import Job
 from everbell.domain.jobs.action_rules import MAIL
+from everbell.domain.jobs.actions import OUTPUT_TAG, NotifyAction
 from everbell.domain.jobs.selectors import COUNTED, split_tags
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule.words import join_words

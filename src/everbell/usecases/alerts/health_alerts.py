@@ -30,7 +30,8 @@ from everbell.domain.health.facts import Facts, Problem
 from everbell.domain.health.finished_work import failed_runs, last_success
 from everbell.domain.health.health import problems
 from everbell.domain.health.remembering import WRITE_DELAY_US, to_remember
-from everbell.domain.job import AlertOn, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import RunKey
 from everbell.ports.store import DefinitionStore, JobFilter, Page, Store

@@ -14,7 +14,9 @@ from everbell.core.lookup import find_job
 from everbell.core.pipelines.repair import blocked_by
 from everbell.domain.alerts.alerts import AlertEvent, has_event, reports
 from everbell.domain.health.finished_work import run_end_us
-from everbell.domain.job import AlertOn, Job, needed_names
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import AlertOn
+from everbell.domain.jobs.definition import needed_names
 from everbell.domain.run import RunKey
 from everbell.domain.runs.owed import OwedSlot, is_undone
 from everbell.domain.times import DAY_US

@@ -19,13 +19,13 @@ from everbell.core.lookup import node_names
 from everbell.domain.agents.agents import latest_sessions, serves
 from everbell.domain.cluster.cluster_warnings import group_of, notices
 from everbell.domain.cluster.drains import drain_doubts
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import SHARDS, capacities_of, ratio
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import command_only
-from everbell.domain.job import Record
 from everbell.domain.machines.machines import given_labels
-from everbell.domain.records import Node
+from everbell.domain.record import Record
 from everbell.ports.observer import Change
 from everbell.ports.store import ShardAssignment
 from everbell.usecases.audit import audited_store
@@ -219,7 +219,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
     services.confirm("drain", f"node {name}", drain_doubts(await current_nodes(services), name))
     store = audited_store(services, actor, "node.drain", target=name)
     await store.drain(name, reason.strip() or f"by {actor.name}", services.clock.now_us())
-    services.hints.changed(Change(nodes=True))
+    services.signals.changed(Change(nodes=True))
     return await _member(services, name)
 
 
@@ -234,7 +234,7 @@ async def resume(services: Services, actor: Actor, key: str) -> NodeStatus:
         # checks and alerts don't blame their jobs for that.
         await note_resumed(services.store, node, services.clock.now_us())
     await audited_store(services, actor, "node.resume", target=name).resume(name)
-    services.hints.changed(Change(nodes=True))
+    services.signals.changed(Change(nodes=True))
     return await _member(services, name)
 
 

@@ -10,7 +10,8 @@ from collections.abc import Mapping, Sequence, Set
 
 from everbell.domain.cluster.placement import shard_of
 from everbell.domain.cluster.resources import NO_USES
-from everbell.domain.job import Job, Record
+from everbell.domain.job import Job
+from everbell.domain.record import Record
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases.cluster.nodes import NodeStatus
 from everbell.usecases.context import Actor, Services

@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs
 from everbell.core.runs import link_earlier_runs
-from everbell.core.secrets.answers import reseal_batch
+from everbell.core.secrets.idempotent_responses import reseal_batch
 from everbell.domain import meta_keys
 from everbell.domain.cluster.formats import Since
 from everbell.domain.database.first_jobs import with_first_leftovers
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, StoreConflict
 from everbell.domain.job import Job
-from everbell.domain.secrets.answers import PLAIN
+from everbell.domain.secrets.idempotent_responses import PLAIN
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.store import DefinitionStore, JobFilter, Store
 

@@ -8,7 +8,7 @@ from everbell.domain.amounts import count
 from everbell.domain.database.migration import Move, nodes_running
 from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.ports.clock import Clock
 from everbell.ports.migration import (
     Copied,

@@ -25,11 +25,12 @@ from everbell.core.lookup import all_jobs
 from everbell.domain.audit import AuditEntry, AuditFilter
 from everbell.domain.database.stored import is_placeholder
 from everbell.domain.errors import DatabaseOutdated
-from everbell.domain.job import Record
 from everbell.domain.projects.private_hosts import NO_HOSTS, HostList
-from everbell.domain.records import SCOPES, Credential, CredentialKind, Scope
+from everbell.domain.record import Record
 from everbell.domain.remembered import ABSENT_CREDENTIALS, FOREVER_US, REMOVALS, Topic, topic
 from everbell.domain.rights.access import ROLES
+from everbell.domain.rights.credentials import Credential, CredentialKind
+from everbell.domain.rights.levels import SCOPES, Scope
 from everbell.domain.rights.rights import has_scope
 from everbell.domain.secrets.signing import SigningSalt
 from everbell.domain.urls.job_urls import UrlState, url_state, without_lost_url

@@ -12,11 +12,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.domain.agents.agents import is_online
+from everbell.domain.cluster.node import Node
 from everbell.domain.health.server import NO_ROLE, ServerProblem
-from everbell.domain.job import US
 from everbell.domain.machines.takers import is_live_worker, missing_roles
-from everbell.domain.records import Node
-from everbell.domain.times import time_text
+from everbell.domain.times import US, time_text
 from everbell.ports.store import RunStore, Store
 
 ON_TIME_US = 30 * US

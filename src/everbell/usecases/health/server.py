@@ -13,10 +13,10 @@ from everbell.core.clones import second_instances
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, node_runs
 from everbell.domain.cluster.drains import stops_runs
+from everbell.domain.cluster.node import Node
 from everbell.domain.health.server import ServerProblem
-from everbell.domain.job import Record
 from everbell.domain.machines.machines import host_in
-from everbell.domain.records import Node
+from everbell.domain.record import Record
 from everbell.domain.times import time_text
 from everbell.ports.store import JobFilter
 from everbell.usecases.context import Actor, Services

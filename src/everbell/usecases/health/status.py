@@ -13,10 +13,12 @@ from msgspec.structs import replace
 
 from everbell.core.last_runs import last_runs_of
 from everbell.domain.alerts.alerts import REST
-from everbell.domain.job import US, Job
-from everbell.domain.records import Credential, Hold
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
+from everbell.domain.rights.credentials import Credential
 from everbell.domain.run import Run, State
 from everbell.domain.runs.keys import has_chosen_time
+from everbell.domain.times import US
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import ServerProblemOut, StatusOut, UndoneSlotsOut

@@ -20,7 +20,9 @@ from everbell.domain import meta_keys
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import Job, Record, compile_schedule
+from everbell.domain.job import Job
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.record import Record
 from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
 from everbell.usecases.offload import InPlace, Offload
 

@@ -16,9 +16,10 @@ from msgspec.structs import replace
 from everbell.core.rights import Chains
 from everbell.domain import meta_keys
 from everbell.domain.database.stored import decode, encode, is_readable
-from everbell.domain.job import Definition, Job, JobVersion
+from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.changes import changed_fields
-from everbell.domain.records import EarlierAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.earlier_action import EarlierAction
 from everbell.domain.rights.rights import rights_for
 from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
 from everbell.ports.clock import Entropy

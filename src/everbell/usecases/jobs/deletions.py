@@ -21,9 +21,10 @@ import msgspec
 from everbell.core.projects import read_hint_project
 from everbell.domain.errors import JOB_DELETED, FieldProblem, NotFoundError, StoreError
 from everbell.domain.hint_codes import HintCode, joined_text, restated
-from everbell.domain.job import Job, Record
+from everbell.domain.job import Job
 from everbell.domain.jobs.deleted import DeletedJob
 from everbell.domain.projects.hints import project_flag
+from everbell.domain.record import Record
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.times import time_text
 from everbell.usecases.audit import keep_name, kept_until_us

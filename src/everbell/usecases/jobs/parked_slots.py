@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.jobs.carry_over import Carried
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
@@ -19,6 +19,7 @@ from everbell.domain.ledger.passed_slots import caught_up_slots
 from everbell.domain.ledger.planner import STALL_US, due_slots, missed_slots
 from everbell.domain.reasons import PARKED
 from everbell.domain.runs.owed import as_planned
+from everbell.domain.times import US
 from everbell.usecases.context import Services
 
 

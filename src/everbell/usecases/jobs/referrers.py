@@ -15,7 +15,10 @@ from everbell.core.lookup import all_jobs, find_job, jobs_by_name
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import StoreError
 from everbell.domain.hint_codes import command_only
-from everbell.domain.job import Definition, Job, NotifyAction, Rights, needed_names
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition, needed_names
+from everbell.domain.rights.levels import Rights
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.context import Actor, Services, require_on
 

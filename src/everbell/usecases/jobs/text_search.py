@@ -10,10 +10,8 @@ from msgspec.structs import replace
 
 from everbell.core.output import readable
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.job import (
-    Definition,
-    Job,
-)
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run, RunKey

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from everbell.domain.agents.agents import is_online
-from everbell.domain.job import US
 from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.run import Run
-from everbell.domain.times import duration_text
+from everbell.domain.times import US, duration_text
 from everbell.usecases.context import Services
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from everbell.domain.holds import Hold
 from everbell.domain.job import Job
-from everbell.domain.records import Hold
 from everbell.ports.store import DefinitionStore, JobFilter, Page
 
 CHECKED_MAX = 200

@@ -11,10 +11,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.times import DAY_US, MINUTE_US
+from everbell.domain.times import DAY_US, MINUTE_US, US
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import Pause

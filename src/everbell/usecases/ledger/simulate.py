@@ -9,12 +9,14 @@ from datetime import UTC, date, datetime, time, timedelta
 from zoneinfo import ZoneInfo
 
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
-from everbell.domain.job import US, Job, Record, compile_schedule
+from everbell.domain.job import Job
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.job_rules import zone_problem
 from everbell.domain.ledger.outage import Outage, OutageSimulation, SimulatedSlot
 from everbell.domain.ledger.planner import PlannerOptions
+from everbell.domain.record import Record
 from everbell.domain.schedule.explain import mark_slots
-from everbell.domain.times import DAY_US, parse_time
+from everbell.domain.times import DAY_US, US, parse_time
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
 

@@ -19,8 +19,8 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US
 from everbell.domain.ledger.marks import WRONG, Mark, RunCount, mark_of_state
+from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger import ledger

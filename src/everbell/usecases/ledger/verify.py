@@ -22,14 +22,16 @@ from types import MappingProxyType
 from msgspec.structs import replace
 
 from everbell.core.ledger import deleted_until_us
+from everbell.domain.cluster.node import Node
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.job import US, Job, JobVersion, Record
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job, JobVersion
 from everbell.domain.ledger.account import Account, Finding, Slots, periods_of, set_back
 from everbell.domain.ledger.why import blocked_text, no_node_text, no_scheduler_text
 from everbell.domain.machines.no_machine import no_machine_texts
-from everbell.domain.records import Hold, Node
+from everbell.domain.record import Record
 from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
-from everbell.domain.times import DAY_US, time_text
+from everbell.domain.times import DAY_US, US, time_text
 from everbell.ports.bulk import BulkStore
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.usecases.context import Actor, Services

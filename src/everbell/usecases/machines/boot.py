@@ -14,10 +14,11 @@ from everbell.core.lookup import all_jobs
 from everbell.domain import meta_keys
 from everbell.domain.agents.agents import Agent, agent_runs
 from everbell.domain.errors import UserError
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.jobs.tags import runs_at_boot
 from everbell.domain.machines.machines import AT_BOOT, matches
 from everbell.domain.run import RunKey
+from everbell.domain.times import US
 from everbell.ports.store import JobFilter
 from everbell.usecases import holds
 from everbell.usecases.context import Services

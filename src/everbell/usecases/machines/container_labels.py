@@ -25,9 +25,12 @@ from everbell.core.health.records import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain import meta_keys
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
-from everbell.domain.job import US, ContainerAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import ContainerAction
 from everbell.domain.machines.containers import GONE_TAG, OWNER_PREFIX, ContainerList, within_limits
-from everbell.domain.records import SCOPES, Project
+from everbell.domain.projects.project import Project
+from everbell.domain.rights.levels import SCOPES
+from everbell.domain.times import US
 from everbell.ports.store import DefinitionStore, JobFilter, Store
 from everbell.shapes.job import to_draft
 from everbell.shapes.job_draft import Draft

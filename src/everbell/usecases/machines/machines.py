@@ -22,6 +22,7 @@ import msgspec
 
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import is_online, node_runs
+from everbell.domain.cluster.node import Node
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import (
     ConflictError,
@@ -30,14 +31,16 @@ from everbell.domain.errors import (
     UserError,
     ValidationError,
 )
-from everbell.domain.job import US, CommandAction, Definition, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edits import restarted, without_pins
 from everbell.domain.jobs.job_rules import schedule_problem
 from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.machines.takers import is_live_worker
-from everbell.domain.records import Node
 from everbell.domain.run import Run
+from everbell.domain.times import US
 from everbell.ports.cluster import ClusterStore
 from everbell.ports.needs import NeedsStore
 from everbell.ports.observer import Change
@@ -247,7 +250,7 @@ async def _update(
     )
     store = audited_store(services, MACHINES, "job.create")
     [stored] = await store.add_jobs([new], now_us, services.settings.api.max_jobs)
-    services.hints.changed(Change(jobs=(stored.id,)))
+    services.signals.changed(Change(jobs=(stored.id,)))
     return stored
 
 

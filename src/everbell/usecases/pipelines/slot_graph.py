@@ -20,7 +20,8 @@ from everbell.core.pipelines.repair import repair_of
 from everbell.core.pipelines.slots import replaced_until_us
 from everbell.core.runs import with_replacements, work_key
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import US, Job, compile_schedule
+from everbell.domain.job import Job
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.pipelines.needs import (
     Need,
     has_given_up,
@@ -29,6 +30,7 @@ from everbell.domain.pipelines.needs import (
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, is_replacement
 from everbell.domain.runs.work import deciding_run
+from everbell.domain.times import US
 from everbell.ports.needs import NeedsStore
 from everbell.ports.store import RunFilter, Store
 from everbell.shapes.times import zone_of

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Collection
 from everbell.core.lookup import all_jobs
 from everbell.domain.address_policy import Kind, kind_of
 from everbell.domain.errors import NotFoundError, RefusedError, StoreError
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.projects.private_hosts import (
     NO_HOSTS,
     host_of_url,

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.fields import MAX_SHARED_LIMIT
-from everbell.domain.job import LIMIT_NAME, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import LIMIT_NAME
 from everbell.domain.ledger.marks import STATES
-from everbell.domain.records import Limit, Project
+from everbell.domain.projects.project import Limit, Project
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import has_permit
 from everbell.ports.observer import Change
@@ -76,7 +77,7 @@ async def put(
     before = next((limit for limit in limits if limit.name == name), None)
     store = audited_store(services, actor, "limit.set", before, target=name, project_id=owner.id)
     stored = await store.set_limit(Limit(project_id=owner.id, name=name, most=most), is_new=is_new)
-    services.hints.changed(Change())
+    services.signals.changed(Change())
     return stored
 
 
@@ -92,7 +93,7 @@ async def delete(
         await store.delete_limit(owner.id, name)
     except NotFoundError:
         raise missing("limit", name) from None
-    services.hints.changed(Change())
+    services.signals.changed(Change())
 
 
 async def _project(services: Services, actor: Actor, name: str, key: int | str | None) -> Project:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from everbell.domain.records import Credential, CredentialKind, Project
+from everbell.domain.projects.project import Project
+from everbell.domain.rights.credentials import Credential, CredentialKind
 from everbell.ports.store import Page
 from everbell.usecases.context import Services
 

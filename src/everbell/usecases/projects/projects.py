@@ -16,7 +16,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.jobs.job_rules import description_problems, name_problems
 from everbell.domain.projects.hints import DEFAULT_PROJECT as DEFAULT_PROJECT  # noqa: PLC0414
-from everbell.domain.records import Project
+from everbell.domain.projects.project import Project
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.observer import Change
@@ -118,7 +118,7 @@ async def change(
             if expected_us is not None:
                 raise VersionMismatch(error.message, hint=error.hint) from error
         else:
-            services.hints.changed(Change())  # nodes cache the name
+            services.signals.changed(Change())  # nodes cache the name
             return stored
     raise ConflictError(f"project {str(key)[:80]!r} keeps changing", hint="try again")
 

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 
 from everbell.domain.database import stored
 from everbell.domain.errors import LimitError, too_many_jobs
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.times import duration_text
 from everbell.ports.store import JobFilter, NewJob, Page

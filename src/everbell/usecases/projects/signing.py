@@ -9,10 +9,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import DatabaseOutdated, StoreConflict
-from everbell.domain.job import US
 from everbell.domain.rights import grace
 from everbell.domain.secrets.secrets import webhook_secret_text
 from everbell.domain.secrets.signing import SALT_BYTES, signing_secrets
+from everbell.domain.times import US
 from everbell.ports.observer import Change
 from everbell.shapes.records import SigningSecretOut
 from everbell.shapes.times import iso
@@ -66,5 +66,5 @@ async def rotate(
         salts = (await services.store.signing_salts() or {})[project.id]
         if_lost = f"read it with `everbell project secret {project.id}`"
         raise grace.still_running(salts.old_until_us, if_lost) from None
-    services.hints.changed(Change())  # nodes cache the salts
+    services.signals.changed(Change())  # nodes cache the salts
     return await get(services, actor, project.id)

@@ -21,9 +21,11 @@ from everbell.core.lookup import jobs_by_name
 from everbell.core.rights import LOOKUPS_MAX, Chains
 from everbell.domain import meta_keys
 from everbell.domain.errors import ForbiddenError
-from everbell.domain.job import Definition, Job, Rights
+from everbell.domain.job import Job
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.partial import SeenJob
+from everbell.domain.rights.levels import Rights
 from everbell.domain.rights.masking import masked_definition
 from everbell.domain.rights.rights import (
     own_rights,

@@ -8,8 +8,8 @@ from __future__ import annotations
 import msgspec
 
 from everbell.domain.errors import NotFoundError
-from everbell.domain.records import Creator, Credential
 from everbell.domain.rights.access import Person
+from everbell.domain.rights.credentials import Creator, Credential
 from everbell.usecases.context import Actor, Services
 
 PROXY = "proxy"

@@ -24,14 +24,15 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.hint_codes import not_on_pages
-from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import looks_like_id, name_problems
 from everbell.domain.questions import Doubt
-from everbell.domain.records import Creator, Credential, Scope
 from everbell.domain.remembered import topic
 from everbell.domain.rights import passwords
 from everbell.domain.rights.access import ROLES
+from everbell.domain.rights.credentials import Creator, Credential
+from everbell.domain.rights.levels import Scope
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
+from everbell.domain.times import US
 from everbell.ports.store import Page
 from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key

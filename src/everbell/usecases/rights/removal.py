@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from everbell.domain.errors import MadeKeysRemain, NotFoundError
-from everbell.domain.records import Creator, Credential
 from everbell.domain.rights.creators import MadeKeysChoice, made_keys_message
+from everbell.domain.rights.credentials import Creator, Credential
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import credentials, origins, people
 

@@ -32,10 +32,10 @@ from everbell.domain.errors import (
     StoreConflict,
 )
 from everbell.domain.hint_codes import command_only
-from everbell.domain.job import US
-from everbell.domain.records import Credential, CredentialKind
 from everbell.domain.rights.access import ROLES, AccessRule, Person, rules_for
+from everbell.domain.rights.credentials import Credential, CredentialKind
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
+from everbell.domain.times import US
 from everbell.ports.store import Page
 from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, as_key, missing

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from everbell.domain.job import Rights
-from everbell.domain.records import SCOPES, Credential, Scope
 from everbell.domain.remembered import FOREVER_US, topic
 from everbell.domain.rights.access import ROLES, parse_rule
+from everbell.domain.rights.credentials import Credential
+from everbell.domain.rights.levels import SCOPES, Rights, Scope
 from everbell.domain.rights.rights import has_scope, rights_of
 from everbell.ports.store import DefinitionStore, Page
 

@@ -32,7 +32,7 @@ async def cancel(services: Services, actor: Actor, run_id: str) -> Run | None:
                 services, actor, "run.cancel", target=run_id, project_id=work.project_id
             )
             await store.cancel_lingering(work.key)
-            services.hints.changed(Change(cancelled=(work.key,)))
+            services.signals.changed(Change(cancelled=(work.key,)))
             return replace(work.as_run(), cancel_requested=True)
     return None
 

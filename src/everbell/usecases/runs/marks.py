@@ -104,7 +104,7 @@ async def _mark(services: Services, actor: Actor, job: Job, work: Work, reason: 
         advice = "see how it ends, and then try again"
         raise ConflictError("another run has just begun to do this work", hint=advice)
     if is_stored:
-        services.hints.changed(Change())
+        services.signals.changed(Change())
     await _name_given_up(services, job, work, mark)
     await _name_remaining_steps(services, job)
     return mark

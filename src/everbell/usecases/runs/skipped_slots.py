@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from everbell.domain.errors import ConflictError, FieldProblem, ScheduleError, ValidationError
 from everbell.domain.hint_codes import HintCode, coded_hint
-from everbell.domain.job import Job, compile_schedule
+from everbell.domain.job import Job
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.run import FINAL, Run
 from everbell.domain.runs.keys import is_replacement, slot_in_key
 from everbell.domain.schedule import Schedule

@@ -61,7 +61,7 @@ async def kill(services: Services, keys: Sequence[RunKey]) -> None:
         with contextlib.suppress(NotFoundError):
             await store.request_cancel(key, now_us)
     # `work=False`: nothing new is due, so there is no need to search the queue.
-    services.hints.changed(Change(cancelled=tuple(keys), work=False))
+    services.signals.changed(Change(cancelled=tuple(keys), work=False))
 
 
 async def _wait(services: Services, keys: Sequence[RunKey], timeout_s: float) -> list[RunKey]:

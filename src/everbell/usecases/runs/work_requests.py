@@ -162,7 +162,7 @@ async def cancel_waiting_retries(
             store = audited_store(services, actor, "run.cancel")
             await store.request_cancel(key, services.clock.now_us())
     if waiting:
-        services.hints.changed(Change(cancelled=tuple(waiting)))
+        services.signals.changed(Change(cancelled=tuple(waiting)))
     return [run for run in unfinished if run.started_us is not None]
 
 

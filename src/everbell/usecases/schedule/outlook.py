@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from everbell.domain.holds import Hold
 from everbell.domain.job import Job
-from everbell.domain.records import Hold
 from everbell.domain.times import MINUTE_US
 from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page
 from everbell.usecases.context import Actor, Services

@@ -10,9 +10,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 
-from everbell.domain.job import US, Job
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
 from everbell.domain.jobs.starts import start_at
-from everbell.domain.records import Hold
+from everbell.domain.times import US
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.timeline import schedule_of

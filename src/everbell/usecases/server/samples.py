@@ -13,11 +13,11 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from everbell.domain.job import US, Job
+from everbell.domain.cluster.node import name_scope
+from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Claim, Decision, UnclaimedSlot
-from everbell.domain.records import name_scope
 from everbell.domain.run import Run
-from everbell.domain.times import HOUR_US
+from everbell.domain.times import HOUR_US, US
 from everbell.ports.clock import Clock
 from everbell.ports.store import Finish, OutputChunk
 from everbell.shapes.job_draft import Draft

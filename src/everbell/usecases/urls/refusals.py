@@ -9,8 +9,8 @@ import msgspec
 from everbell.domain import meta_keys
 from everbell.domain.errors import StoreError
 from everbell.domain.fields import DAY_S
-from everbell.domain.job import US, Job
-from everbell.domain.times import time_text
+from everbell.domain.job import Job
+from everbell.domain.times import US, time_text
 from everbell.usecases.context import Services
 
 log = logging.getLogger(__name__)

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.domain.job import OUTPUT_TAG, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import OUTPUT_TAG
 from everbell.domain.jobs.program_notes import declaring_program
 from everbell.shapes.merge_patch import Body
 from everbell.web.shared import edits

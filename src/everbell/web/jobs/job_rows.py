@@ -8,10 +8,10 @@ from typing import NamedTuple
 from markupsafe import Markup
 
 from everbell.domain.health.long_run import usual_s
+from everbell.domain.holds import Hold
 from everbell.domain.job import Job
 from everbell.domain.jobs.status import JobStatus
 from everbell.domain.ledger.why import no_run_text
-from everbell.domain.records import Hold
 from everbell.domain.run import Run, RunKey
 from everbell.usecases.jobs import job_status
 from everbell.usecases.ledger import timeline

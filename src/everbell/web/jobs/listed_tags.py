@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from everbell.domain.alerts.alerts import MAILTO_PREFIX
-from everbell.domain.job import OUTPUT_TAG, Definition
+from everbell.domain.jobs.actions import OUTPUT_TAG
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.tags import MOVED_TAG
 from everbell.domain.machines.machines import AT_BOOT
 

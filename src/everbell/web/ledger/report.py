@@ -8,8 +8,8 @@ import msgspec
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError
-from everbell.domain.job import US
 from everbell.domain.ledger.sums import ORDERS
+from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from everbell.shapes.report_table import FIGURES, report_table
 from everbell.usecases.ledger import report

@@ -7,8 +7,8 @@ from functools import partial
 from starlette.responses import Response
 
 from everbell.domain.errors import MadeKeysRemain
-from everbell.domain.records import SCOPES, Scope
 from everbell.domain.rights.creators import creator_text
+from everbell.domain.rights.levels import SCOPES, Scope
 from everbell.usecases.rights import credentials, removal, sessions
 from everbell.web.rights.made_keys import ask_about_keys
 from everbell.web.shared.lists import (

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 from starlette.responses import Response
 
 from everbell.domain.errors import AuthenticationError, NotFoundError, UserError
-from everbell.domain.job import US
 from everbell.domain.secrets.secrets import derive_cluster_secret
+from everbell.domain.times import US
 from everbell.ports.identity import Flow, IdentityProvider, ProviderUnavailable
 from everbell.usecases.rights import sessions
 from everbell.web.rights import sign_in

@@ -17,11 +17,11 @@ from starlette.responses import Response
 
 from everbell.config.sign_in import signed_out_url
 from everbell.domain.errors import AuthenticationError, EverbellError, UserError, WrongKey
-from everbell.domain.job import US
-from everbell.domain.records import Credential
+from everbell.domain.rights.credentials import Credential
+from everbell.domain.times import US
 from everbell.ports.identity import IdentityProvider, ProviderUnavailable
-from everbell.serving.guesses import Guesses
 from everbell.serving.refusals import Refusals
+from everbell.serving.sign_in_throttle import Guesses
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import origins, people, sessions
 from everbell.web.rights import proxy

@@ -7,7 +7,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from everbell.domain.records import ROTATION_GRACE_S
+from everbell.domain.rights.credentials import ROTATION_GRACE_S
 from everbell.domain.times import iso
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases.jobs import jobs

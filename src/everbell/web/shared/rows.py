@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from everbell.domain.job import US, Job
+from everbell.domain.holds import Hold
+from everbell.domain.job import Job
 from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.ledger.marks import WRONG, Mark, lateness_us, mark_of
 from everbell.domain.ledger.why import (
@@ -17,10 +18,10 @@ from everbell.domain.ledger.why import (
     request_text,
     shows_lateness,
 )
-from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.domain.runs.marks import is_mark
 from everbell.domain.runs.run_rules import awaits_ping
+from everbell.domain.times import US
 from everbell.usecases import views
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.shared.hints import worded

@@ -18,9 +18,9 @@ from typing import NamedTuple
 
 from markupsafe import Markup
 
-from everbell.domain.job import US
+from everbell.domain.holds import Hold
 from everbell.domain.ledger.marks import WRONG, Mark
-from everbell.domain.records import Hold
+from everbell.domain.times import US
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.shared.words import Times, count, visible
 

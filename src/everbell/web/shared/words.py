@@ -12,9 +12,9 @@ from everbell.domain.amounts import count as count  # noqa: PLC0414
 from everbell.domain.amounts import size as size  # noqa: PLC0414
 from everbell.domain.amounts import span as span  # noqa: PLC0414
 from everbell.domain.hidden import HIDDEN
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.machines.machines import AT_BOOT
-from everbell.domain.times import DAY_US, time_text
+from everbell.domain.times import DAY_US, US, time_text
 from everbell.usecases.ledger.timeline import schedule_of
 from everbell.web.shared.hints import worded
 

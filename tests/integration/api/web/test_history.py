@@ -11,7 +11,7 @@ from itertools import groupby
 
 import pytest
 
-from everbell.domain.records import KEPT_ACTIONS
+from everbell.domain.jobs.earlier_action import KEPT_ACTIONS
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from everbell.api.app import create_app
 from everbell.config.schema import Database, Notifications, Smtp
 from everbell.domain.agents.agents import Token
-from everbell.domain.records import AGENT_ROLES
+from everbell.domain.cluster.node import AGENT_ROLES
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases import agents
 from everbell.web.app import routes

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from everbell.domain.audit import AuditEntry
-from everbell.domain.records import Limit
+from everbell.domain.projects.project import Limit
 
 
 async def hold_and_delete_a_job(world):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.processes.free_ports import free_port
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,8 @@ import apsw
 import pytest
 
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_NOT_FOUND, EXIT_USAGE
-from everbell.domain.job import US
-from everbell.telemetry.clock import SystemClock
+from everbell.domain.times import US
+from everbell.system import SystemClock
 
 pytestmark = pytest.mark.slow
 OTHER_UID = 54321

@@ -22,7 +22,7 @@ from everbell.cli.importing.moving import originals, record
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_FAILED, EXIT_USAGE
 from everbell.compat.crontab import daemons
 from everbell.compat.crontab.moved import MARK
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.machines.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
 
 pytestmark = pytest.mark.requires("root")

@@ -11,8 +11,8 @@ import pytest
 from everbell.cli.importing import import_machine
 from everbell.cli.messages import EXIT_USAGE
 from everbell.compat.crontab.moved import MARK
-from everbell.domain.job import US
 from everbell.domain.ledger.passed_slots import caught_up_slots
+from everbell.domain.times import US
 from everbell.shapes.job import to_draft
 from support.machines.fake_machine import fake_machine
 from support.machines.fake_processes import run_in_cron, start_process

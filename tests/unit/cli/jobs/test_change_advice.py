@@ -13,7 +13,7 @@ import pytest
 from everbell.cli.messages import EXIT_OK
 from everbell.domain.times import DAY_US, parse_time
 from everbell.ports.store import RunFilter
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import patches
 from support.callers import job_values

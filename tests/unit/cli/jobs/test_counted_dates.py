@@ -11,7 +11,7 @@ import pytest
 
 from everbell.cli.messages import EXIT_OK
 from everbell.domain.schedule.base import to_us
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from everbell.cli.messages import EXIT_OK, EXIT_USAGE
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.holidays import running_out
 from everbell.domain.schedule.base import to_us
 

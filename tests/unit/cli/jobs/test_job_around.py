@@ -104,7 +104,7 @@ def test_limits_are_set_listed_and_forgotten(cli):
 
 
 def test_a_run_shows_what_it_follows_and_what_follows_it(cli):
-    from everbell.domain.job import Then
+    from everbell.domain.jobs.policies import Then
     from everbell.domain.pipelines.chain import follower_key
     from everbell.domain.run import RunKey
     from everbell.ports.store import NewRun

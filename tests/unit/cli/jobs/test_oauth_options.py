@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.job import OAuth
+from everbell.domain.jobs.actions import OAuth
 from support.callers.interfaces import Interfaces
 from support.callers.job_values import FULL_OAUTH, OAUTH, SECRETS, URL
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from everbell.cli.messages import EXIT_OK
-from everbell.domain.job import Misfire
+from everbell.domain.jobs.policies import Misfire
 from support.callers.interfaces import Interfaces
 
 pytestmark = pytest.mark.slow

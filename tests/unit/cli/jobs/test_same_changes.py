@@ -24,7 +24,7 @@ from everbell.cli.jobs.job_body import _FIELDS
 from everbell.cli.messages import EXIT_OK
 from everbell.domain.times import DAY_US
 from everbell.shapes.job import as_body
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.web.jobs.job_fields import FIELDS
 from support.callers import job_values
 from support.callers.interfaces import Interfaces, plain

@@ -17,7 +17,7 @@ import msgspec
 import pytest
 
 from everbell.cli.messages import EXIT_OK, EXIT_USAGE
-from everbell.domain.job import ContainerAction
+from everbell.domain.jobs.actions import ContainerAction
 from everbell.domain.run_input import RunInput, input_problems
 from everbell.shapes.job import as_body
 from everbell.shapes.job_forms import JobIn

@@ -8,7 +8,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from everbell.domain.job import CommandAction, Definition, compile_schedule
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule.base import to_us
 
 YEAR = datetime.now(UTC).year + 2

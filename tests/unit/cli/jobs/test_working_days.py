@@ -14,7 +14,7 @@ import pytest
 
 from everbell.cli.messages import EXIT_OK, EXIT_USAGE
 from everbell.domain.schedule.base import to_us
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.usecases.machines import machines
 from support.callers.interfaces import Interfaces
 

@@ -22,8 +22,10 @@ from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.periods import close_period
 from everbell.domain.alerts.alerts import AlertEvent, decode_event, output_event, reports, scope_of
 from everbell.domain.errors import LimitError, StoreUnavailable
-from everbell.domain.job import Definition, NotifyAction, OnFailure
 from everbell.domain.jobs.action_rules import alert_problems
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import OnFailure
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts.alerts import (

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.deduplication import AlertStates
 from everbell.domain.alerts.alert_state import AlertState
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.run import RetryDecision
 from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import NOW, SEC, add_job, claim, decision, end

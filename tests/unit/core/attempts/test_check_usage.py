@@ -6,7 +6,8 @@ from unittest import mock
 import pytest
 
 from everbell.core.attempts.sequence import Worker, perform
-from everbell.domain.job import CommandAction, Expect
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.policies import Expect
 from everbell.domain.run import Outcome
 from everbell.ports.executor import LeaseInDoubt
 from everbell.testing.virtual import SimClock

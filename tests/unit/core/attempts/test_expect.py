@@ -1,7 +1,7 @@
 """Whole nodes on virtual time: where `expect` meets needs, chains and health."""
 
 from everbell.core.health.health import Examiner
-from everbell.domain.job import Expect, Needs, OnFailure, Retry, Then
+from everbell.domain.jobs.policies import Expect, Needs, OnFailure, Retry, Then
 from everbell.domain.run import Outcome
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs import runs

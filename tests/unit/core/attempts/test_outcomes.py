@@ -4,8 +4,9 @@ import pytest
 
 from everbell.core.attempts.outcomes import decide_after_attempt
 from everbell.domain.attempts.retries import Defaults
-from everbell.domain.job import US, Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import Outcome, Run, RunKey
+from everbell.domain.times import US
 from support.contracts import making
 from support.contracts.making import NOW
 from support.memory_store import MemoryStore

@@ -4,8 +4,9 @@ from datetime import UTC, date, datetime
 
 from everbell import Everbell, context
 from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, new_for_agent
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.date_variables import with_date_variables
+from everbell.domain.jobs.definition import Definition
 from everbell.testing.kit import freeze
 
 

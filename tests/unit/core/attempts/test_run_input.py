@@ -11,7 +11,8 @@ import pytest
 
 from everbell.core.pipelines.chains import TEXT_BYTES, read_parent
 from everbell.domain.errors import LimitError, StoreUnavailable, ValidationError
-from everbell.domain.job import CommandAction, HttpAction, PythonAction, QueueAction, Retry, Then
+from everbell.domain.jobs.actions import CommandAction, HttpAction, PythonAction, QueueAction
+from everbell.domain.jobs.policies import Retry, Then
 from everbell.domain.run_input import MAX_BYTES, Parent, RunInput, with_input
 from everbell.ports.output import OutputChunk
 from everbell.usecases.context import LOCAL

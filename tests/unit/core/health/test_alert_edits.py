@@ -6,7 +6,7 @@
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction
+from everbell.domain.jobs.actions import CommandAction
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

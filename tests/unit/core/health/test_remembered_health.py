@@ -13,10 +13,14 @@ from msgspec.structs import replace
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alert_state import alert_state_scope
 from everbell.domain.alerts.alerts import decode_event, scope_of
-from everbell.domain.job import US, Definition, Misfire, NotifyAction, OnFailure, Rights
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire, OnFailure
 from everbell.domain.remembered import ATTENTION
+from everbell.domain.rights.levels import Rights
 from everbell.domain.run import NewRun, RetryDecision, RunKey
 from everbell.domain.runs.keys import later_key
+from everbell.domain.times import US
 from everbell.ports.store import Finish, JobFilter, Page
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds

@@ -12,8 +12,9 @@ from everbell.core.attempts.error_reports import _without_secrets
 from everbell.core.secrets.redaction import LINE_MAX, RedactedSink, Redaction
 from everbell.core.secrets.search import Values
 from everbell.core.secrets.secrets import SecretReader
-from everbell.domain.job import Definition, HttpAction, NotifyAction
 from everbell.domain.jobs.action_rules import read_url
+from everbell.domain.jobs.actions import HttpAction, NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Outcome
 from everbell.domain.secrets.lookalikes import without_secrets
 from everbell.domain.secrets.references import fill

@@ -5,7 +5,7 @@ from typing import get_args
 import pytest
 
 from everbell.domain.alerts.events import EVENT_KINDS, EventKind
-from everbell.domain.job import AlertOn
+from everbell.domain.jobs.actions import AlertOn
 
 
 def test_each_kind_of_event_has_a_row() -> None:

@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from everbell.domain.alerts.reminders import latest_reminder
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.virtual.engine_bench import make_job
 
 ALERT = make_job(timezone="Europe/Berlin")

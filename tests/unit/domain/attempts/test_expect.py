@@ -7,8 +7,10 @@ import pytest
 from everbell.core.attempts.sequence import TextSearch
 from everbell.domain.attempts.expect import expect_warnings, in_words, judge
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import CommandAction, Definition, Expect
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import own_problems
+from everbell.domain.jobs.policies import Expect
 from everbell.domain.run import Outcome
 from everbell.shapes.job import to_draft
 from support.effort import EFFORT

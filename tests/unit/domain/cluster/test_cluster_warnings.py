@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.cluster.cluster_warnings import notices
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.contracts.making import NOW, node
 
 ME = replace(node("me"), name="one", tzdata="2026a", schema=7)

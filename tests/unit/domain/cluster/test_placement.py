@@ -16,6 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import (
     MIN_DURATION_S,
     SHARDS,
@@ -30,8 +31,7 @@ from everbell.domain.cluster.placement import (
     spread,
     weight,
 )
-from everbell.domain.job import US
-from everbell.domain.records import Node
+from everbell.domain.times import US
 from support.effort import EFFORT
 
 pytestmark = pytest.mark.slow

@@ -3,8 +3,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import CommandAction, HttpAction
 from everbell.domain.jobs.action_rules import read_url, success_test
+from everbell.domain.jobs.actions import CommandAction, HttpAction
 from everbell.domain.jobs.kinds import action_problems, check_action
 
 GOOD = [

@@ -14,12 +14,13 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Job, JobVersion, compile_schedule
+from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.carry_over import PINS_MAX, carry_over, follows_days, replans
+from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.edited_job import Past, with_fields
 from everbell.domain.schedule.base import to_us
 from everbell.domain.schedule.occurrences import REACH_US
-from everbell.domain.times import DAY_US, time_text
+from everbell.domain.times import DAY_US, US, time_text
 from support.contracts import making
 from support.effort import EFFORT
 

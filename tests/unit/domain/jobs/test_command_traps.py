@@ -6,9 +6,11 @@ import subprocess
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, Definition, Expect, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.jobs.command_traps import new_traps
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.directory_needs import reads_empty_directory
+from everbell.domain.jobs.policies import Expect
 
 STORING_PIPES = """\
 sh -c 'pg_dump shop | gzip > /b/x.gz'

@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.domain.job import Action, HttpAction
+from everbell.domain.jobs.actions import Action, HttpAction
 from everbell.domain.jobs.batch_key import NOT_IN_KEY, batch_key
 from everbell.domain.jobs.kinds import KINDS
 from everbell.executors.registry import build_executors
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from everbell.web.jobs.job_fields import FIELDS
 
 VISIBLE = {

@@ -3,9 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Job
+from everbell.domain.job import Job
 from everbell.domain.jobs.carry_over import carry_over
 from everbell.domain.jobs.edited_job import Past
+from everbell.domain.times import US
 from support.contracts.making import definition
 
 HOUR_US = 3600 * US

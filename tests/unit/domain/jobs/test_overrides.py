@@ -5,7 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from everbell.domain.job import CommandAction, Definition, compile_schedule, normalize_override
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule, normalize_override
+from everbell.domain.jobs.definition import Definition
 
 US = 1_000_000
 

@@ -2,7 +2,7 @@ import pytest
 
 from everbell.compat.crontab.names import slug
 from everbell.domain.attempts.cause import cause_in
-from everbell.domain.job import CommandAction, ContainerAction, HttpAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ContainerAction, HttpAction, ScriptAction
 from everbell.domain.jobs.script_hints import silence_hint
 
 

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.holds import Hold
 from everbell.domain.jobs.starts import next_start, start_at
-from everbell.domain.records import Hold
+from everbell.domain.times import US
 from support.virtual.engine_bench import BASE_US, make_job, make_run
 
 NOW_US = BASE_US

@@ -1,7 +1,8 @@
 """An undo takes back one change, and keeps later ones."""
 
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.changes import undone
+from everbell.domain.jobs.definition import Definition
 
 
 def job(data=None, **env):

@@ -10,7 +10,10 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, Definition, Job, JobVersion, compile_schedule
+from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.ledger.account import Account, periods_of, set_back
 from everbell.domain.run import Run, RunKey
 from everbell.domain.schedule.base import to_us

@@ -10,12 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from everbell.domain.job import US, Misfire
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.ledger.decision import DueJob, Release
 from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.ledger.planner import PlannerOptions, plan
 from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.schedule import parse_schedule
+from everbell.domain.times import US
 from support.contracts.making import NOW, definition, hold
 
 MINUTE = 60 * US

@@ -9,7 +9,10 @@ from typing import NamedTuple
 
 import pytest
 
-from everbell.domain.job import CommandAction, Definition, Misfire, compile_schedule
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.ledger.outage import Outage, OutageSimulation
 from everbell.domain.ledger.planner import PlannerOptions
 

@@ -16,12 +16,15 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError
-from everbell.domain.job import US, CommandAction, Definition, Misfire
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.ledger.decision import DueJob, Release
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.ledger.planner import PlannerOptions, SlotPlan, due_slots, plan, skipped_slots
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import parse_schedule
+from everbell.domain.times import US
 from support.costs.cpu import cpu_cost
 
 T0 = 1_800_000_000 * US

@@ -2,8 +2,10 @@
 
 import pytest
 
-from everbell.domain.job import US, CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.accounts import ends_with_account, expired_accounts
+from everbell.domain.times import US
 
 SHADOW = """\
 fine:x:90:0:10:7::101:

@@ -2,7 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import CommandAction, Definition, Then
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Then
 from everbell.domain.pipelines.chain import LINKS_MAX, follower_key, followers
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import links

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import CommandAction, Definition, HttpAction, PythonAction, QueueAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction, PythonAction, QueueAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.runs.lanes import Lane, needs_worker
 from everbell.domain.runs.waiting import Wait

@@ -10,9 +10,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, ContainerAction, HttpAction, Rights, Then
-from everbell.domain.records import SCOPES
+from everbell.domain.jobs.actions import CommandAction, ContainerAction, HttpAction
+from everbell.domain.jobs.policies import Then
 from everbell.domain.rights import rights
+from everbell.domain.rights.levels import SCOPES, Rights
 from support.contracts import making
 from support.effort import EFFORT
 

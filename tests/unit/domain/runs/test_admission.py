@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from everbell.domain.job import CommandAction, HttpAction, Job, PythonAction, QueueAction
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import CommandAction, HttpAction, PythonAction, QueueAction
 from everbell.domain.projects.sharing import ANSWERED_S, CALLED_S, DESTINATIONS_MAX, Capacity
 from everbell.domain.run import Outcome, RunKey
 from everbell.domain.runs.admission import Admission, Limits, Refusal, steps_of

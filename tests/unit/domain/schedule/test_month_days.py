@@ -11,7 +11,9 @@ from dateutil import rrule, tz
 from dateutil.relativedelta import relativedelta
 
 from everbell import every, on
-from everbell.domain.job import CommandAction, Definition, compile_schedule
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.typed_start import with_iso_start
 from everbell.domain.schedule.words import ordinal

@@ -9,7 +9,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from everbell.domain.job import CommandAction, Definition, compile_schedule
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.base import aware, to_us
 from everbell.domain.schedule.occurrences import occurrences

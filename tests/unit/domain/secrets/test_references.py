@@ -3,15 +3,14 @@
 import pytest
 
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import (
+from everbell.domain.jobs.actions import (
     CommandAction,
-    Definition,
     HttpAction,
     PythonAction,
     QueueAction,
     ScriptAction,
 )
-from everbell.domain.records import Secret
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.secrets.references import (
     MAX_REFERENCES,
     escaped,
@@ -22,6 +21,7 @@ from everbell.domain.secrets.references import (
     refusal,
 )
 from everbell.domain.secrets.secrets import key_id, seal, unseal
+from everbell.domain.secrets.stored_secret import Secret
 
 KEY, NONCE = b"k" * 32, b"n" * 12
 HTTP = HttpAction(url="https://a.example/x")

@@ -12,7 +12,7 @@ from everbell.cli.importing.moving.notices import _is_guarded
 from everbell.compat.crontab.meanings import of_command
 from everbell.compat.crontab.programs import programs
 from everbell.domain.budget import budget
-from everbell.domain.job import CommandAction
+from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.script_hints import silence_hint, without_shell_warning
 from everbell.domain.jobs.shell_arguments import deliver, replaced_variables
 from everbell.domain.jobs.storing_pipes import storing_pipes

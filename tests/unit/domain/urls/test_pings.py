@@ -7,8 +7,8 @@ early. A `rid` is the sender's id for a run. Times are in microseconds, and `US`
 
 import pytest
 
-from everbell.domain.job import US
 from everbell.domain.run import RunKey
+from everbell.domain.times import US
 from everbell.domain.urls.pings import Match, Ping, ReportedRun, match
 
 MINUTE = 60 * US

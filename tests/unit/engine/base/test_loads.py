@@ -11,9 +11,9 @@ from __future__ import annotations
 import pytest
 
 from everbell.domain.cluster.placement import SHARDS, UNKNOWN_S
-from everbell.domain.job import US
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, UnclaimedSlot
 from everbell.domain.run import Run, RunKey
+from everbell.domain.times import US
 from everbell.engine.base.loads import INACTIVE_S, Loads
 from everbell.ports.store import Finish
 from support.virtual.hand_clock import BASE_US as BASE

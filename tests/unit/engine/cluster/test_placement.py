@@ -15,11 +15,11 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from everbell.domain.cluster.node import AGENT_ROLES, Node
 from everbell.domain.cluster.placement import SHARDS, capacities_of
-from everbell.domain.job import US
 from everbell.domain.ledger.decision import Claim, Decision
-from everbell.domain.records import AGENT_ROLES, Node
 from everbell.domain.run import Run, RunKey
+from everbell.domain.times import US
 from everbell.engine.base.loads import Loads
 from everbell.engine.cluster.assigner import REPORT_S, STEADY_S
 from everbell.engine.cluster.placement import CONFLICT_S, Placement

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from everbell.domain.job import US, Misfire, Retry
+from everbell.domain.jobs.policies import Misfire, Retry
+from everbell.domain.times import US
 from everbell.engine.base.dependencies import Transports
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL

@@ -13,8 +13,11 @@ from msgspec.structs import replace
 from everbell.domain.alerts.alerts import FIRST, decode_event, scope_of
 from everbell.domain.database.stored import placeholder
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.job import US, Definition, NotifyAction, Then
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Then
 from everbell.domain.schedule import parse, zones
+from everbell.domain.times import US
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.executors.notify.message import one_event
 from everbell.executors.notify.report import Report

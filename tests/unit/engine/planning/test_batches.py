@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import FINAL
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft

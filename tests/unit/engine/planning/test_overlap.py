@@ -6,7 +6,7 @@ import pytest
 
 from everbell.config.schema import Engine
 from everbell.domain.errors import StoreUnavailable, StoreUnknownOutcome
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs.skipping import SkipRequest, skip

@@ -19,7 +19,8 @@ from everbell.core.health.records import note_resolved
 from everbell.domain.alerts.alert_state import AlertState, alert_state_scope, encode_alert_state
 from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.health.finished_work import INTENDED
-from everbell.domain.job import NEW_ALERT_ON, Misfire, NotifyAction
+from everbell.domain.jobs.actions import NEW_ALERT_ON, NotifyAction
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.run import FINAL, RetryDecision, Run, RunKey, State
 from everbell.engine.planning.missed_slots import report_missed
 from everbell.engine.results.successors import Successors

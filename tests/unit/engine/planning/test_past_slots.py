@@ -11,7 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import US, Misfire
+from everbell.domain.jobs.policies import Misfire
+from everbell.domain.times import US
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL

@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 import pytest
 
-from everbell.domain.job import US, Misfire
+from everbell.domain.jobs.policies import Misfire
+from everbell.domain.times import US
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from support.virtual.engine_bench import passes

@@ -4,9 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from everbell.domain.job import US, CommandAction, Definition, compile_schedule
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PlannerOptions, plan
+from everbell.domain.times import US
 from everbell.engine.planning.missed_slots import SHORT_GAP_US, _catches_up
 
 NOW_US = 1_800_000_000 * US

@@ -13,8 +13,8 @@ from unittest.mock import Mock
 from msgspec.structs import replace
 
 from everbell.domain.errors import StoreUnavailable, StoreUnknownOutcome
-from everbell.domain.job import US
 from everbell.domain.run import NewRun, RunKey
+from everbell.domain.times import US
 from everbell.engine.base.loads import Loads
 from everbell.engine.results.finisher import Finisher
 from everbell.ports.store import Finish, OutputChunk, Verdict

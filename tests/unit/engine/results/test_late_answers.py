@@ -10,7 +10,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import StoreUnknownOutcome
-from everbell.domain.job import US, Definition, Misfire, NotifyAction, Retry
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Misfire, Retry
+from everbell.domain.times import US
 from everbell.ports.store import NewJob
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL

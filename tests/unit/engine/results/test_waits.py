@@ -13,7 +13,8 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import NodeSettings
-from everbell.domain.job import US, Needs
+from everbell.domain.jobs.policies import Needs
+from everbell.domain.times import US
 from everbell.engine.results.waits import extend_after_outage
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

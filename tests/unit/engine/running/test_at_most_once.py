@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from everbell.domain.errors import StoreUnknownOutcome
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.ports.store import Verdict
 from everbell.telemetry.metrics import Metrics

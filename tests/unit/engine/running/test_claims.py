@@ -16,7 +16,8 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError, StoreUnknownOutcome
-from everbell.domain.job import US, Retry
+from everbell.domain.jobs.policies import Retry
+from everbell.domain.times import US
 from everbell.engine.running.lost_claims import SEARCH_PAUSES_S
 from everbell.ports.observer import Change
 from everbell.ports.store import Decided

@@ -6,7 +6,7 @@ import msgspec
 
 from everbell.config.schema import Execution
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.job import Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import Outcome
 from everbell.engine.running.attempt import OVERRUN_GRACE_S
 from everbell.engine.running.reporter import Reporter

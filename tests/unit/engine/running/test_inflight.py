@@ -12,13 +12,13 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import US
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.admission import Admission, Limits, Step
 from everbell.domain.runs.lanes import Lane
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
 from everbell.domain.runs.waiting import Wait
+from everbell.domain.times import US
 from everbell.engine.running.inflight import BURST, InFlight
 from everbell.engine.running.lanes import LONG_US, STUCK_US, LocalRun, WorkerQueue
 from support.virtual.engine_bench import BASE_US, SimClock, make_run, passes, virtually

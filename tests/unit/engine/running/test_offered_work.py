@@ -11,7 +11,8 @@ import asyncio
 import pytest
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.job import US, Retry, Then
+from everbell.domain.jobs.policies import Retry, Then
+from everbell.domain.times import US
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import limits

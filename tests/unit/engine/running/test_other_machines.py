@@ -4,8 +4,9 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition, HttpAction
-from everbell.domain.records import Node
+from everbell.domain.cluster.node import Node
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import RunKey
 from everbell.engine.running.lanes import LocalRun
 from everbell.engine.running.other_machines import OtherMachines

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from support.virtual.engine_bench import passes

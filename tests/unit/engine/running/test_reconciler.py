@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.engine.running import lost_claims
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster

@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from everbell.domain.job import Definition, HttpAction
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.engine.running.inflight import InFlight
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

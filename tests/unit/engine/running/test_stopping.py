@@ -34,7 +34,7 @@ async def test_a_stubborn_run_is_killed_within_a_second(small, is_elsewhere):
     services = small.services
     if is_elsewhere:
         store = FaultyStore(small.cluster.shared, "elsewhere", Faults())
-        services = dataclasses.replace(services, store=store, hints=Nothing())
+        services = dataclasses.replace(services, store=store, signals=Nothing())
     since_s = small.clock.monotonic()
     await stop_runs(services, LOCAL, job)
     assert small.clock.monotonic() - since_s < 1

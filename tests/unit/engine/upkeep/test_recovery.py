@@ -14,8 +14,9 @@ import pytest
 
 from everbell.config.schema import Settings
 from everbell.domain.attempts.retries import Defaults
-from everbell.domain.job import US, Retry
+from everbell.domain.jobs.policies import Retry
 from everbell.domain.run import Run, RunKey
+from everbell.domain.times import US
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.upkeep.recovery import DEAD_POLL_S, Recovery
 from everbell.ports.store import Verdict

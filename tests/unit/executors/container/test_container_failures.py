@@ -12,7 +12,7 @@ import pytest
 from everbell.bootstrap.containers import check_container_settings
 from everbell.config.schema import Callbacks, Containers, Settings
 from everbell.domain.errors import ConfigError
-from everbell.domain.job import ContainerAction
+from everbell.domain.jobs.actions import ContainerAction
 from everbell.domain.machines.containers import EngineError
 from everbell.executors.container.executor import ContainerExecutor
 from everbell.executors.container.finding import Finder

@@ -2,9 +2,8 @@
 
 import pytest
 
-from everbell.domain.job import US
 from everbell.domain.run import RunKey
-from everbell.domain.times import iso
+from everbell.domain.times import US, iso
 from support.contracts.executor_contract import SLOT_US, ListSink
 from support.servers.fake_container_engine import FakeEngine, restart
 

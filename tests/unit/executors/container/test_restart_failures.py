@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.job import YEAR_S
+from everbell.domain.fields import YEAR_S
 from everbell.domain.jobs.kinds import action_problems
 from everbell.domain.machines.containers import EngineError
 from support.contracts.executor_contract import ListSink

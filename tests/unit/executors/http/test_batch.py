@@ -6,7 +6,7 @@ import asyncio
 
 from yarl import URL
 
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.run import Outcome
 from everbell.executors.http.batch import BatchedRun, Chunk, Shared
 from support.contracts.executor_contract import ListSink, assignment

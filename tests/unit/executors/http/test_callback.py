@@ -4,7 +4,7 @@ import hmac
 
 import msgspec
 
-from everbell.domain.job import HttpAction
+from everbell.domain.jobs.actions import HttpAction
 from everbell.executors.http import callback
 from support.contracts.executor_contract import SECRET, SLOT_US, assignment
 

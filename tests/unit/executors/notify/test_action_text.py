@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import CommandAction, ContainerAction, HttpAction, ScriptAction
+from everbell.domain.jobs.actions import CommandAction, ContainerAction, HttpAction, ScriptAction
 from everbell.executors.notify.action_text import action_text
 
 

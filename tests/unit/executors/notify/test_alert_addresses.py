@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.executors.notify import chat, mail
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import secrets

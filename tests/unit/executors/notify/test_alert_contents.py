@@ -18,7 +18,9 @@ from msgspec.structs import replace
 from everbell.bootstrap.watches.side_tasks import SideTasks
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import CommandAction, Definition, Needs, NotifyAction, OnFailure, Then
+from everbell.domain.jobs.actions import CommandAction, NotifyAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Needs, OnFailure, Then
 from everbell.domain.run import Outcome
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts import alerts, deliveries

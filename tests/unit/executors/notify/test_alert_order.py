@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs import runs
 from support.virtual.alert_receivers import MAIL, A, B, Receivers, edit_alert

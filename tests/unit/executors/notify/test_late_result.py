@@ -3,7 +3,8 @@
 from zoneinfo import ZoneInfo
 
 from everbell.domain.alerts.alerts import AlertEvent
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Run, RunKey
 from everbell.executors.notify.message import one_event
 from everbell.executors.notify.report import Report

@@ -18,7 +18,7 @@ import pytest
 from everbell.config.schema import Notifications, Smtp
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import AlertOn, NotifyAction
+from everbell.domain.jobs.actions import AlertOn, NotifyAction
 from everbell.domain.run import Run, RunKey
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.notify.executor import NotifyExecutor
@@ -26,7 +26,7 @@ from everbell.executors.notify.mail import compose, send
 from everbell.executors.notify.message import one_event, several_events
 from everbell.executors.notify.report import Report
 from everbell.ports.executor import ProgramMail
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 from support.memory_store import MemoryStore
 
 UTC = ZoneInfo("UTC")

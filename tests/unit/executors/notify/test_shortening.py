@@ -20,7 +20,8 @@ import requests
 from everbell.config.schema import Notifications
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.alerts.push import stored_address
-from everbell.domain.job import CommandAction, Definition, NotifyAction
+from everbell.domain.jobs.actions import CommandAction, NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.runs.repair_advice import Selection
 from everbell.executors.notify import chat

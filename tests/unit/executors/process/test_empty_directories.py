@@ -5,7 +5,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
-from everbell.domain.job import CommandAction
+from everbell.domain.jobs.actions import CommandAction
 from everbell.executors.process.empty_directories import HINT, EmptyDirectories
 
 

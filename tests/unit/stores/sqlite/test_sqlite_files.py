@@ -25,7 +25,8 @@ from everbell.domain.errors import (
     StoreUnavailable,
     ValidationError,
 )
-from everbell.domain.job import CommandAction, Definition, HttpAction, NotifyAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction, NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.stores.sqlite import SqliteStore, snapshot
 from everbell.stores.sqlite.checkup import check_up

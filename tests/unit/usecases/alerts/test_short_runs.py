@@ -1,6 +1,7 @@
 """Alerts about a success that was far shorter than usual, on a whole node in virtual time."""
 
-from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.errors import ConflictError, ForbiddenError, NotFoundError
-from everbell.domain.records import Node
 from everbell.ports.store import ShardAssignment
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL, Services

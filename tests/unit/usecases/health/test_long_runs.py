@@ -6,7 +6,8 @@ The tests pass the time to the store, in microseconds. Each job has a slot every
 import pytest
 
 from everbell.domain.health.long_run import is_long, usual_s
-from everbell.domain.job import US, ExternalAction
+from everbell.domain.jobs.actions import ExternalAction
+from everbell.domain.times import US
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.health.long_runs import long_runs
 from support.contracts import making

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.schedule_notes import schedule_notes
 from support.virtual.small_cluster import WORK
 

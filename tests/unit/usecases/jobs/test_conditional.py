@@ -5,7 +5,8 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Api, Settings
 from everbell.domain.errors import LimitError
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.actions import CommandAction
+from everbell.domain.jobs.definition import Definition
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL, Services, VersionMismatch
 from everbell.usecases.jobs import jobs

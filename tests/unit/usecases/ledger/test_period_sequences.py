@@ -15,10 +15,10 @@ from collections import Counter
 import pytest
 
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import US
 from everbell.domain.jobs.edits import reschedules
 from everbell.domain.run import FINAL
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.times import US
 from support.effort import EFFORT
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.period_export import Export, period_of

@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import Needs
+from everbell.domain.jobs.policies import Needs
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs import runs

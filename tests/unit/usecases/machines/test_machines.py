@@ -5,9 +5,10 @@ import pytest
 
 from everbell.domain.database.stored import decode
 from everbell.domain.errors import ConflictError, NotFoundError
-from everbell.domain.job import Definition, HttpAction
+from everbell.domain.holds import Hold
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import label_wanted, labels_of, matches
-from everbell.domain.records import Hold
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds

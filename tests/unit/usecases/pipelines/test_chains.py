@@ -8,12 +8,14 @@ from msgspec.structs import replace
 from everbell.config.schema import Settings
 from everbell.core.pipelines.chains import READ_BYTES, read_parent
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import Definition, HttpAction, PythonAction, Then
+from everbell.domain.jobs.actions import HttpAction, PythonAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Then
 from everbell.integrations.sync import StoredJobs
 from everbell.ports.output import OutputChunk
 from everbell.ports.store import NewJob
 from everbell.shapes.job_draft import Draft
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.pipelines.chains import refuse_cycles

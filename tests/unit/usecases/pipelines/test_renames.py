@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.job import NotifyAction, Then
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.policies import Then
 from everbell.engine.job_cache.catalog_cleanup import CatalogCleanup
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

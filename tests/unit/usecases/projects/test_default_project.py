@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from everbell.ports.store import Page
 from everbell.stores.sqlite import SqliteStore
-from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.projects.projects import make_default
 from support.memory_store import MemoryStore
 

@@ -16,10 +16,12 @@ import pytest
 
 from everbell.core.health import records
 from everbell.core.health.health import Examiner
-from everbell.domain.job import US, Definition, Needs, NotifyAction, OnFailure, Then
+from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Needs, OnFailure, Then
 from everbell.domain.run_input import RunInput
 from everbell.domain.runs.work import FailedCount
-from everbell.domain.times import iso
+from everbell.domain.times import US, iso
 from everbell.engine.upkeep import retention
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL

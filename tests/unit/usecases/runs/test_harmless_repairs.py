@@ -2,10 +2,10 @@
 
 import pytest
 
-from everbell.domain.job import US, Misfire, Needs
+from everbell.domain.jobs.policies import Misfire, Needs
 from everbell.domain.ledger.why import reason_text
 from everbell.domain.runs.waiting import Wait
-from everbell.domain.times import iso
+from everbell.domain.times import US, iso
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.backfill import BackfillRequest

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.ports.work import WorkFilter
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.idempotency import Plan

@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError, ForbiddenError
-from everbell.domain.job import US, CommandAction, Definition, HttpAction, NotifyAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction, NotifyAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.run_input import NO_INPUT, RunInput
+from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds

@@ -8,8 +8,9 @@ import pytest
 
 from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError, ForbiddenError
-from everbell.domain.job import US, Misfire, Needs, OnFailure
+from everbell.domain.jobs.policies import Misfire, Needs, OnFailure
 from everbell.domain.runs.marks import is_mark
+from everbell.domain.times import US
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.runs import marks, runs
 from everbell.usecases.runs.owed.counts import count_of_job

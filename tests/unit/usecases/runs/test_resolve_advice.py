@@ -5,7 +5,8 @@ import re
 
 import pytest
 
-from everbell.domain.job import US, Misfire, OnFailure
+from everbell.domain.jobs.policies import Misfire, OnFailure
+from everbell.domain.times import US
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work

@@ -1,6 +1,7 @@
 """Stopping everything that a job is running."""
 
-from everbell.domain.job import Definition, HttpAction
+from everbell.domain.jobs.actions import HttpAction
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.runs.run_rules import kill_scope
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

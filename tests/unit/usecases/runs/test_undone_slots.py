@@ -1,7 +1,7 @@
 """Whole nodes on virtual time: the count of undone slots, in the gauge and in a recovery."""
 
 from everbell.bootstrap.node_api import _job_reading
-from everbell.domain.job import Misfire, Then
+from everbell.domain.jobs.policies import Misfire, Then
 from everbell.telemetry.metrics import Exposition, JobReading, Metrics
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.runs import failed_work

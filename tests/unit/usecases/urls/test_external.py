@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import Expect, ExternalAction, Then
+from everbell.domain.jobs.actions import ExternalAction
+from everbell.domain.jobs.policies import Expect, Then
 from everbell.domain.ledger.why import summarize
 from everbell.domain.urls.job_urls import ping_token
 from everbell.usecases.ledger.explain_run import why

@@ -15,9 +15,11 @@ from typing import NamedTuple, get_args, get_type_hints
 
 import pytest
 
-from everbell.domain.job import US, Definition, Needs, Then
-from everbell.domain.records import ReleaseChoice
+from everbell.domain.holds import ReleaseChoice
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.policies import Needs, Then
 from everbell.domain.run import Run
+from everbell.domain.times import US
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger import hold_warnings

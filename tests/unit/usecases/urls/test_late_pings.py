@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.job import Needs
+from everbell.domain.jobs.policies import Needs
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from support.virtual.engine_bench import passes

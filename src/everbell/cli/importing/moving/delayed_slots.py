@@ -35,9 +35,9 @@ from everbell.compat.crontab import files
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError
-from everbell.domain.job import US, Record
+from everbell.domain.record import Record
 from everbell.domain.schedule import parse_schedule
-from everbell.domain.times import DAY_US, time_text
+from everbell.domain.times import DAY_US, US, time_text
 
 if TYPE_CHECKING:
     from everbell.cli.responses import JobJson

@@ -30,8 +30,8 @@ from everbell.cli.messages import plain, say
 from everbell.cli.output import count
 from everbell.client.errors import NotFound
 from everbell.compat.crontab.moved import TAG
-from everbell.domain.records import FINISHING_ROLE, LIVING
-from everbell.telemetry.clock import SystemClock
+from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
+from everbell.system import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.responses import JobJson, NodeJson

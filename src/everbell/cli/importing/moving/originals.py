@@ -27,7 +27,7 @@ from everbell.compat.crontab.occurrences import LineLocation
 from everbell.compat.systemd.accounts import account_of, acting_as
 from everbell.compat.systemd.units import MOVED_DROP_IN, Directories
 from everbell.config.durable_files import create_directory, sync_directory, write_public, writing
-from everbell.telemetry.clock import SystemClock
+from everbell.system import SystemClock
 
 QUIET_S = (5, 50)
 """The part of a minute in which cron has started its jobs, and won't look at its files soon."""

@@ -28,7 +28,7 @@ from everbell.cli.files.apply import send
 from everbell.cli.importing import crontab_steps, import_systemd, importing, timer_history
 from everbell.cli.importing.live_timers import Timer
 from everbell.cli.importing.moving import locations, record, sources
-from everbell.cli.importing.moving.earlier import Earlier, under_new_host
+from everbell.cli.importing.moving.earlier_moves import Earlier, under_new_host
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.importing.moving.sources import Sources, Table
 from everbell.compat.crontab import Choices, Owner, files, moved

@@ -25,7 +25,7 @@ from everbell.config.durable_files import create_directory
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError, ConflictError
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 
 ROOT = Path("/")
 """The root directory of the machine."""

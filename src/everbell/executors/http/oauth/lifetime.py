@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from everbell.core.secrets.redaction import Redaction
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.ports.clock import Clock
 
 USUAL_LIFE_S = 300.0

@@ -19,9 +19,9 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from everbell.domain.cluster.lost_machines import LostMachine, is_server, unreplaced
+from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.resources import NO_USES, Uses, load_rows
-from everbell.domain.job import US
-from everbell.domain.records import Node
+from everbell.domain.times import US
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
 from everbell.ports.store_clock import StoreTime
 from everbell.stores import cluster, conditions, rows

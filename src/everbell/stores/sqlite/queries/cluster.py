@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 import apsw
 import msgspec
 
+from everbell.domain.cluster.node import AGENT_ROLES, Node
 from everbell.domain.cluster.resources import NO_USES, Uses, load_rows
-from everbell.domain.records import AGENT_ROLES, Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
 from everbell.stores import conditions, rows
 from everbell.stores.shards import packed, unpacked

@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.usecases.audit import keep_name
 
 PATHS = ("/jobs/certs", "/jobs/1", "/jobs/certs?project=shop", "/jobs/1/versions")

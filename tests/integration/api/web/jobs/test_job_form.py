@@ -10,18 +10,8 @@ from typing import get_args
 import msgspec
 import pytest
 
-from everbell.domain.job import (
-    Action,
-    Dst,
-    Expect,
-    Misfire,
-    Needs,
-    NotifyAction,
-    OAuth,
-    OnFailure,
-    Retry,
-    Tls,
-)
+from everbell.domain.jobs.actions import Action, NotifyAction, OAuth, Tls
+from everbell.domain.jobs.policies import Dst, Expect, Misfire, Needs, OnFailure, Retry
 from everbell.shapes.job import Fallbacks, as_body, patched, to_draft
 from everbell.shapes.job_forms import JobIn
 from everbell.web.jobs.job_fields import FIELDS, patch_of, texts_of

@@ -2,8 +2,7 @@
 
 import pytest
 
-from everbell.domain.job import US
-from everbell.domain.times import DAY_US, iso
+from everbell.domain.times import DAY_US, US, iso
 
 HOUR_US = 3600 * US
 SKIP = "Skip or move it"

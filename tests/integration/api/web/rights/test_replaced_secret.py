@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.domain.errors import AuthenticationError
-from everbell.domain.job import US
+from everbell.domain.times import US
 from everbell.usecases.context import Actor
 from everbell.usecases.rights import credentials, sessions
 from support.callers.asgi import AsgiClient

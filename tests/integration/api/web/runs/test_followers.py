@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.core.pipelines.chains import followers
-from everbell.domain.job import US
+from everbell.domain.times import US
 from support.contracts.making import decision, end
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from everbell.domain.secrets.answers import RequestAnswer
+from everbell.domain.secrets.idempotent_responses import RequestAnswer
 
 
 class AnswerStore(Protocol):

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import astuple
 
-from everbell.domain.secrets.answers import PLAIN, RequestAnswer, plain_answer
+from everbell.domain.secrets.idempotent_responses import PLAIN, RequestAnswer, plain_answer
 from everbell.ports.store import PAGE_BYTES
 from everbell.stores.sql import Sql
 

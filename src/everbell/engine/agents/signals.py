@@ -46,7 +46,7 @@ class _Waiter(NamedTuple):
     answer: asyncio.Future[bool]
 
 
-class AgentHints(Service):
+class AgentSignals(Service):
     """Wakes one agent for each waiting run, the one that has waited longest first."""
 
     name = "agents"

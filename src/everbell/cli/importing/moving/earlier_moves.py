@@ -21,7 +21,7 @@ from everbell.cli.importing.moving.sources import Table
 from everbell.cli.messages import note, plain, say
 from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import LineLocation, State
-from everbell.domain.records import LIVING
+from everbell.domain.cluster.node import LIVING
 
 if TYPE_CHECKING:
     from everbell.cli.responses import JobJson, NodeJson

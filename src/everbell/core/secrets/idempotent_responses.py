@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.domain.secrets.answers import RequestAnswer, seal_answer
+from everbell.domain.secrets.idempotent_responses import RequestAnswer, seal_answer
 from everbell.domain.secrets.secrets import NONCE_BYTES
-from everbell.ports.answers import AnswerStore
 from everbell.ports.clock import Entropy
+from everbell.ports.idempotent_responses import AnswerStore
 
 
 def sealed(
@@ -27,7 +27,7 @@ async def reseal_batch(
 ) -> int:
     """Encrypt some answers of the key ``old_id`` with the first key; return how many.
 
-    The id ``domain.secrets.answers.PLAIN`` selects the answers that aren't encrypted yet.
+    The id ``PLAIN`` selects the answers that aren't encrypted yet.
     """
     answers = await store.answers_with_key(old_id)
     if answers:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Record
+from everbell.domain.record import Record
 from everbell.domain.remembered import Topic, answer_topic, request_topic
 from everbell.domain.secrets.secrets import decrypt, encrypt, key_id
 
