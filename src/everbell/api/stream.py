@@ -9,7 +9,8 @@ from everbell.api.call import Call
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import Job
 from everbell.domain.record import Record
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import Run
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import OutputChunk
 from everbell.serving.events import event
 from everbell.usecases import views

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from everbell.domain.job import Job
 from everbell.domain.jobs.status import may_not_be_last, started_last
 from everbell.domain.run import Run
-from everbell.domain.runs.expiry import RESULTS
+from everbell.domain.runs.states import RESULTS
 from everbell.domain.runs.summaries import Summary
 from everbell.ports.store import RunFilter, Store
 

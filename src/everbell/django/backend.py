@@ -45,8 +45,9 @@ from everbell.django.connections import fresh_connections
 from everbell.django.triggers import request_run
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.record import Record
-from everbell.domain.run import FINAL, Attempt, Run
+from everbell.domain.run import Attempt, Run
 from everbell.domain.run_input import RunInput, decode_input, encode_input
+from everbell.domain.runs.states import FINAL
 from everbell.domain.times import US
 from everbell.ports.store import Store
 

@@ -8,11 +8,10 @@ from typing import Any, NamedTuple
 
 from everbell.client.records import Run
 from everbell.client.sync.client import Client
-from everbell.domain.run import UNFINISHED
 from everbell.domain.runs.started_attempt import attempt_to_show
+from everbell.domain.runs.states import UNDONE, UNFINISHED
 
 OUTPUT_BYTES = 4000
-FAILED = {"failed", "timed_out", "missed", "lost"}
 _TASK_STATE_LINE = re.compile(r" django[._]tasks: Task id=\S+ path=\S+ state=")
 """Django logs this at the start and at the end of every task."""
 
@@ -32,7 +31,7 @@ class ShownRun(NamedTuple):
     @property
     def is_failed(self) -> bool:
         """Whether it needs attention."""
-        return self.run.state in FAILED
+        return self.run.state in UNDONE
 
     @property
     def outcome_of_retry(self) -> str:

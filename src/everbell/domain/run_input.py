@@ -19,7 +19,7 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.containers import OWNER_PREFIX
 from everbell.domain.record import Record
-from everbell.domain.run import State
+from everbell.domain.runs.states import State
 
 MAX_BYTES = 262_144
 """Maximum length of a run's input, as JSON."""

@@ -16,7 +16,8 @@ from everbell.domain.errors import NotFoundError, StoreError
 from everbell.domain.ledger.decision import Release
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.ledger.passed_slots import deciding_release
-from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
+from everbell.domain.run import PLANNED, Run, RunKey
+from everbell.domain.runs.states import UNFINISHED
 from everbell.domain.times import US
 from everbell.domain.urls.pings import ENDS, decode_pings, scope_of
 from everbell.ports.clock import Clock

@@ -5,7 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.record import Record
-from everbell.domain.run import UNFINISHED, State, Trigger
+from everbell.domain.run import Trigger
+from everbell.domain.runs.states import UNFINISHED, State
 
 
 class RunFilter(Record, frozen=True):

@@ -15,6 +15,7 @@ from __future__ import annotations
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.ledger.rewind import AHEAD_US, AheadJob
 from everbell.domain.reasons import BY_HAND, NEEDS
+from everbell.domain.runs.states import NOT_RUN, WAITING
 from everbell.stores import conditions
 from everbell.stores.reasons import has_code
 from everbell.stores.sql import Sql
@@ -22,7 +23,7 @@ from everbell.stores.sql import Sql
 DECIDED_TOO_EARLY = f"""
     r.trigger_id = '' AND r.started_us IS NULL AND (
         r.state = 'queued' AND r.attempt = 1
-        OR r.state IN ('missed', 'skipped') AND NOT {has_code(BY_HAND, "r.reason")}
+        OR r.state IN {NOT_RUN} AND NOT {has_code(BY_HAND, "r.reason")}
     )
 """
 """Whether the run ``r``, whose slot is ahead, can be deleted and decided again.
@@ -114,7 +115,7 @@ async def set_back_waits(sql: Sql, now_us: int) -> None:
     is_retry_from_ahead = f"attempt > 1 AND (slot_us > $1 OR {has_attempt_ahead})"
 
     make_due = f"""
-        UPDATE runs SET due_us = $2 WHERE state IN ('queued', 'claimed') AND due_us > $1
+        UPDATE runs SET due_us = $2 WHERE state IN {WAITING} AND due_us > $1
         AND (
             -- A requested run, unless it waits on purpose, as after a failure or as a follower.
             {should_start_at_once}

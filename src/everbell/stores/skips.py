@@ -7,10 +7,11 @@ from msgspec.structs import astuple
 from everbell.domain.errors import slots_decided
 from everbell.domain.ledger.decision import RevisedSkip
 from everbell.domain.run import RunKey
+from everbell.domain.runs.states import UNTOUCHED
 from everbell.stores import rows
 from everbell.stores.sql import Sql
 
-_NEVER_STARTED = "state IN ('queued', 'cancelled') AND attempt = 1 AND started_us IS NULL"
+_NEVER_STARTED = f"state IN {UNTOUCHED} AND attempt = 1 AND started_us IS NULL"
 
 
 async def revise_skip(sql: Sql, job_id: int, revised: RevisedSkip) -> None:

@@ -38,6 +38,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.machines.machines import label_wanted, labels_of, matches
 from everbell.domain.run import Outcome, Run, RunKey
+from everbell.domain.runs.states import ATTEMPT_FAILED, COMPLETED
 from everbell.domain.times import US
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
@@ -77,7 +78,7 @@ NUDGE_S = 1e-5
 RARELY_S = 6 * 3600.0
 PAGE = 1000
 HOST = "kit"
-FAILED = ("failed", "timed_out")
+
 
 __all__ = ["Ran", "Time", "freeze"]
 
@@ -173,7 +174,7 @@ class Time:
         """
         self._assert_slots(job, times, at)
         finished = self._finished_calls(job)
-        if finished and all(run.state in FAILED for run in finished):
+        if finished and all(run.state in ATTEMPT_FAILED for run in finished):
             _warn(f"every run of {_name(job)} failed ({finished[-1].error}); see assert_succeeded")
 
     def assert_succeeded(
@@ -187,13 +188,13 @@ class Time:
         self._assert_slots(job, times, at)
 
     def _failed(self, job: JobLike) -> list[Ran]:
-        return [run for run in self.runs(job) if run.state in FAILED]
+        return [run for run in self.runs(job) if run.state in ATTEMPT_FAILED]
 
     def _finished_calls(self, job: JobLike) -> list[Run]:
         # The state isn't enough: a run also fails, without a call, if its ``needs`` aren't met.
         job_runs = self._drive(self._runs_of(self._job(job)))
         called = [run for run in job_runs if run.key in self._executor.called]
-        return [run for run in called if run.state in ("succeeded", *FAILED)]
+        return [run for run in called if run.state in COMPLETED]
 
     def _called_slots(self, job: JobLike) -> list[str]:
         """Return the slots of the runs that have called the function, in any state."""

@@ -17,7 +17,8 @@ from contextlib import aclosing
 from starlette.responses import Response, StreamingResponse
 
 from everbell.domain.errors import EverbellError
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import Run
+from everbell.domain.runs.states import FINAL
 from everbell.serving import ENDLESS, OWN_SERVER
 from everbell.serving.events import event
 from everbell.usecases.context import Services

@@ -18,7 +18,8 @@ from everbell.compat.scheduler0.requests import (
     shown,
 )
 from everbell.domain.errors import ConflictError, FieldProblem, MadeKeysRemain, ValidationError
-from everbell.domain.run import UNFINISHED, Run, State
+from everbell.domain.run import Run
+from everbell.domain.runs.states import FAILED, UNFINISHED, State
 from everbell.domain.times import MINUTE_US, iso, parse_time
 from everbell.ports.store import RunFilter
 
@@ -27,7 +28,7 @@ MAX_RUNS = 10_000
 _STATES: dict[str, tuple[State, ...]] = {
     "scheduled": UNFINISHED,
     "success": ("succeeded",),
-    "failed": ("failed", "timed_out", "cancelled", "lost"),
+    "failed": (*FAILED, "cancelled"),
 }
 """What Scheduler0 calls the states of runs. Skipped and missed runs are not executions."""
 

@@ -50,8 +50,9 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.remembered import topic
-from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
+from everbell.domain.run import PLANNED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.states import UNFINISHED
 from everbell.domain.times import US
 from everbell.ports.bulk import BulkStore, Remembered
 from everbell.ports.clock import Clock

@@ -45,7 +45,8 @@ from everbell.domain.alerts.alerts import (
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
-from everbell.domain.run import FINAL, RunKey
+from everbell.domain.run import RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.domain.times import HOUR_US
 from everbell.ports.bulk import BulkStore, Recall, Remembered
 from everbell.ports.clock import Clock

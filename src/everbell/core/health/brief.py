@@ -24,8 +24,9 @@ from everbell.domain.alerts.alerts import is_crowded_out
 from everbell.domain.health.facts import Facts
 from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import Job
-from everbell.domain.run import PLANNED, UNFINISHED, Run
-from everbell.domain.runs import expiry
+from everbell.domain.run import PLANNED, Run
+from everbell.domain.runs import states
+from everbell.domain.runs.states import CALLED_OFF, UNFINISHED
 from everbell.ports.bulk import BulkStore
 from everbell.ports.store import RunFilter, Store
 
@@ -91,7 +92,7 @@ async def _latest_results(store: Store, jobs: Sequence[Job], now_us: int) -> dic
         # Runs that can't overlap end in the order of their slots.
         count = 1 if job.definition.active_limit == 1 else RESULTS
         ids_by_count.setdefault(count, []).append(job.id)
-    where = RunFilter(states=expiry.RESULTS, future=False, now_us=now_us)
+    where = RunFilter(states=states.RESULTS, future=False, now_us=now_us)
     results: dict[int, list[Run]] = {}
     for count, job_ids in ids_by_count.items():
         results |= await recent_results_of_jobs(store, job_ids, where, count)
@@ -102,7 +103,7 @@ async def _passed_since(
     store: BulkStore, results: dict[int, list[Run]], now_us: int
 ) -> dict[int, list[Run]]:
     since_us = {job_id: runs[0].key.slot_us if runs else None for job_id, runs in results.items()}
-    where = RunFilter(states=("skipped", "cancelled"), to_us=now_us)
+    where = RunFilter(states=CALLED_OFF, to_us=now_us)
     return await store.runs_of_jobs(since_us, where, PASSED_MAX)
 
 

@@ -7,7 +7,7 @@ explanation, the job would seem to be stuck there.
 
 from __future__ import annotations
 
-from everbell.domain.run import ACTIVE, State
+from everbell.domain.runs.states import ACTIVE, State
 
 _UNTIL_THE_END = (
     "the log has reached half of `execution.output_bytes`, so further output is held back until the"

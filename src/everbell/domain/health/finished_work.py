@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from everbell.domain.health.facts import Facts
 from everbell.domain.health.long_run import is_long
 from everbell.domain.job import Job
-from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import NEEDS
 from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, slot_in_key
 from everbell.domain.runs.repair_advice import Origin, advise
+from everbell.domain.runs.states import ATTEMPT_FAILED, NOT_RUN
 from everbell.domain.runs.work import gave_way
 from everbell.domain.times import US
 
@@ -47,7 +47,7 @@ def acted_us(facts: Facts) -> int:
 
 def is_counted(run: Run) -> bool:
     """Return whether a run is among the failures that park its job: those of the job itself."""
-    return run.state in FAILED and run.state != "lost" and not has_given_up(run)
+    return run.state in ATTEMPT_FAILED and not has_given_up(run)
 
 
 def failed_runs(job: Job, results: Iterable[Run], resolved_us: int = 0) -> list[Run]:
@@ -177,6 +177,6 @@ def run_start_us(run: Run) -> int:
 
 def run_end_us(run: Run) -> int:
     """Return when a run ended. A slot that was never queued ends at its time."""
-    if run.state in {"missed", "skipped"} and run.started_us is None:
+    if run.state in NOT_RUN and run.started_us is None:
         return run.until_us or run.key.slot_us
     return run.finished_us or run.key.slot_us

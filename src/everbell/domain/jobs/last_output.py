@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import Run
 from everbell.domain.runs.started_attempt import attempt_to_show, latest_started_attempt
+from everbell.domain.runs.states import FINAL
 
 
 class LastOutput(NamedTuple):

@@ -1,8 +1,9 @@
 """Words a job's state for tables. Every command line loads this, so it imports nothing."""
 
+from everbell.domain.runs.states import FAILED
+
 AWAITING_PING = "waiting for a ping"
 _STOPPED = frozenset({"quarantined", "parked", "disabled"})
-_FAILED = frozenset({"failed", "timed_out", "lost"})
 
 
 def state_words(state: str, failures: int) -> str:
@@ -11,6 +12,6 @@ def state_words(state: str, failures: int) -> str:
     if state in _STOPPED or not failures:
         return words
     failed = "failed once" if failures == 1 else f"failed {failures} times"
-    if state in _FAILED:
+    if state in FAILED:
         return words if failures == 1 else failed
     return f"{words}, {failed}" if words else failed

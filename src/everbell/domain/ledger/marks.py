@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Literal
 
 from everbell.domain.record import Record
-from everbell.domain.run import Run, State, Trigger
+from everbell.domain.run import Run, Trigger
 from everbell.domain.runs.run_rules import is_between_attempts
+from everbell.domain.runs.states import ACTIVE, CALLED_OFF, FAILED, State
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import US
 
@@ -34,10 +35,10 @@ LATE_US = US
 
 STATES: dict[Mark, tuple[State, ...]] = {
     "ran": ("succeeded",),
-    "failed": ("failed", "timed_out", "lost"),
+    "failed": FAILED,
     "missed": ("missed",),
-    "skipped": ("skipped", "cancelled"),
-    "running": ("claimed", "running"),
+    "skipped": CALLED_OFF,
+    "running": ACTIVE,
     "waiting": ("queued",),
 }
 _OF_STATE: dict[str, Mark] = {state: mark for mark, states in STATES.items() for state in states}

@@ -22,6 +22,7 @@ from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.record import Record
 from everbell.domain.run import UNDECIDED_MAX, Run
+from everbell.domain.runs.states import NOT_RUN
 from everbell.domain.times import US
 
 AHEAD_US = US
@@ -81,7 +82,7 @@ def decided_too_early(run: Run, now_us: int) -> bool:
         return False
     if run.state == "queued":
         return run.attempt == 1
-    return run.state in {"missed", "skipped"} and run.skip_note is None
+    return run.state in NOT_RUN and run.skip_note is None
 
 
 def lease_is_ahead(node: Node, now_us: int) -> bool:

@@ -6,17 +6,17 @@ import hashlib
 
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Then
-from everbell.domain.run import RunKey, State
+from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import comes_from_later, link_key
+from everbell.domain.runs.states import FAILED, RESULTS, State, States
 
 LINKS_MAX = 50
 """Maximum length of a chain; a longer one ends here."""
 
-FAILED: frozenset[State] = frozenset({"failed", "timed_out", "lost"})
-_KINDS: dict[str, frozenset[str]] = {
-    "success": frozenset({"succeeded"}),
+_KINDS: dict[str, States] = {
+    "success": ("succeeded",),
     "failure": FAILED,
-    "always": FAILED | {"succeeded", "cancelled"},
+    "always": (*RESULTS, "cancelled"),
 }
 _SHORT_BYTES = 4
 _LONG_BYTES = 10

@@ -47,6 +47,12 @@ NeedState = Literal[
 """``skipped``: on purpose, by the job's check, a person or ``needs``. ``not_run``: skipped for
 another reason. A run waits for all states except the first two."""
 
+MET: frozenset[NeedState] = frozenset({"succeeded", "skipped"})
+IN_PROGRESS: frozenset[NeedState] = frozenset({"undecided", "queued", "running"})
+"""The slot may still succeed without anyone's help."""
+BROKEN: frozenset[NeedState] = frozenset({"failed", "missed", "cancelled", "not_run", "no_run"})
+"""Only a retry or a backfill changes the slot's state."""
+
 _STATE_TEXTS: dict[NeedState, str] = {
     "succeeded": "succeeded",
     "skipped": "was skipped",
@@ -153,7 +159,7 @@ def latest_slot(runs: Iterable[Run]) -> int | None:
 def is_left_undone(runs: Sequence[Run]) -> bool:
     """Return whether the work of a slot has begun or failed, and still isn't done."""
     has_begun = any(run.started_us is not None or state_of(run) == "failed" for run in runs)
-    return has_begun and state_of(deciding_run(runs)) not in {"succeeded", "skipped"}
+    return has_begun and state_of(deciding_run(runs)) not in MET
 
 
 def obstacle(needs: Sequence[Need]) -> Need | None:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from everbell.domain.fields import DAY_S
 from everbell.domain.remembered import FOREVER_US
-from everbell.domain.run import Run, State
+from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_backfill
+from everbell.domain.runs.states import RESULTS
 from everbell.domain.times import US
 
-RESULTS: tuple[State, ...] = ("succeeded", "failed", "timed_out", "lost")
-"""The states of runs that were tried, so that a person may want to read how they ended."""
 LATE_RESULT_US = int(DAY_S) * US
 """A result is *late* if it came more than this after its slot. All others expire with their slot,
 so that a database can drop a whole day of slots at once."""

@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.run import FINAL, UNFINISHED, Run, State
+from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import waits
+from everbell.domain.runs.states import FINAL, UNFINISHED, WAITING, State
 
 KEY_CHARS_MAX = 200
 PREFIX_KEYS_MAX = 500
@@ -70,4 +71,4 @@ def cancellable_states(run: Run, now_us: int, *, stops_started: bool) -> Sequenc
         return UNFINISHED
     # A claimed run may be running before its row says so, and must then stay.
     waits_on_node = run.state == "claimed" and waits(run, now_us)
-    return ("queued", "claimed") if waits_on_node else ("queued",)
+    return WAITING if waits_on_node else ("queued",)

@@ -13,8 +13,9 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.remembered import Topic, topic
-from everbell.domain.run import ACTIVE, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import has_chosen_time
+from everbell.domain.runs.states import ACTIVE, WAITING
 from everbell.domain.runs.waiting import Wait
 
 # A claim belongs to its node: no other process can know whether the run has started. Changing,
@@ -75,7 +76,7 @@ def is_refused(run: Run) -> bool:
 
 def is_between_attempts(run: Run) -> bool:
     """Return whether a run has had an attempt, and its row doesn't show the start of the next."""
-    return run.state in {"queued", "claimed"} and run.attempt > 1
+    return run.state in WAITING and run.attempt > 1
 
 
 def is_delayed_follower(run: Run, now_us: int) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.expiry import RESULTS
+from everbell.domain.runs.states import RESULTS
 
 KEPT = 10
 """How many results, and how many successes, stay known. The usual duration needs ten."""

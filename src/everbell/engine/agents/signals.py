@@ -1,6 +1,6 @@
 """Wakes agents for which runs are waiting. One poll of the database serves all of them.
 
-A *hint* tells a waiting agent that there may be work, so that it syncs. A *bound run* is a queued
+A *signal* tells a waiting agent that there may be work, so that it syncs. A *bound run* is a queued
 run whose job names a label in ``run_on``. The dispatcher calls ``wait`` for each idle agent.
 """
 

@@ -40,10 +40,10 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.record import Record
-from everbell.domain.run import PLANNED, NewRun, RetryDecision, Run, RunKey, State
+from everbell.domain.run import PLANNED, NewRun, RetryDecision, Run, RunKey
 from everbell.domain.runs.owed import as_planned
+from everbell.domain.runs.states import FAILED, State
 from everbell.domain.runs.work import may_be_other_work
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.ports.clock import Clock

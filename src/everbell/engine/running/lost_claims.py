@@ -23,7 +23,8 @@ import logging
 import math
 from collections.abc import Iterator, Sequence
 
-from everbell.domain.run import ACTIVE, Run
+from everbell.domain.run import Run
+from everbell.domain.runs.states import ACTIVE
 from everbell.engine.base.dependencies import RunEvents
 from everbell.engine.running.inflight import InFlight
 from everbell.ports.clock import Clock

@@ -11,7 +11,8 @@ from collections.abc import Collection, Iterable
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.ledger.decision import Decision
-from everbell.domain.run import UNFINISHED, RunKey
+from everbell.domain.run import RunKey
+from everbell.domain.runs.states import UNFINISHED
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.running.claims import Claims
 from everbell.ports.clock import Clock

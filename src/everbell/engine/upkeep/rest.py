@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from everbell.domain.cluster.node import LIVING, Node
-from everbell.domain.run import ACTIVE
+from everbell.domain.runs.states import ACTIVE
 from everbell.domain.times import US
 from everbell.engine.base.node_clock import NodeClock
 from everbell.engine.base.service import Service, Wakeup

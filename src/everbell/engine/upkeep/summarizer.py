@@ -14,9 +14,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import chain
 
-from everbell.domain.run import FINAL, Run, RunKey, State
-from everbell.domain.runs.expiry import RESULTS, kept_from_us
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.expiry import kept_from_us
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.states import CALLED_OFF, FINAL, RESULTS, State
 from everbell.domain.runs.summaries import KEPT, Summary, keys_to_keep, summarize
 from everbell.ports.store import RunFilter, Store
 
@@ -31,7 +32,7 @@ _CANDIDATE_STATES: tuple[tuple[State, ...], ...] = (
     ("succeeded",),
     # A user can move a slot's run by weeks. The skipped slot and the run that replaces it then
     # expire far apart, and the one that goes first needs a summary.
-    ("cancelled", "skipped"),
+    CALLED_OFF,
 )
 
 

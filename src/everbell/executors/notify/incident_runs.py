@@ -11,10 +11,10 @@ from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
 from everbell.domain.alerts.alerts import AlertEvent
-from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import slot_in_key
 from everbell.domain.runs.owed import is_undone
+from everbell.domain.runs.states import FAILED, FINAL, UNDONE, UNFINISHED
 from everbell.ports.store import RunFilter, RunStore
 
 STREAK_MAX = 2000
@@ -61,7 +61,7 @@ async def read_incident(store: RunStore, event: AlertEvent, run: Run | None) -> 
     until_us = event.at_us if run is None else max(event.at_us, run.finished_us or 0)
     where = RunFilter(
         job_id=event.job_id,
-        states=(*sorted(FAILED), "missed", "succeeded", *UNFINISHED),
+        states=(*UNDONE, "succeeded", *UNFINISHED),
         to_us=until_us,
         future=None,
     )

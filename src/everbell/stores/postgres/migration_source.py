@@ -28,7 +28,7 @@ from everbell.domain.database.migration import (
     require_shapes,
 )
 from everbell.domain.errors import NotFoundError
-from everbell.domain.run import ACTIVE
+from everbell.domain.runs.states import ACTIVE
 from everbell.ports.migration import Sequences, Snapshot, Source
 from everbell.stores.expiry import RUN_TABLES
 from everbell.stores.postgres.errors import MOVED

@@ -26,7 +26,8 @@ from everbell.domain.alerts.alerts import (
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.ledger.marks import STATES
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services, require_on
 from everbell.usecases.ledger.run_state import last_error

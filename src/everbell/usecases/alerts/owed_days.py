@@ -19,6 +19,7 @@ from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.jobs.definition import needed_names
 from everbell.domain.run import RunKey
 from everbell.domain.runs.owed import OwedSlot, is_undone
+from everbell.domain.runs.states import NOT_RUN
 from everbell.domain.times import DAY_US
 from everbell.ports.store import Store
 from everbell.usecases.context import Services
@@ -57,7 +58,7 @@ async def owed_events(services: Services, alerts: Sequence[Job]) -> dict[int, li
 def _add_slot(events: dict[int, AlertEvent], alert: Job, slot: OwedSlot) -> None:
     """Count a slot in its job's event, which names the first one. Slots come oldest first."""
     job = slot.job
-    on: AlertOn = "missed" if slot.run.state in {"missed", "skipped"} else "failure"
+    on: AlertOn = "missed" if slot.run.state in NOT_RUN else "failure"
     if not reports(alert, job) or not has_event(alert, on):
         return
     earlier = events.get(job.id)

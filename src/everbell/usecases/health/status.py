@@ -16,8 +16,9 @@ from everbell.domain.alerts.alerts import REST
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job
 from everbell.domain.rights.credentials import Credential
-from everbell.domain.run import Run, State
+from everbell.domain.run import Run
 from everbell.domain.runs.keys import has_chosen_time
+from everbell.domain.runs.states import WAITING
 from everbell.domain.times import US
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job_forms import JobOut
@@ -179,8 +180,7 @@ async def overdue(
     store = services.store
     limit_us = services.clock.now_us() - UNSTARTED_US
     project_ids = actor.project_ids if among is None else tuple({job.project_id for job in among})
-    states: tuple[State, ...] = ("queued", "claimed")
-    unfinished = RunFilter(project_ids=project_ids, states=states, future=False, now_us=limit_us)
+    unfinished = RunFilter(project_ids=project_ids, states=WAITING, future=False, now_us=limit_us)
     runs = await store.list_runs(unfinished, SEARCHED)
     late_runs = [run for run in runs if (run.due_us or run.key.slot_us) < limit_us]
     waiting_ids = {run.key.job_id for run in late_runs}

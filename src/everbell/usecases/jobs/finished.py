@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import ForbiddenError, NotFoundError
-from everbell.domain.run import ACTIVE
+from everbell.domain.runs.states import ACTIVE
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.overview import DeletedJobsOut
 from everbell.usecases.context import Actor, Services, VersionMismatch

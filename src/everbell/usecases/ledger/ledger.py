@@ -12,7 +12,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.domain.ledger.marks import RunCount
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.domain.times import DAY_US, MINUTE_US, US
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services

@@ -30,9 +30,10 @@ from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.jobs.slot_versions import schedule_of
 from everbell.domain.questions import Doubt
-from everbell.domain.run import FINAL, PLANNED, UNFINISHED, Run, RunKey
+from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.owed import OwedSlot
+from everbell.domain.runs.states import FINAL, UNFINISHED
 from everbell.domain.times import time_text
 from everbell.ports.cluster import ClusterStore
 from everbell.ports.store import RunFilter, RunStore, Store

@@ -30,7 +30,8 @@ from everbell.domain.ledger.account import Account, Finding, Slots, periods_of, 
 from everbell.domain.ledger.why import blocked_text, no_node_text, no_scheduler_text
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.record import Record
-from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import ACTIVE, FINAL
 from everbell.domain.times import DAY_US, US, time_text
 from everbell.ports.bulk import BulkStore
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter

@@ -23,12 +23,14 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.pipelines.needs import (
+    IN_PROGRESS,
     Need,
     has_given_up,
     must_wait,
 )
-from everbell.domain.run import FINAL, PLANNED, Run, RunKey
+from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, is_replacement
+from everbell.domain.runs.states import FINAL
 from everbell.domain.runs.work import deciding_run
 from everbell.domain.times import US
 from everbell.ports.needs import NeedsStore
@@ -218,7 +220,7 @@ async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
         return ""
     unmet = [need for need in needs if need.state != "succeeded"]
     # Prefer to name an upstream job that a person must fix over one that is still in progress.
-    first = min(unmet, key=lambda need: need.state in {"undecided", "queued", "running"})
+    first = min(unmet, key=lambda need: need.state in IN_PROGRESS)
     others = f" (and for {len(unmet) - 1} more)" if len(unmet) > 1 else ""
     local = partial(_local_time, zone_of(job.definition.timezone) or UTC, now_us)
     # A run that was moved to a later time doesn't start before it, even if its needs are met.

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from everbell.domain.attempts.held_back import held_back_note, live_bytes
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import Run
+from everbell.domain.runs.states import FINAL
 from everbell.usecases.context import Services
 
 

@@ -18,9 +18,10 @@ from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.questions import Doubt
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.domain.runs.repair_advice import repair_command
+from everbell.domain.runs.states import FINAL
 from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.runs import runs

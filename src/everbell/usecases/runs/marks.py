@@ -16,13 +16,14 @@ from everbell.core.runs import Work, read_work
 from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import HintCode, coded_hint, not_on_pages, with_hint
 from everbell.domain.job import Job
-from everbell.domain.pipelines.chain import FAILED, followers
+from everbell.domain.pipelines.chain import followers
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import MARKED_DONE, Reason
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.marks import mark_command
 from everbell.domain.runs.repair_advice import list_command
+from everbell.domain.runs.states import FAILED, FINAL
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
@@ -117,7 +118,7 @@ async def _has_later_failure(store: Store, job: Job, work: Work) -> bool:
     """
     where = RunFilter(
         job_id=job.id,
-        states=tuple(sorted(FAILED)),
+        states=FAILED,
         triggers=("schedule", "catch_up", "backfill", "chain"),
         from_us=work.key.slot_us + 1,
     )

@@ -9,8 +9,9 @@ from everbell.domain.errors import ConflictError, FieldProblem, ScheduleError, V
 from everbell.domain.hint_codes import HintCode, coded_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_replacement, slot_in_key
+from everbell.domain.runs.states import FINAL
 from everbell.domain.schedule import Schedule
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services, require_on

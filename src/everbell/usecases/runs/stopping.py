@@ -7,8 +7,9 @@ from collections.abc import Sequence
 
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.run import FINAL, RunKey
+from everbell.domain.run import RunKey
 from everbell.domain.runs.run_rules import kill_scope
+from everbell.domain.runs.states import FINAL
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services

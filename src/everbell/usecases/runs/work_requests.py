@@ -21,8 +21,9 @@ from everbell.core.runs import work_key
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.hint_codes import HintCode, coded_hint, restated, with_hint
 from everbell.domain.job import Job
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.owed import EarlierSlots, OwedSlot, SlotGroup, merged_groups
+from everbell.domain.runs.states import FINAL
 from everbell.domain.runs.work import FailedWork, Obstacle
 from everbell.ports.observer import Change
 from everbell.ports.store import DefinitionStore, Store

@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import RunFilter
 from everbell.stores import conditions, expiry, permits, rows
 from everbell.stores.dialect import POSTGRES

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import Verdict, WriteOutcome
 from everbell.stores import conditions, future_counts, rows
 from everbell.stores.failed_work import failures_json, failures_of

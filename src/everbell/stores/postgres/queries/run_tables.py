@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.stores import rows
 from everbell.stores.postgres.queries import arrays, lookups
 from everbell.stores.postgres.transaction import PostgresSql

@@ -15,8 +15,9 @@ import apsw
 import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import Verdict
 from everbell.stores import conditions, future_counts, rows
 from everbell.stores.history import get_run

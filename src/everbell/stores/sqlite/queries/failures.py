@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 import apsw
 
+from everbell.domain.runs.states import FAILED
 from everbell.ports.store import Finish, Verdict
 from everbell.stores import rows
 from everbell.stores.dialect import SQLITE
@@ -56,7 +57,7 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
             FROM {SQLITE.given(FAILURE_COLUMNS, parameter)}
             CROSS JOIN runs r ON {has_key("r", GIVEN)}
             LEFT JOIN run_links l ON {has_key("l", GIVEN)}
-            WHERE r.state IN ('failed', 'lost', 'timed_out') OR {NEVER_RAN}
+            WHERE r.state IN {FAILED} OR {NEVER_RAN}
         ) f
         WHERE (f.meets_rule OR EXISTS (SELECT 1 FROM failed_work w WHERE {has_key("w", work)}))
         AND NOT EXISTS (SELECT 1 FROM runs r WHERE {has_key("r", work)} AND {IS_DONE})

@@ -12,7 +12,8 @@ from collections.abc import Mapping, Sequence
 import apsw
 from msgspec.structs import replace
 
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import RunFilter
 from everbell.stores import conditions, expiry, permits, rows
 from everbell.stores.dialect import SQLITE

@@ -16,8 +16,9 @@ from typing import Any
 import apsw
 from msgspec.structs import replace
 
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import after_end
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import Finish, Finished, WriteOutcome
 from everbell.stores import conditions, rows
 from everbell.stores.history import find_run

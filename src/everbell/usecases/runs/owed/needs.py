@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 
 from everbell.core.pipelines.needed import read_needs
-from everbell.domain.pipelines.needs import Need, must_wait
+from everbell.domain.pipelines.needs import IN_PROGRESS, Need, must_wait
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import is_replacement
 from everbell.domain.runs.owed import OwedSlot, is_open
@@ -24,7 +24,7 @@ from everbell.ports.store import Store
 from everbell.usecases.runs.owed.scope import Scope
 from everbell.usecases.runs.owed.states import without_dismissed
 
-_NEEDS_NO_RETRY = frozenset({"succeeded", "undecided", "queued", "running"})
+_NEEDS_NO_RETRY = IN_PROGRESS | {"succeeded"}
 """The states of a needed slot that is done, or may still succeed without our help."""
 
 
