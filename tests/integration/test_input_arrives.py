@@ -20,8 +20,8 @@ from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import KINDS
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
-from everbell.domain.run import FINAL
 from everbell.domain.run_input import RunInput, input_problems, input_warnings, with_input
+from everbell.domain.runs.states import FINAL
 from everbell.shapes.job import to_draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs

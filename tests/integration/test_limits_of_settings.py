@@ -23,7 +23,7 @@ from everbell.config.secrets import Secrets
 from everbell.domain.errors import ConfigError, StoreUnavailable
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import CommandAction, HttpAction
-from everbell.domain.run import FINAL
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import RunFilter
 from everbell.stores.postgres.queries import cluster
 from everbell.usecases.runs import runs

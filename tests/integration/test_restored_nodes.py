@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from everbell.domain.ledger.downtime import RESTORED
+from everbell.domain.stored_sentences import FROM_BEFORE_RESTORE
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
 from support.callers.cli import everbell
@@ -49,7 +49,7 @@ def backup(tmp_path):
 def test_on_sqlite(tmp_path, backup):
     run(tmp_path, {}, f"restore {backup} --yes")
 
-    assert reasons(SqliteStore.open(tmp_path / "everbell.db")) == [RESTORED]
+    assert reasons(SqliteStore.open(tmp_path / "everbell.db")) == [FROM_BEFORE_RESTORE]
 
 
 @pytest.mark.requires("rqlite")
@@ -58,7 +58,7 @@ def test_on_rqlite(tmp_path, backup):
         run(tmp_path, {"EVERBELL_DATABASE_URL": cluster.url}, f"restore {backup} --yes")
 
         response = json.loads(cluster.nodes[0].ask("/db/query", ["SELECT reason FROM nodes"]))
-        assert response["results"][0]["values"] == [[RESTORED]]
+        assert response["results"][0]["values"] == [[FROM_BEFORE_RESTORE]]
 
 
 def test_on_postgres(tmp_path, postgres_server):
@@ -69,4 +69,4 @@ def test_on_postgres(tmp_path, postgres_server):
 
     run(tmp_path, env, "restore --after-pg-restore --yes")
 
-    assert reasons(PostgresStore.open(url)) == [RESTORED]
+    assert reasons(PostgresStore.open(url)) == [FROM_BEFORE_RESTORE]

@@ -19,7 +19,8 @@ from everbell.domain.errors import ConflictError, StoreUnavailable
 from everbell.domain.jobs.actions import CommandAction, HttpAction, PythonAction, ScriptAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Retry
-from everbell.domain.run import FINAL, RunKey
+from everbell.domain.run import RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
 from everbell.engine.node import NodeEngine

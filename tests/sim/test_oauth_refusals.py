@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from everbell.domain.jobs.policies import Expect
-from everbell.domain.reasons import NEW_TOKEN_NOTE
+from everbell.domain.stored_sentences import NEW_TOKEN_NOTE
 from support.eventually import eventually
 from support.virtual.oauth_site import protected, with_oauth_site
 

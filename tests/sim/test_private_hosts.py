@@ -18,7 +18,7 @@ from everbell.domain.errors import ForbiddenError
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.jobs.actions import HttpAction, NotifyAction, OAuth
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.run import FINAL
+from everbell.domain.runs.states import FINAL
 from everbell.engine.job_cache import catalog
 from everbell.engine.job_cache.allowed_hosts import AllowedHosts
 from everbell.executors.http.resolver import SystemResolver

@@ -18,7 +18,8 @@ from typing import NamedTuple
 import pytest
 
 from everbell.domain.jobs.policies import Retry
-from everbell.domain.run import UNFINISHED, Outcome
+from everbell.domain.run import Outcome
+from everbell.domain.runs.states import UNFINISHED
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import US
 from everbell.ports.store import RunFilter

@@ -17,7 +17,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.jobs.policies import Misfire, Retry
-from everbell.domain.run import FINAL
+from everbell.domain.runs.states import FINAL
 from everbell.domain.times import US, time_text
 from everbell.ports.store import JobFilter, Page
 from everbell.ports.work import WorkFilter

@@ -27,7 +27,7 @@ from everbell.django.registry import project_jobs
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import Job
 from everbell.domain.run import NewRun
-from everbell.domain.runs.keys import LATER
+from everbell.domain.runs.keys import as_later
 from everbell.domain.times import US
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
@@ -68,7 +68,7 @@ def withdraw(given_id: str) -> str | None:
     # Otherwise, a crash between the writes would leave the row, and it would become a second run.
     if not _delete(request):
         return run_id_of(given_id)
-    key = replace(run.key, trigger_id=LATER + run.key.trigger_id)
+    key = as_later(run.key)
     asyncio.run(_store(replace(run, key=key)))
     return key.id
 

@@ -22,7 +22,7 @@ from everbell.django.client import (
 from everbell.django.job_facts import is_stopped
 from everbell.django.job_list import JobList
 from everbell.domain.errors import ConflictError
-from everbell.domain.reasons import RESTORE_REASON
+from everbell.domain.stored_sentences import is_restore_reason
 
 CHOICES = {
     "auto": "Catch up as after an outage: each job's policy for missed runs decides",
@@ -160,4 +160,4 @@ def _has_missed_runs(record: Record) -> bool:
 
 def _is_restored(client: Client) -> bool:
     """Return whether a restore has held all jobs. Their missed runs may have run already."""
-    return any(hold.reason.startswith(RESTORE_REASON) for hold in held_by(client, None))
+    return any(is_restore_reason(hold.reason) for hold in held_by(client, None))

@@ -21,8 +21,9 @@ from everbell.core.attempts.functions import instant
 from everbell.django.models import RequestedRun
 from everbell.domain.amounts import span
 from everbell.domain.record import Record
+from everbell.domain.run import RunKey
 from everbell.domain.run_input import shown_input
-from everbell.domain.runs.keys import LATER
+from everbell.domain.runs.keys import as_later
 from everbell.domain.times import US
 from everbell.shapes.times import iso
 
@@ -153,9 +154,8 @@ async def find_run(services: Services, request_id: str) -> Run | None:
     last = None
     while page := await services.store.list_runs(where, PAGE, last):
         for run in page:
-            # Cancelling a request long before its time stores a run whose trigger id begins with
-            # LATER. That keeps it from the top of the lists of runs.
-            if run.key.trigger_id in {trigger_id, LATER + trigger_id}:
+            requested = RunKey(run.key.slot_us, run.key.job_id, trigger_id)
+            if run.key in {requested, as_later(requested)}:
                 return run
         last = page[-1].key
     return None

@@ -6,8 +6,8 @@ from typing import Literal
 
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import NotifyAction
-from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.record import Record
+from everbell.domain.stored_sentences import is_restore_reason
 
 ReleaseChoice = Literal["auto", "once", "each", "skip"]
 """What to do with the slots that were missed during a hold. With ``auto``, each job's misfire
@@ -34,7 +34,7 @@ class Hold(Record, frozen=True):
     @property
     def is_of_restore(self) -> bool:
         """Whether ``restore --hold`` added it. Its slots may have run since the backup was made."""
-        return self.scope == "all" and self.reason.startswith(RESTORE_REASON)
+        return self.scope == "all" and is_restore_reason(self.reason)
 
     def covers(self, job: Job) -> bool:
         """Return whether the hold applies to the job, or to the job that it is a copy of."""

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import StoreError
 from everbell.domain.jobs.actions import Action, ExternalAction
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.times import US, duration_text
@@ -115,7 +116,7 @@ class ExternalExecutor:
                     if ping.kind == "none" and await self._is_excused(
                         key, until_us, released_us, is_silent=started_us is None
                     ):
-                        return Outcome(state="skipped", reason="held")
+                        return Outcome(state="skipped", reason=ReasonCode.HELD)
                     if ping.kind in ENDS:
                         took_s = _took_s(inbox.pings, ping)
                         if ping.at_us < released_us:
@@ -262,4 +263,4 @@ def _outcome(
         error += "; if the nodes were down during the hold, the ping may be lost"
     elif work.run.trigger == "catch_up" or work.run.attempt > 1:
         error += "; a node was down in that time, so the ping may be lost"
-    return Outcome(state="failed", error=error, reason="no_ping", retryable=False)
+    return Outcome(state="failed", error=error, reason=ReasonCode.NO_PING, retryable=False)

@@ -20,7 +20,7 @@ from msgspec.structs import astuple
 
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import needed_names
-from everbell.domain.reasons import NEEDS
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run
 from everbell.ports.needs import MovedWait, WaitingRun
 from everbell.stores import conditions, rows
@@ -28,7 +28,7 @@ from everbell.stores.reasons import has_code
 from everbell.stores.sql import Sql
 
 WAITS = (
-    f"attempt = 1 AND {has_code(NEEDS)}"
+    f"attempt = 1 AND {has_code(ReasonCode.NEEDS)}"
     f" AND (trigger_id = '' OR {conditions.IS_BACKFILL}"
     f" OR {conditions.IS_RETRY} OR {conditions.IS_REPLACEMENT})"
 )

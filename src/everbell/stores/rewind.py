@@ -12,9 +12,9 @@ counts as *ahead*. A *range* is one row for several slots that were skipped or m
 
 from __future__ import annotations
 
-from everbell.domain.alerts.alerts import REST
 from everbell.domain.ledger.rewind import AHEAD_US, AheadJob
-from everbell.domain.reasons import BY_HAND, NEEDS
+from everbell.domain.reasons import ReasonCode
+from everbell.domain.runs.keys import SUMMARY
 from everbell.domain.runs.states import NOT_RUN, WAITING
 from everbell.stores import conditions
 from everbell.stores.reasons import has_code
@@ -23,7 +23,7 @@ from everbell.stores.sql import Sql
 DECIDED_TOO_EARLY = f"""
     r.trigger_id = '' AND r.started_us IS NULL AND (
         r.state = 'queued' AND r.attempt = 1
-        OR r.state IN {NOT_RUN} AND NOT {has_code(BY_HAND, "r.reason")}
+        OR r.state IN {NOT_RUN} AND NOT {has_code(ReasonCode.BY_HAND, "r.reason")}
     )
 """
 """Whether the run ``r``, whose slot is ahead, can be deleted and decided again.
@@ -90,10 +90,11 @@ async def set_back_waits(sql: Sql, now_us: int) -> None:
     Runs that wait only because of the wrong clock become due now, which is ``$2``. Runs that wait
     on purpose keep their time.
     """
-    # An alert's summary (REST) waits for more events, and a backfill or retry for the jobs that it
+    # An alert's summary waits for more events, and a backfill or retry for the jobs that it
     # needs. Their due times are meant to be in the future.
     waits_for_others = f"""slot_us <= $1 AND (
-        trigger_id = '{REST}' OR state = 'queued' AND attempt = 1 AND {has_code(NEEDS)}
+        trigger_id = '{SUMMARY}'
+        OR state = 'queued' AND attempt = 1 AND {has_code(ReasonCode.NEEDS)}
     )"""
 
     # When a node dies, another one *takes over* its runs, which adds one to both `attempt` and

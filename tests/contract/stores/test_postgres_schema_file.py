@@ -7,7 +7,8 @@ from typing import get_args, get_type_hints
 import pytest
 
 from everbell.domain.cluster.node import Node
-from everbell.domain.run import FINAL, State, Trigger
+from everbell.domain.run import Trigger
+from everbell.domain.runs.states import FINAL, State
 from support.servers.postgres_schema import (
     FILE,
     OPERATIONS,

@@ -20,7 +20,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from everbell.domain.run import FINAL
+from everbell.domain.runs.states import FINAL
 from support.processes.free_ports import free_port
 from support.processes.nodes import NodeProcess
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from everbell.core.health.failures import read_cause
 from everbell.domain.cluster.node import name_scope
-from everbell.domain.reasons import RESENT_NOTE
+from everbell.domain.stored_sentences import RESENT_NOTE
 from everbell.ports.store import OutputChunk
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger import explain_run

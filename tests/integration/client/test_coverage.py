@@ -525,7 +525,7 @@ def test_errors_are_read_whole() -> None:
 
 
 def test_the_final_states_are_the_domains() -> None:
-    from everbell.domain.run import FINAL
+    from everbell.domain.runs.states import FINAL
 
     assert frozenset(FINAL) == records.FINAL_STATES
 

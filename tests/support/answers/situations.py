@@ -8,7 +8,7 @@ situation.
 from collections.abc import Callable
 from typing import NamedTuple
 
-from everbell.domain.reasons import NEEDS
+from everbell.domain.reasons import ReasonCode
 from everbell.ports.store import Verdict
 from everbell.usecases.alerts.health_alerts import keep_stopped_in_view
 from everbell.usecases.machines import container_labels
@@ -313,7 +313,7 @@ def needed_job_is_late(job):
     job.runs("Mon 02:00", "succeeded")
     [run] = job.decide("Tue 02:00").runs
     error = "gave up waiting for `import`"
-    job.end(run, "failed", at="Tue 08:00", reason=NEEDS, error=error, failures="keep")
+    job.end(run, "failed", at="Tue 08:00", reason=ReasonCode.NEEDS, error=error, failures="keep")
 
 
 @situation(

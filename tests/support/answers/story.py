@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from everbell.core.pipelines.chains import followers
 from everbell.domain.jobs.compiled_schedule import compile_schedule
-from everbell.domain.reasons import NEEDS
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk
 from everbell.ports.store import Finish
@@ -96,7 +96,7 @@ class JobPast:
 
     def waits_for_needs(self, slot, *, until):
         """Queue the job's next slot, which gives up at ``until``."""
-        queued = unclaimed(microseconds(slot), "queued", NEEDS)
+        queued = unclaimed(microseconds(slot), "queued", ReasonCode.NEEDS)
         self.decide(slot, unclaimed_slots=(replace(queued, due_us=microseconds(until)),))
 
     def decide(self, slot, **fields):

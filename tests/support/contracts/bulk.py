@@ -17,7 +17,8 @@ from everbell.core.batching import batching
 from everbell.core.batching.store import RUNS_OF_JOB_MAX
 from everbell.domain.alerts.alert_state import alert_state_scope
 from everbell.domain.errors import NotFoundError
-from everbell.domain.run import UNFINISHED, RunKey
+from everbell.domain.run import RunKey
+from everbell.domain.runs.states import UNFINISHED
 from everbell.ports.bulk import AttemptKey
 from everbell.ports.health import PendingReport, Trouble
 from everbell.ports.store import RunFilter

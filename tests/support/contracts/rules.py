@@ -15,8 +15,9 @@ from msgspec.structs import replace
 
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.ledger.rewind import AHEAD_US
-from everbell.domain.run import TRANSITIONS, RunKey
+from everbell.domain.run import RunKey
 from everbell.domain.runs.run_rules import after_end, may_plan, may_start
+from everbell.domain.runs.states import TRANSITIONS
 from everbell.ports.store import RunFilter, Store, Verdict
 from support.contracts.making import (
     NOW,

@@ -23,7 +23,8 @@ from everbell.domain.errors import (
     StoreUnknownOutcome,
 )
 from everbell.domain.ledger.decision import Claim, UnclaimedSlot, UndecidedSlots
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import (
     Decided,
     Decision,

@@ -22,8 +22,9 @@ from everbell.domain.ledger.decision import Release, ReplacementRun, UnclaimedSl
 from everbell.domain.projects.private_hosts import HostList
 from everbell.domain.projects.project import Project
 from everbell.domain.rights.credentials import Credential
-from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
+from everbell.domain.run import Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import awaits_retry, may_plan, may_start
+from everbell.domain.runs.states import ACTIVE, FINAL, TRANSITIONS
 from everbell.domain.runs.waiting import BlockedLane, Lingering
 from everbell.domain.secrets.stored_secret import Secret
 from everbell.domain.times import US

@@ -33,8 +33,8 @@ from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.projects.private_hosts import HostList
 from everbell.domain.projects.project import Project
 from everbell.domain.rights.credentials import Credential
-from everbell.domain.run import FINAL
 from everbell.domain.runs.owed import owes_each_slot
+from everbell.domain.runs.states import FINAL
 from everbell.domain.runs.work import never_ran
 from everbell.ports.audit import PURGE_MAX
 from everbell.ports.store import JobFilter, NewJob, Page

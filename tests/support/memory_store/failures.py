@@ -2,9 +2,9 @@
 
 import math
 
-from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import FINAL, RunKey
-from everbell.domain.runs.keys import comes_from_later, work_in_key
+from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import origin_of, work_in_key
+from everbell.domain.runs.states import FAILED, FINAL
 from everbell.domain.runs.work import is_done, never_ran
 from everbell.stores import expiry
 from support.memory_store.data import FailedRow
@@ -20,7 +20,7 @@ def _attempts(data, work):
         run
         for run in (() if work.trigger_id else data.of_job(work.job_id).values())
         if run.trigger in {"manual", "retry"} and not run.parent and run.key not in data.inputs
-        if not comes_from_later(run.key) and (run.finished_us or work.slot_us) >= work.slot_us
+        if not origin_of(run.key).is_of_later and (run.finished_us or work.slot_us) >= work.slot_us
     ]
     return [*linked_runs(data, work), *manual]
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from everbell.domain.run import FINAL
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.own_keys import Withdrawn, cancellable_states
+from everbell.domain.runs.states import FINAL
 from everbell.ports.future_runs import FutureBound, KeyedRun
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted

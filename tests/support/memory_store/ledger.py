@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError, UnstorableValue
-from everbell.domain.run import ACTIVE, FINAL, Attempt, Run, RunKey
+from everbell.domain.run import Attempt, Run, RunKey
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
+from everbell.domain.runs.states import ACTIVE, FINAL
 from everbell.ports.store import Finish, Finished, Verdict, WriteOutcome
 from support.memory_store.audit import noted
 from support.memory_store.data import Data

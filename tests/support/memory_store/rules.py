@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import Run
-from everbell.domain.runs.keys import is_later, is_replacement
+from everbell.domain.runs.keys import is_later, is_replacement, is_summary
 
 
 def never_starts(run: Run, job: Job) -> bool:
@@ -35,9 +34,7 @@ def waits_for_wrong_time(
         parent_ended_us is not None and max(key.slot_us, parent_ended_us) <= after_us
     )
     is_delayed = run.attempt > run.crashes + 1 or (run.trigger == "chain" and follows_correct_end)
-    waits_for_others = key.slot_us <= after_us and (
-        key.trigger_id == REST or is_waiting(run, now_us)
-    )
+    waits_for_others = key.slot_us <= after_us and (is_summary(key) or is_waiting(run, now_us))
     if requested and not is_delayed and not waits_for_others:
         return True
     was_only_taken_over = run.attempt == run.crashes + 1

@@ -3,9 +3,9 @@
 from msgspec.structs import replace
 
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.run import ACTIVE
 from everbell.domain.runs.keys import is_backfill, is_retry
 from everbell.domain.runs.run_rules import holding
+from everbell.domain.runs.states import ACTIVE
 from everbell.domain.runs.waiting import Lingering, Wait
 from support.memory_store.audit import noted
 

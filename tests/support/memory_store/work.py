@@ -6,8 +6,9 @@ import math
 
 from msgspec.structs import astuple, replace
 
-from everbell.domain.run import FINAL, RunKey
-from everbell.domain.runs.keys import comes_from_later, is_backfill, is_future, is_retry
+from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import is_backfill, is_future, is_retry, origin_of
+from everbell.domain.runs.states import FINAL
 from everbell.domain.runs.work import FailedCount, FailedWork, is_done
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
@@ -148,7 +149,7 @@ class MemoryWork(MemoryNeeds):
         wanted = {(key.slot_us, key.job_id) for key in slots}
         runs = sorted(self._data.all_runs(), key=lambda run: run.key)
         at_slots = [run for run in runs if (run.key.slot_us, run.key.job_id) in wanted]
-        return [run for run in at_slots if not comes_from_later(run.key)]
+        return [run for run in at_slots if not origin_of(run.key).is_of_later]
 
     async def jobs_with_later_run(self, ends, now_us):
         return {

@@ -11,7 +11,8 @@ from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.ledger.account import Account, periods_of
 from everbell.domain.ledger.rewind import AHEAD_US
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.states import FINAL
 from everbell.domain.times import US
 from everbell.ports.agents import FRESH_S
 from support.sim.chained import chains_complete, checked_first, limits_respected

@@ -14,7 +14,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.actions import CommandAction, HttpAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire, Needs, OnFailure, Retry, Then
-from everbell.domain.run import ACTIVE
+from everbell.domain.runs.states import ACTIVE
 from everbell.domain.times import US
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.shapes.job_draft import Draft

@@ -10,7 +10,8 @@ from everbell.config.schema import Callbacks, Engine, NodeSettings, Role, Settin
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import CommandAction, HttpAction
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.run import FINAL, Outcome, Run
+from everbell.domain.run import Outcome, Run
+from everbell.domain.runs.states import FINAL
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft

@@ -12,7 +12,7 @@ import pytest
 
 from everbell.cli.advice import LOCAL_COMMANDS
 from everbell.cli.messages import EXIT_USAGE
-from everbell.domain.reasons import RESTORE_REASON
+from everbell.domain.stored_sentences import RESTORE_REASON
 from everbell.domain.times import DAY_US
 from support.manual.pages import ROOT
 

@@ -2,17 +2,15 @@
 
 import pytest
 
-from everbell.domain import reasons
-from everbell.domain.health.finished_work import INTENDED
-from everbell.domain.ledger import why
-from everbell.domain.reasons import CODES, Reason, of_function, read_reason
-from everbell.domain.runs.waiting import WAIT_BY_REASON
+from everbell.domain import stored_sentences
+from everbell.domain.reasons import CODES, Reason, ReasonCode, of_function, read_reason
+from everbell.domain.stored_sentences import Retirement, read_retirement
 
 NOTES = ["", "x", "a: b", "note: x", "note: ", "needs more", *sorted(CODES)]
 NOTES += [text for it in ("needs", "start URL") for text in (f"{it}: push", f"note: {it}")]
 
 
-@pytest.mark.parametrize("code", ["", "needs", "by_hand", "start URL"])
+@pytest.mark.parametrize("code", [None, *ReasonCode])
 def test_code_and_note_are_read_as_they_were_written(code):
     for note in NOTES:
         stored = Reason(code, note).stored
@@ -32,22 +30,14 @@ def test_only_a_note_that_is_like_a_code_is_stored_differently():
 def test_a_function_can_only_give_the_code_for_nothing_to_do():
     assert [read_reason(of_function(it)).code for it in ("nothing_to_do", "needs")] == [
         "nothing_to_do",
-        "",
+        None,
     ]
 
 
-def test_all_codes_that_are_explained_are_listed():
-    assert {*why._REASONS, *WAIT_BY_REASON, *INTENDED} <= CODES
-
-
 def test_stored_sentences_keep_the_bytes_that_earlier_releases_wrote():
-    retired = "the job is no longer in the code of its program"
     stored = {
         "RESTORE_REASON": "restored from a backup",
         "MACHINE_GONE": "its machine was removed, or no longer has the label of the job",
-        "RETIRED": retired,
-        "RETIRED_WHILE_DISABLED": f"{retired}, and was disabled before",
-        "RETIRED_WHILE_ENABLED": f"{retired}, and was enabled before",
         "RESENT_NOTE": (
             b"everbell: the connection closed without a response; sending the request again\n"
         ),
@@ -57,4 +47,16 @@ def test_stored_sentences_keep_the_bytes_that_earlier_releases_wrote():
         "PARKED_AFTER_ONE": "1 failed runs in a row",
     }
 
-    assert {name: getattr(reasons, name) for name in stored} == stored
+    assert {name: getattr(stored_sentences, name) for name in stored} == stored
+
+
+@pytest.mark.parametrize(
+    ("ending", "meaning"),
+    [
+        ("", Retirement.UNKNOWN),
+        (", and was disabled before", Retirement.WHILE_DISABLED),
+        (", and was enabled before", Retirement.WHILE_ENABLED),
+    ],
+)
+def test_the_retirements_of_earlier_releases_are_read(ending, meaning):
+    assert read_retirement(f"the job is no longer in the code of its program{ending}") is meaning

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ValidationError
 from everbell.domain.jobs.policies import Misfire, Needs
-from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.run import RunKey
+from everbell.domain.stored_sentences import RESTORE_REASON
 from everbell.domain.times import US, iso
 from everbell.ports.work import WorkFilter
 from everbell.shapes.job_draft import Draft

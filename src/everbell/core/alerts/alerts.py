@@ -6,8 +6,7 @@ message is a run of the alert. The engine and the periodic checks report an even
 
 An alert groups events into periods, which ``periods`` chooses. A period has at most two messages:
 its first event, sent at once, and a summary of the other events at its end. A quiet period has only
-the summary. The runs of the two messages have the trigger ids ``FIRST`` and ``REST``. When the
-summary is sent, ``periods.close_period`` fixes which events are in it.
+the summary. When the summary is sent, ``periods.close_period`` fixes which events are in it.
 
 The last section decides whether a run that starts late is worth an event.
 
@@ -30,10 +29,8 @@ from everbell.core.batching import batching
 from everbell.core.health.health import RESULTS, Examiner
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import (
-    FIRST,
     MARGIN_US,
     PROBLEMS,
-    REST,
     AlertEvent,
     Period,
     action_of,
@@ -51,7 +48,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.remembered import topic
 from everbell.domain.run import PLANNED, NewRun, Run, RunKey
-from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.keys import FIRST_MESSAGE, SUMMARY, is_later
 from everbell.domain.runs.states import UNFINISHED
 from everbell.domain.times import US
 from everbell.ports.bulk import BulkStore, Remembered
@@ -220,10 +217,10 @@ def _runs_of(notice: Notice, period: Period, event_us: int, summary_us: int) -> 
             parent=event.run,
         )
 
-    summary = message(REST, summary_us)
+    summary = message(SUMMARY, summary_us)
     if period.is_quiet:
         return (summary,)
-    return (message(FIRST, event_us), summary)
+    return (message(FIRST_MESSAGE, event_us), summary)
 
 
 # --- late runs -----------------------------------------------------------------------------------

@@ -28,7 +28,6 @@ from collections.abc import Sequence
 from msgspec import msgpack
 
 from everbell.domain.alerts.alerts import (
-    REST,
     STATE_CHANGES,
     URGENT_US,
     AlertEvent,
@@ -46,6 +45,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import SUMMARY
 from everbell.domain.runs.states import FINAL
 from everbell.domain.times import HOUR_US
 from everbell.ports.bulk import BulkStore, Recall, Remembered
@@ -149,7 +149,7 @@ async def _first_open(store: Store, alert: Job, period: Period) -> Period:
 
 async def _takes_events(store: Store, alert: Job, period: Period) -> bool:
     """Return whether an event in this period would be reported, and at the right time."""
-    summary_key = RunKey(period.start_us, alert.id, REST)  # the run that sends the summary
+    summary_key = RunKey(period.start_us, alert.id, SUMMARY)  # the run that sends the summary
     if await is_closed(store, scope_of(summary_key)):
         return False
     try:

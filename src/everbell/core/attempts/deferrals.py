@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from everbell.core.pipelines.deadlines import waits_until_us
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, has_waited
-from everbell.domain.reasons import NEEDS, Reason
+from everbell.domain.reasons import Reason, ReasonCode
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_backfill
 from everbell.domain.runs.owed import needs_order
@@ -54,7 +54,7 @@ def _as_waiting(run: Run) -> Run:
     """Return a claim with the reason by which nodes find the runs that wait for other jobs."""
     if has_waited(run) or run.attempt > 1:
         return run
-    return replace(run, reason=Reason(NEEDS, run.reason_parts.note).stored)
+    return replace(run, reason=Reason(ReasonCode.NEEDS, run.note).stored)
 
 
 async def _overtaken_run(store: Store, job: Job, backfill: Run, now_us: int) -> Run | None:

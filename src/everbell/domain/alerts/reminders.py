@@ -7,10 +7,11 @@ from datetime import date, datetime, time, timedelta
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from everbell.domain.alerts.alerts import PROBLEMS, REST
+from everbell.domain.alerts.alerts import PROBLEMS
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import SUMMARY
 from everbell.domain.times import US
 
 
@@ -48,7 +49,7 @@ def latest_reminder(alert: Job, remind_at: str, now_us: int) -> Reminder:
         day -= timedelta(days=1)
     # The slot of a message names its period. Quiet hours may begin a period at the same minute, so
     # stay a microsecond before it.
-    return Reminder(alert, day, RunKey(due_us(day) - 1, alert.id, REST))
+    return Reminder(alert, day, RunKey(due_us(day) - 1, alert.id, SUMMARY))
 
 
 def reminders_scope(alert_id: int) -> Topic:

@@ -17,7 +17,7 @@ from everbell.domain.jobs.actions import Action, ExternalAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.policies import Expect
-from everbell.domain.reasons import EXPECT
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Outcome
 from everbell.domain.times import duration_text, rough_duration
 
@@ -53,7 +53,7 @@ def judge(
     if outcome.code is not None:
         name = "status" if kind_of(action).has_status else "exit code"
         broken = f"{name} {outcome.code}, but {broken}"
-    return replace(outcome, state="failed", error=broken, reason=EXPECT, retryable=False)
+    return replace(outcome, state="failed", error=broken, reason=ReasonCode.EXPECT, retryable=False)
 
 
 def _broken(

@@ -14,7 +14,7 @@ from everbell.domain.health.facts import Facts
 from everbell.domain.health.long_run import is_long
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import has_given_up
-from everbell.domain.reasons import NEEDS
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, slot_in_key
@@ -23,7 +23,14 @@ from everbell.domain.runs.states import ATTEMPT_FAILED, NOT_RUN
 from everbell.domain.runs.work import gave_way
 from everbell.domain.times import US
 
-INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "rescheduled")
+INTENDED = (
+    ReasonCode.DISABLED,
+    ReasonCode.HELD,
+    ReasonCode.NEEDS,
+    ReasonCode.NOTHING_TO_DO,
+    ReasonCode.QUARANTINED,
+    ReasonCode.RESCHEDULED,
+)
 """Reasons of slots that a person's change, the job's check or a needed job skipped."""
 USUAL_RUNS = 10
 """How many successful runs tell a job's usual duration."""
@@ -110,7 +117,7 @@ def dropped_runs(facts: Facts, replaced: Collection[RunKey], now_us: int) -> lis
     if not facts.unfinished:
         # A slot skipped for "overlap" had a run in its way. No run is unfinished, so that one has
         # ended after the skip, even if it has left the history since. The skip no longer counts.
-        dropped = [run for run in dropped if run.reason != "overlap"]
+        dropped = [run for run in dropped if run.reason_code != ReasonCode.OVERLAP]
     if abandoned := abandoned_slot(facts, replaced, now_us):
         dropped.insert(0, abandoned.slot)
     return sorted(dropped, key=run_end_us)
@@ -156,7 +163,7 @@ def replaced_keys(facts: Facts) -> set[RunKey]:
     next_slot_us = None
     for run in sorted((*facts.passed, *facts.unfinished), key=lambda run: run.key, reverse=True):
         is_overtaken = replaces and next_slot_us is not None and next_slot_us <= run_end_us(run)
-        if run.state == "cancelled" and (is_overtaken or run.reason == "replaced"):
+        if run.state == "cancelled" and (is_overtaken or run.reason_code == ReasonCode.REPLACED):
             replaced.add(run.key)
         if run.trigger in PLANNED:
             next_slot_us = run.key.slot_us
@@ -166,7 +173,9 @@ def replaced_keys(facts: Facts) -> set[RunKey]:
 def _is_intended(run: Run, replaced: Collection[RunKey]) -> bool:
     """Return whether a run had nothing to do, or a person chose that it doesn't run."""
     if run.state == "skipped":
-        return run.started_us is not None or run.reason in INTENDED or run.skip_note is not None
+        return (
+            run.started_us is not None or run.reason_code in INTENDED or run.skip_note is not None
+        )
     return run.state == "cancelled" and run.key not in replaced
 
 

@@ -22,6 +22,7 @@ from everbell.domain.health.finished_work import (
 )
 from everbell.domain.health.health import problems
 from everbell.domain.health.stalls import is_container_gone
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
 from everbell.domain.run import Run
 from everbell.domain.times import US
@@ -75,7 +76,9 @@ def _evidence(facts: Facts, now_us: int) -> _Evidence:
     results = () if job.definition.on_each else facts.results  # its copies have their own records
     replaced = replaced_keys(facts)
     dropped = dropped_runs(facts, replaced, now_us) if expects_slots(job) else []
-    dropped = [replace(run, reason="replaced") if run.key in replaced else run for run in dropped]
+    dropped = [
+        replace(run, reason=ReasonCode.REPLACED) if run.key in replaced else run for run in dropped
+    ]
     return _Evidence(
         success=last_success(results),
         failed=failed_runs(job, results, facts.record.resolved_us),

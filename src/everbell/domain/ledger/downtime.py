@@ -10,10 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.domain.cluster.node import Node
+from everbell.domain.stored_sentences import is_from_before_restore
 from everbell.domain.times import DAY_US, time_text
-
-RESTORED = "from before a restore"
-"""The ``reason`` of the nodes in a restored backup. Nodes that ran later have left no record."""
 
 
 def downtime_text(nodes: Sequence[Node], *, slot_us: int, recorded_us: int, now_us: int) -> str:
@@ -36,7 +34,7 @@ def downtime_text(nodes: Sequence[Node], *, slot_us: int, recorded_us: int, now_
     may_be_pruned = gone_us < now_us - DAY_US
     # If the miss was recorded before any known node was back, a node without a record did that.
     has_unknown_node = recorded_us < back_us
-    if may_be_pruned or has_unknown_node or last.reason == RESTORED:
+    if may_be_pruned or has_unknown_node or is_from_before_restore(last.reason):
         return ""
 
     # A return to a provider's snapshot loses records without a trace, so the text names its source.

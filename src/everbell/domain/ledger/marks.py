@@ -79,7 +79,7 @@ def planned_us(run: Run) -> int:
 
     That applies to later attempts, and to slots that wait for other jobs or for their turn.
     """
-    may_be_postponed = not run.key.trigger_id or run.waited_for == Wait.START_ORDER.code
+    may_be_postponed = run.key.is_planned or run.waited_for == Wait.START_ORDER.code
     is_later = run.attempt > 1 or (may_be_postponed and run.due_us > run.key.slot_us)
     return run.due_us if is_later and run.due_us else run.key.slot_us
 

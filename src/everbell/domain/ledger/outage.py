@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.planner import PlannerOptions, plan
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
 from everbell.domain.run import Trigger
 from everbell.domain.schedule import Schedule
@@ -146,13 +147,15 @@ class OutageSimulation:
             self._active.remove(run)
             if self._definition.delivery == "at_most_once":
                 self.outcomes.append(
-                    SimulatedSlot(slot_us=run.slot_us, what="lost", reason="node_died")
+                    SimulatedSlot(slot_us=run.slot_us, what="lost", reason=ReasonCode.NODE_DIED)
                 )
                 continue
             again_us = outage.to_us
             self._active.append(_Active(run.slot_us, again_us + self._takes_us))
             self.outcomes.append(
-                SimulatedSlot(slot_us=run.slot_us, what="again", at_us=again_us, reason="node_died")
+                SimulatedSlot(
+                    slot_us=run.slot_us, what="again", at_us=again_us, reason=ReasonCode.NODE_DIED
+                )
             )
 
     def _finish(self, now_us: int) -> None:
@@ -236,5 +239,6 @@ class OutageSimulation:
         self._active.clear()
         del self._queue[:-1]
         self.outcomes += [
-            SimulatedSlot(slot_us=slot, what="cancelled", reason="replaced") for slot in cancelled
+            SimulatedSlot(slot_us=slot, what="cancelled", reason=ReasonCode.REPLACED)
+            for slot in cancelled
         ]

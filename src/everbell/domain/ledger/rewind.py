@@ -78,7 +78,7 @@ def decided_too_early(run: Run, now_us: int) -> bool:
     A correct clock never creates a range that extends into the future.
     """
     last_us = run.key.slot_us if run.until_us is None else run.until_us + AHEAD_US
-    if run.key.trigger_id or last_us <= now_us + AHEAD_US or run.started_us is not None:
+    if not run.key.is_planned or last_us <= now_us + AHEAD_US or run.started_us is not None:
         return False
     if run.state == "queued":
         return run.attempt == 1

@@ -7,7 +7,7 @@ import hashlib
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Then
 from everbell.domain.run import RunKey
-from everbell.domain.runs.keys import comes_from_later, link_key
+from everbell.domain.runs.keys import link_key, origin_of
 from everbell.domain.runs.states import FAILED, RESULTS, State, States
 
 LINKS_MAX = 50
@@ -35,7 +35,7 @@ def follower_key(parent: RunKey, then: Then, job_id: int) -> RunKey:
     """
     text = f"{parent.id}/{then.job}/{then.on}"
     # 100,000 runs for one time share a slot, and so do their followers, down the whole chain.
-    shares_slot = comes_from_later(parent) or len(parent.trigger_id) > 2 * _LONG_BYTES
+    shares_slot = origin_of(parent).is_of_later or len(parent.trigger_id) > 2 * _LONG_BYTES
     digest_size = _LONG_BYTES if shares_slot else _SHORT_BYTES
     digest = hashlib.blake2b(text.encode(), digest_size=digest_size).hexdigest()
     return link_key(parent, job_id, digest)

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
 from everbell.domain.jobs.policies import Needs
-from everbell.domain.reasons import NEEDS, NEEDS_MET
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.runs.keys import is_backfill, is_of_slot, is_replacement, is_retry
@@ -105,7 +105,7 @@ def has_waited(run: Run) -> bool:
 
     The wait may be over. A run that goes on to execute gets another reason when it ends.
     """
-    if not run.reason or run.reason_parts.code != NEEDS:
+    if not run.reason or run.reason_code != ReasonCode.NEEDS:
         return False
     # Only these kinds of runs ever wait. On any other, "needs" must be a user's note.
     return is_of_slot(run.key) or is_replacement(run.key) or is_retry(run.key)
@@ -120,14 +120,14 @@ def is_waiting(run: Run, now_us: int) -> bool:
 
 def has_given_up(run: Run) -> bool:
     """Return whether a run failed because the jobs that it needs hadn't succeeded in time."""
-    return run.state == "failed" and run.reason == NEEDS and run.started_us is None
+    return run.state == "failed" and run.reason_code == ReasonCode.NEEDS and run.started_us is None
 
 
 def reason_after_wait(run: Run) -> str:
     """Return the reason to store for a run that got past its wait; "" = keep the stored one."""
     if not has_waited(run):
         return ""
-    return run.reason_parts.note or NEEDS_MET
+    return run.note or ReasonCode.NEEDS_MET
 
 
 def state_of(run: Run) -> NeedState:
@@ -135,12 +135,13 @@ def state_of(run: Run) -> NeedState:
     match run.state:
         # An external job's run can start, wait for its ping, and then be skipped as held. The next
         # case would take that start as a sign that the job itself chose to skip.
-        case "skipped" if run.reason == "held":
+        case "skipped" if run.reason_code == ReasonCode.HELD:
             return "not_run"
         case "skipped":
             # A skip is on purpose if the job's own check or code chose it, if a job that it needs
             # was skipped, or if a user skipped the slot (`skip_note`).
-            is_by_job = run.started_us is not None or run.reason in {NEEDS, "nothing_to_do"}
+            has_own_reason = run.reason_code in {ReasonCode.NEEDS, ReasonCode.NOTHING_TO_DO}
+            is_by_job = run.started_us is not None or has_own_reason
             return "skipped" if is_by_job or run.skip_note is not None else "not_run"
         case "claimed":
             return "running"
@@ -183,6 +184,6 @@ def refusal(needs: Sequence[Need]) -> Outcome | None:
     if need is None:
         return None
     if need.state == "skipped":
-        return Outcome(state="skipped", reason=NEEDS, error=f"it needs {need.text()}")
+        return Outcome(state="skipped", reason=ReasonCode.NEEDS, error=f"it needs {need.text()}")
     error = f"gave up waiting for {need.text()}"
-    return Outcome(state="failed", reason=NEEDS, error=error, retryable=False)
+    return Outcome(state="failed", reason=ReasonCode.NEEDS, error=error, retryable=False)

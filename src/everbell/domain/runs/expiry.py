@@ -22,7 +22,7 @@ def kept_from_us(run: Run) -> int:
     if run.finished_us is None:
         return slot_us
     # A planned slot that was skipped in advance must keep its row, or it would run after all.
-    is_requested = bool(run.key.trigger_id)
+    is_requested = not run.key.is_planned
     if is_requested and run.finished_us < slot_us:
         return run.finished_us
     # A cancelled backfill of an old day must stay too, or its next step would start without it.

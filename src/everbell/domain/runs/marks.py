@@ -5,7 +5,7 @@ from __future__ import annotations
 from shlex import quote
 
 from everbell.domain.projects.hints import project_flag
-from everbell.domain.reasons import MARKED_DONE
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.times import iso
@@ -13,7 +13,7 @@ from everbell.domain.times import iso
 
 def is_mark(run: Run) -> bool:
     """Return whether a run only records that its work was done by hand."""
-    return run.state == "succeeded" and run.reason_parts.code == MARKED_DONE
+    return run.state == "succeeded" and run.reason_code == ReasonCode.MARKED_DONE
 
 
 def mark_command(project: str | None, job: str, work: RunKey) -> str:

@@ -2,7 +2,7 @@
 
 Rules and SQL test a state against one of these groups, so a new state is decided here, once for
 each group. The functions and indexes of the databases can't import them;
-``tests/architecture/test_run_states.py`` compares those.
+``tests/architecture/test_typed_facts.py`` compares those.
 """
 
 from __future__ import annotations

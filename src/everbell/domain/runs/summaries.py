@@ -44,7 +44,7 @@ def summarize(run: Run, work_slot_us: int | None) -> Summary:
         version=run.version,
         state=run.state,
         trigger=run.trigger,
-        reason=run.reason_parts.code,
+        reason=run.reason_code or "",
         due_us=run.due_us,
         started_us=run.started_us,
         finished_us=run.finished_us,
@@ -62,8 +62,8 @@ def keys_to_keep(summaries: Iterable[Summary], now_us: int) -> set[RunKey]:
     results = [run.key for run in runs if run.state in RESULTS]
     successes = [run.key for run in runs if run.state == "succeeded"]
 
-    # Also keep all runs for the latest slot that is due. Planned runs have an empty `trigger_id`.
-    planned_us = [run.key.slot_us for run in runs if not run.key.trigger_id]
+    # Also keep all runs for the latest slot that is due.
+    planned_us = [run.key.slot_us for run in runs if run.key.is_planned]
     latest_us = max((slot_us for slot_us in planned_us if slot_us <= now_us), default=0)
     # Later slots count too, because a run may have been moved to weeks before its slot.
     of_latest_slot = [

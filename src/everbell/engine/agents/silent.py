@@ -33,7 +33,7 @@ from everbell.domain.cluster.node import LIVING
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.reasons import NO_CONTACT
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.times import US
 from everbell.engine.agents.results import AgentResults
@@ -119,7 +119,7 @@ class SilentAgents:
             has_started = run.state == "running"
             if run.cancel_requested:
                 error = END_UNKNOWN if has_started else ""
-                outcome = Outcome(state="cancelled", reason="cancelled", error=error)
+                outcome = Outcome(state="cancelled", reason=ReasonCode.CANCELLED, error=error)
                 await self._results.end_without_agent(run, job, outcome)
                 continue
             definition = job.definition if is_readable(job) else None
@@ -129,7 +129,7 @@ class SilentAgents:
             blocks_next_slot = state == "lost" and holds_up_next_slot(job, agent, now_us)
             if may_fail_over and other_machines.reserve(job, agent):
                 if has_started:
-                    reason = NO_CONTACT
+                    reason = ReasonCode.NO_CONTACT
                     self._unreported_failovers[run.key] = job
                 verdict = Verdict(run=run, state=state, reason=reason)
                 # A retry that isn't due yet wasn't interrupted. It only moves to the queue.
@@ -148,7 +148,7 @@ class SilentAgents:
         for key, job in list(self._unreported_failovers.items()):
             with contextlib.suppress(NotFoundError):
                 run = await self._store.get_run(key)
-                if run.reason == NO_CONTACT:
+                if run.reason_code == ReasonCode.NO_CONTACT:
                     log.warning("run %s of job %r is repeated: %s", key.id, job.name, MAY_STILL_RUN)
                     await self._send_alerts(key, job)
             del self._unreported_failovers[key]

@@ -21,7 +21,7 @@ from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
 from everbell.domain.pipelines.needs import is_waiting, must_wait, obstacle
-from everbell.domain.reasons import NEEDS
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import work_in_key
 from everbell.domain.runs.run_rules import is_delayed_follower
@@ -115,7 +115,7 @@ class WaitingRuns(Service):
         """Check the runs that stored decisions have queued."""
         for decision in decisions:
             for slot in decision.unclaimed_slots:
-                if slot.reason == NEEDS:
+                if slot.reason == ReasonCode.NEEDS:
                     self._unchecked[RunKey(slot.slot_us, decision.job_id)] = decision.version
                     self.wake()
 

@@ -113,7 +113,9 @@ class ResultWriter:
         """Store a refused result without its texts. Answer ``busy`` if that is refused too."""
         run = finish.run
         # The code of a reason stays, because health and `why` decide by it.
-        with_note = replace(finish, error=REFUSED_TEXT, reason=read_reason(finish.reason).code)
+        with_note = replace(
+            finish, error=REFUSED_TEXT, reason=read_reason(finish.reason).code or ""
+        )
         try:
             [answer] = await self._store.finish([with_note], now_us)
         except ContentRefused as error:

@@ -149,7 +149,7 @@ def _next_slot_us(job: Job, key: RunKey) -> int | None:
 
     None = there is no such limit, as for retries and backfills.
     """
-    if key.trigger_id:
+    if not key.is_planned:
         return None
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)

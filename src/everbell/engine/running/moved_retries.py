@@ -8,6 +8,7 @@ receiver of a message rejects B with a new error, that failure becomes retryable
 from __future__ import annotations
 
 from everbell.domain.job import Job
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Outcome
 from everbell.engine.base.dependencies import RunEvents
 from everbell.engine.running.inflight import Attempt, InFlight
@@ -30,7 +31,7 @@ class MovedRetries:
         If this node's own settings have refused the run, this may instead return the run to the
         queue, without using an attempt. ``attempt.is_dropped`` is then true.
         """
-        if outcome.reason == "refused":
+        if outcome.reason == ReasonCode.REFUSED:
             await self._return_to_previous_machine(attempt, job)
             return outcome
         if outcome.retryable:

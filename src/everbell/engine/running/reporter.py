@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run
 from everbell.domain.times import US
 from everbell.engine.base.service import IDLE_S, Service
@@ -105,7 +106,7 @@ class Reporter(Service):
             if answer == "stale" and self._inflight.running.get(key) is attempt:
                 text = "stopping run %s: another node has taken it over, or its job was deleted"
                 log.warning(text, key.id, extra={"run_id": key.id, "job_id": key.job_id})
-                attempt.stop("superseded")
+                attempt.stop(ReasonCode.SUPERSEDED)
 
     async def _store_waits_of_long_runs(self, running: Sequence[Attempt], now_us: int) -> None:
         """Store which limit has delayed each long run, so that users see it before the run ends."""

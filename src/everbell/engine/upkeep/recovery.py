@@ -23,6 +23,7 @@ from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import RetryDecision, Run, RunKey
 from everbell.domain.runs.work import listing_of
 from everbell.engine.agents.silent import SilentAgents
@@ -246,7 +247,9 @@ class Recovery(Service):
         definition = job.definition if job is not None and is_readable(job) else None
         # A run that was claimed but certainly never started can simply be queued again.
         if definition and not may_lack_start and has_only_waited(run, definition, node_format):
-            return Verdict(run=run, state="queued", reason="node_died", has_only_waited=True)
+            return Verdict(
+                run=run, state="queued", reason=ReasonCode.NODE_DIED, has_only_waited=True
+            )
         state, reason = recover(run, definition, self._defaults, now_us)
         then: tuple[NewRun, ...] = ()
         if state == "lost" and job is not None and definition is not None:

@@ -1,7 +1,7 @@
 """Which alerts cover a job, and whether their messages arrive.
 
 An alert is a job, and each message is one of its runs. It groups events into *periods*, which have
-up to two messages: the first event (trigger id ``FIRST``), and a summary of the others (``REST``).
+up to two messages: the first event, and a summary of the others (``SUMMARY``).
 Both runs have the period's start as their slot.
 """
 
@@ -13,20 +13,13 @@ from typing import NamedTuple
 
 from everbell.core.alerts.alerts import read_alerts
 from everbell.core.runs import work_keys
-from everbell.domain.alerts.alerts import (
-    FIRST,
-    MESSAGES,
-    REST,
-    AlertEvent,
-    decode_event,
-    first_of,
-    reports,
-    scope_of,
-)
+from everbell.domain.alerts.alerts import AlertEvent, decode_event, first_of, reports, scope_of
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.ledger.marks import STATES
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import FIRST_MESSAGE, is_first_message, is_message, is_summary
 from everbell.domain.runs.states import FINAL
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services, require_on
@@ -64,7 +57,7 @@ async def recent(services: Services, actor: Actor, alert: Job, limit: int) -> li
             deliveries.append(Delivery(run, await last_error(services.store, run) or ""))
         # Leave out a run that had nothing to report, such as an empty summary: it is skipped with
         # the reason "nothing_else". Also leave out one that isn't due yet.
-        elif run.reason != "nothing_else" and run.due_us <= now_us:
+        elif run.reason_code != ReasonCode.NOTHING_ELSE and run.due_us <= now_us:
             deliveries.append(Delivery(run, ""))
     return deliveries
 
@@ -99,20 +92,22 @@ async def reported(
     # To divide a period's events, we need the `parent` of its first message: the run whose event
     # was sent at once. Collect these by the period's start, and read those that we weren't given.
     first_parents = {
-        run.key.slot_us: run.parent for run in messages if originals[run.key].trigger_id == FIRST
+        run.key.slot_us: run.parent for run in messages if is_first_message(originals[run.key])
     }
     for key in originals.values():
-        if key.trigger_id == REST and key.slot_us not in first_parents:
+        if is_summary(key) and key.slot_us not in first_parents:
             with suppress(NotFoundError):  # some periods, such as quiet hours, have only a summary
-                first_message = await services.store.get_run(RunKey(key.slot_us, key.job_id, FIRST))
+                first_message = await services.store.get_run(
+                    RunKey(key.slot_us, key.job_id, FIRST_MESSAGE)
+                )
                 first_parents[key.slot_us] = first_message.parent
 
     reported_by_run: dict[RunKey, list[AlertEvent]] = {}
     for run in messages:
-        trigger_id = originals[run.key].trigger_id
-        events = periods.get(scope_of(run.key), []) if trigger_id in MESSAGES else []
+        original = originals[run.key]
+        events = periods.get(scope_of(run.key), []) if is_message(original) else []
         first = first_of(events, first_parents.get(run.key.slot_us, ""))
-        if trigger_id == FIRST:
+        if is_first_message(original):
             reported_by_run[run.key] = [event for event in events if event == first]
         else:
             reported_by_run[run.key] = [event for event in events if event != first]

@@ -12,12 +12,11 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.core.last_runs import last_runs_of
-from everbell.domain.alerts.alerts import REST
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job
 from everbell.domain.rights.credentials import Credential
 from everbell.domain.run import Run
-from everbell.domain.runs.keys import has_chosen_time
+from everbell.domain.runs.keys import has_chosen_time, is_summary
 from everbell.domain.runs.states import WAITING
 from everbell.domain.times import US
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
@@ -79,9 +78,9 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     async def runs(name: str, where: RunFilter) -> list[Run]:
         page = await store.list_runs(where, RUNS)
         total = await store.count_unfinished_runs(where) if len(page) == RUNS else len(page)
-        # Hide the queued summaries of alerts (trigger id `REST`). They wait on purpose, to collect
+        # Hide the queued summaries of alerts. They wait on purpose, to collect
         # further events.
-        shown = [run for run in page if run.state != "queued" or run.key.trigger_id != REST]
+        shown = [run for run in page if run.state != "queued" or not is_summary(run.key)]
         totals[name] = total - len(page) + len(shown)
         return shown
 

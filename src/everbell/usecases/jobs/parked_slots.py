@@ -17,7 +17,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.passed_slots import caught_up_slots
 from everbell.domain.ledger.planner import STALL_US, due_slots, missed_slots
-from everbell.domain.reasons import PARKED
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.runs.owed import as_planned
 from everbell.domain.times import US
 from everbell.usecases.context import Services
@@ -67,6 +67,6 @@ def _with_missed_slots(job: Job, now_us: int, grace_us: int, *, ranges: bool) ->
         missed.pop()
     if not missed:
         return Carried(job)
-    rows = tuple(missed_slots(missed, PARKED, ranges=ranges))
+    rows = tuple(missed_slots(missed, ReasonCode.PARKED, ranges=ranges))
     moved = replace(job, next_slot_us=schedule.next_us(missed[-1]))
     return Carried(moved, UndecidedSlots(job.next_slot_us, rows))

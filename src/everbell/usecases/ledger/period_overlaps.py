@@ -132,11 +132,10 @@ async def without_covered(store: Store, slots: Sequence[OwedSlot]) -> list[OwedS
     A slot that an edit skipped isn't owed. But if a user retries or backfills it and that run
     fails, it looks owed. If a later slot was extended to cover it, we leave the time to that slot.
     """
-    # Only a run that isn't the scheduled one has a `trigger_id`.
     requested = [
         slot
         for slot in slots
-        if slot.run.key.trigger_id and not slot.is_under_way and _may_overlap(slot.job)
+        if not slot.run.key.is_planned and not slot.is_under_way and _may_overlap(slot.job)
     ]
     times = [(slot.job.id, slot.key.slot_us) for slot in requested]
     covered_keys = set()

@@ -378,13 +378,13 @@ class _JobCheck:
         for run in await self._ranges_across(at_us):
             account.resume(run)
 
-        # Compare one page of slots at a time. Only scheduled runs, whose `trigger_id` is empty,
-        # account for a slot. But a run of any kind is reported if it is stuck.
+        # Compare one page of slots at a time. Only scheduled runs account for a slot. But a run
+        # of any kind is reported if it is stuck.
         while at_us < self._to_us:
             slots = await self._compute(account.slots, at_us, self._to_us, PAGE_SLOTS)
             runs = await self._runs(at_us, slots.until_us)
             at_us = slots.until_us
-            planned = [run for run in runs if not run.key.trigger_id]
+            planned = [run for run in runs if run.key.is_planned]
             await self._compute(self._compare, account, slots, planned)
             for run in runs:
                 if finding := await self._unfinished(run):
@@ -415,7 +415,7 @@ class _JobCheck:
         before: RunKey | None = None
         while True:
             page = await self._list(where, PAGE_ROWS, before)
-            runs += [run for run in page if not run.key.trigger_id or run.state not in FINAL]
+            runs += [run for run in page if run.key.is_planned or run.state not in FINAL]
             if len(page) < PAGE_ROWS:
                 return runs[::-1]
             before = page[-1].key

@@ -32,7 +32,7 @@ from everbell.domain.rights.rights import (
     stopped_link_text,
 )
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.keys import comes_from_later
+from everbell.domain.runs.keys import origin_of
 from everbell.ports.store import DefinitionStore, Store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights.users import User, limited_users
@@ -124,7 +124,7 @@ async def raised_us(store: DefinitionStore, job: Job) -> int | None:
 def may_predate(key: RunKey, at_us: int | None) -> bool:
     """Return whether a run may have got its input before a time."""
     # A deferred run's slot is the time that it was requested for. Its input can be much older.
-    return at_us is not None and (comes_from_later(key) or key.slot_us <= at_us)
+    return at_us is not None and (origin_of(key).is_of_later or key.slot_us <= at_us)
 
 
 def require_rights(actor: Actor, definition: Definition, needed: Rights) -> None:

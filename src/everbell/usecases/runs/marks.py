@@ -18,7 +18,7 @@ from everbell.domain.hint_codes import HintCode, coded_hint, not_on_pages, with_
 from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import followers
 from everbell.domain.projects.hints import project_flag
-from everbell.domain.reasons import MARKED_DONE, Reason
+from everbell.domain.reasons import Reason, ReasonCode
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.marks import mark_command
@@ -89,7 +89,7 @@ async def _mark(services: Services, actor: Actor, job: Job, work: Work, reason: 
         raise ConflictError(message, hint="mark it after its scheduled time")
 
     note = ": ".join(filter(None, (f"by {actor.name}", reason)))
-    new = replace(next_run(job, work, now_us), reason=Reason(MARKED_DONE, note).stored)
+    new = replace(next_run(job, work, now_us), reason=Reason(ReasonCode.MARKED_DONE, note).stored)
     # The latest attempt at a slot counts, so the mark must be that even if clocks differ.
     ended_us = max(now_us, (last.finished_us or 0) + 1)
     has_later_failure = await _has_later_failure(store, job, work)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Job
-from everbell.domain.reasons import START_URL
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import RunInput, encode_input
 from everbell.ports.store import RunFilter
@@ -45,13 +45,19 @@ async def start(services: Services, actor: Actor, job: Job, delivery: Delivery) 
     encode_input(run_input)  # only to raise LimitError if the data is too large
     await _refuse_stopped(services, job)
     # The token stands for the rights of the user who gave the job its URL.
-    actor = replace(actor, name=START_URL, scopes=("run", "exec"))
+    actor = replace(actor, name=ReasonCode.START_URL.value, scopes=("run", "exec"))
     request = idempotency.KeyedRequest(f"POST /start/{job.uuid}", delivery.id)
     # The 0 is the number of uuids to reserve: a run needs none.
     plan = await idempotency.plan(services, actor, request, delivery.body, 0)
     key = RunKey(plan.slot_us, job.id, plan.trigger_id)
     run = await runs.trigger(
-        services, job, key, code=START_URL, reason=delivery.event, given=run_input, actor=actor
+        services,
+        job,
+        key,
+        code=ReasonCode.START_URL,
+        reason=delivery.event,
+        given=run_input,
+        actor=actor,
     )
     return run, plan.replayed
 

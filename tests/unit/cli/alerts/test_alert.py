@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from everbell.domain.alerts.alerts import REST
 from everbell.domain.run import NewRun, RunKey
+from everbell.domain.runs.keys import SUMMARY
 from everbell.stores.sqlite import SqliteStore
 
 
@@ -59,7 +59,7 @@ def test_an_empty_variable_is_refused(bare_cli, alerts, option):
 def test_the_status_does_not_list_summaries_that_wait_for_their_time(bare_cli, alerts, tmp_path):
     async def report():
         store = await SqliteStore.open(tmp_path / "everbell.db")
-        for trigger_id in (REST, "other"):
+        for trigger_id in (SUMMARY, "other"):
             key = RunKey(1, 1, trigger_id)
             new = NewRun(key=key, project_id=1, version=1, trigger="chain", due_us=1 << 52)
             await store.enqueue(new, 1)

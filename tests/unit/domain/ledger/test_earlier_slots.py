@@ -14,8 +14,8 @@ from everbell.domain.jobs.policies import Misfire
 from everbell.domain.ledger.decision import DueJob, Release
 from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.domain.ledger.planner import PlannerOptions, plan
-from everbell.domain.reasons import RESTORE_REASON
 from everbell.domain.schedule import parse_schedule
+from everbell.domain.stored_sentences import RESTORE_REASON
 from everbell.domain.times import US
 from support.contracts.making import NOW, definition, hold
 

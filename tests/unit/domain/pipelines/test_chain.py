@@ -7,7 +7,7 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Then
 from everbell.domain.pipelines.chain import LINKS_MAX, follower_key, followers
 from everbell.domain.run import RunKey
-from everbell.domain.runs.keys import links
+from everbell.domain.runs.keys import origin_of
 
 ON_SUCCESS = Then(job="report")
 ON_FAILURE = Then(job="page", on="failure")
@@ -38,7 +38,7 @@ def test_keys_are_stable_distinct_and_count_their_links():
     assert key == follower_key(parent, ON_SUCCESS, 9)
     assert key.slot_us == parent.slot_us
     assert key.job_id == 9
-    assert links(key) == 1
+    assert origin_of(key).links == 1
     others = {
         follower_key(parent, ALWAYS, 9),
         follower_key(RunKey(parent.slot_us, 8), ON_SUCCESS, 9),
@@ -53,5 +53,5 @@ def test_a_long_chain_counts_up_to_its_bound():
     key = RunKey(1, 1)
     for link in range(1, LINKS_MAX + 1):
         key = follower_key(key, ON_SUCCESS, 1)
-        assert links(key) == link
+        assert origin_of(key).links == link
     assert RunKey.parse(key.id) == key

@@ -10,12 +10,13 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.alerts.alerts import FIRST, decode_event, scope_of
+from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.database.stored import placeholder
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Then
+from everbell.domain.runs.keys import is_first_message
 from everbell.domain.schedule import parse, zones
 from everbell.domain.times import US
 from everbell.engine.cluster.heartbeat import Identity
@@ -138,7 +139,7 @@ async def lose_the_only_node_that_reads_a_job(small, lacking_nodes):
 
 async def first_message(small, alert):
     """Return the message for the only event that an alert's first run reports."""
-    [first] = [run for run in await small.rows(alert) if run.key.trigger_id == FIRST]
+    [first] = [run for run in await small.rows(alert) if is_first_message(run.key)]
     [(_, _, event)] = await small.store.recall([scope_of(first.key)])
     return one_event(Report(decode_event(event)), "default", ZoneInfo("UTC"))
 

@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.run import FINAL
+from everbell.domain.runs.states import FINAL
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

@@ -21,7 +21,8 @@ from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.health.finished_work import INTENDED
 from everbell.domain.jobs.actions import NEW_ALERT_ON, NotifyAction
 from everbell.domain.jobs.policies import Misfire
-from everbell.domain.run import FINAL, RetryDecision, Run, RunKey, State
+from everbell.domain.run import RetryDecision, Run, RunKey
+from everbell.domain.runs.states import FINAL, State
 from everbell.engine.planning.missed_slots import report_missed
 from everbell.engine.results.successors import Successors
 from everbell.ports.store import RunFilter

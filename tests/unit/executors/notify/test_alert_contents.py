@@ -16,12 +16,12 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.bootstrap.watches.side_tasks import SideTasks
-from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ValidationError
 from everbell.domain.jobs.actions import CommandAction, NotifyAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Needs, OnFailure, Then
 from everbell.domain.run import Outcome
+from everbell.domain.runs.keys import is_summary
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts import alerts, deliveries
 from everbell.usecases.context import LOCAL
@@ -159,7 +159,7 @@ async def test_a_manual_retry_sends_and_shows_the_events_of_its_message(small):
         await receivers.run(await small.job(name), FAILED)
     await passes(30)
     first, summary = await small.rows(alert)
-    assert summary.key.trigger_id == REST
+    assert is_summary(summary.key)
     refused_retry = await retry_message(small, receivers, summary)
     receivers.refusing.clear()
 

@@ -16,8 +16,8 @@ import pytest
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.jobs.edits import reschedules
-from everbell.domain.run import FINAL
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.states import FINAL
 from everbell.domain.times import US
 from support.effort import EFFORT
 from support.virtual.engine_bench import BASE_US, passes

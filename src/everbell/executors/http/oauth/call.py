@@ -8,8 +8,8 @@ from http import HTTPStatus
 from typing import NamedTuple
 
 from everbell.core.secrets.redaction import RedactedWriter
-from everbell.domain.reasons import NEW_TOKEN_NOTE
 from everbell.domain.run import Outcome
+from everbell.domain.stored_sentences import NEW_TOKEN_NOTE
 from everbell.executors.http.connections import TokenExpired
 from everbell.executors.http.exchange import Exchange, Request
 from everbell.executors.http.oauth.held_output import HeldOutput

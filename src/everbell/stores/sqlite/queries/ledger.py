@@ -279,7 +279,7 @@ def _end_without_row(sql: apsw.Cursor, end: Finish) -> Run | None:
     run = end.run
     # The first claim of a slot is what inserts its row, so losing that write leaves no row at all.
     # Other claims only update a row that was there before.
-    is_first_claim_of_slot = run.attempt == 1 and not run.key.trigger_id and run.token != 0
+    is_first_claim_of_slot = run.attempt == 1 and run.key.is_planned and run.token != 0
     if not is_first_claim_of_slot:
         return None
     if run_shared(sql, find_run, run.key) is not None:

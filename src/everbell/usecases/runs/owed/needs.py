@@ -125,8 +125,8 @@ class NeedGraph:
         for member in self.upstream(slot):
             for need in self._needs[member.key]:
                 # An earlier page, or an interrupted command, may have retried the need already, so
-                # that it is no longer open. Unlike a planned run, a retry has a `trigger_id`.
-                was_retried = need.run is not None and bool(need.run.key.trigger_id)
+                # that it is no longer open.
+                was_retried = need.run is not None and not need.run.key.is_planned
                 if scope.selects(_key(need)) and (was_retried or _key(need) in self._slots):
                     return True
         return False
