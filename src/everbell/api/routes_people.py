@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
 from everbell.api.paging import PAGED, Paging
 from everbell.domain.rights.creators import MADE_KEYS_CHOICES
-from everbell.domain.rights.credentials import Credential
+from everbell.domain.rights.credentials import PersonCredential
 from everbell.shapes.sessions import PersonIn, PersonOut, PersonPatch, SignInLinkOut
 from everbell.shapes.times import iso
 from everbell.usecases.rights import people, removal
@@ -20,7 +20,7 @@ MADE_KEYS = Param(
 )
 
 
-def _shown(person: Credential, link: SignInLinkOut | None = None) -> PersonOut:
+def _shown(person: PersonCredential, link: SignInLinkOut | None = None) -> PersonOut:
     return PersonOut(
         id=person.id,
         name=person.name,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from everbell.domain.rights.credentials import Credential
+from everbell.domain.rights.credentials import SessionCredential
 from everbell.shapes.forms import In, Out, Time, shows
 from everbell.shapes.reading import Key
 from everbell.shapes.records import Name
@@ -12,18 +12,8 @@ from everbell.shapes.records import Name
 Role = Literal["viewer", "runner", "operator", "developer", "admin"]
 
 
-# A session is stored as a credential. `shows` copies the fields of `Credential` into the response,
-# except the ones named here, so the hashes stay hidden.
-@shows(
-    Credential,
-    "api_key",
-    "secret_hash",
-    "old_hash",
-    "old_until_us",
-    "archived",
-    "origin",
-    "creator",
-)
+# The named fields are left out.
+@shows(SessionCredential, "api_key", "secret_hash", "archived", "origin")
 class SessionOut(Out, frozen=True, kw_only=True):
     """A session of the dashboard, or a link that can start one.
 

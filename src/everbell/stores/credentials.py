@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import asdict
 
+from everbell.domain.database.credential_rows import CredentialRow, from_row, to_row
 from everbell.domain.errors import credential_changed, credential_taken, no_such
-from everbell.domain.rights.credentials import Creator, Credential
+from everbell.domain.rights.credentials import Creator, Credential, SameKind
 from everbell.ports.store import Page
 from everbell.stores import rows
 from everbell.stores.sql import Parameters, Sql, find_row
@@ -23,12 +24,12 @@ _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
 """Characters that PostgreSQL refuses, even in a search."""
 
 
-async def add_credential(sql: Sql, credential: Credential) -> Credential:
+async def add_credential(sql: Sql, credential: SameKind) -> SameKind:
     """See DefinitionStore.add_credential."""
-    by_column = asdict(credential)
+    by_column = asdict(to_row(credential))
     by_column["id"] = await sql.new_id("credentials")
     by_column["scopes"] = " ".join(credential.scopes)
-    for name, value in asdict(credential.creator).items():
+    for name, value in asdict(by_column["creator"]).items():
         by_column[f"creator_{name}"] = value
     parameters = Parameters(sql.dialect)
     values = parameters.add(*(by_column[column] for column in _COLUMNS.split(", ")))
@@ -37,7 +38,7 @@ async def add_credential(sql: Sql, credential: Credential) -> Credential:
         [row] = await sql.returning(insert, *parameters.values)
     except sql.duplicate_key as error:
         raise credential_taken() from error
-    return _credential(row)
+    return cast("SameKind", _credential(row))
 
 
 async def find_credential(sql: Sql, api_key: str) -> Credential | None:
@@ -66,34 +67,35 @@ async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[lis
     return [_credential(row) for row in credential_rows], total
 
 
-async def change_credential(sql: Sql, credential: Credential, was: Credential) -> Credential:
+async def change_credential(sql: Sql, credential: SameKind, was: Credential) -> SameKind:
     """See DefinitionStore.change_credential."""
+    row = to_row(credential)
     changed = await sql.returning(
         "UPDATE credentials SET secret_hash = $1, scopes = $2, expires_us = $3, archived = $4,"
         " old_hash = $5, old_until_us = $6, creator_kind = $11, creator_name = $12,"
         " creator_key_id = $13, creator_issuer = $14, creator_subject = $15"
         " WHERE id = $7 AND secret_hash = $8 AND scopes = $9 AND archived = $10"
         f" RETURNING {_COLUMNS}",
-        credential.secret_hash,
-        " ".join(credential.scopes),
-        credential.expires_us,
-        credential.archived,
-        credential.old_hash,
-        credential.old_until_us,
-        credential.id,
+        row.secret_hash,
+        " ".join(row.scopes),
+        row.expires_us,
+        row.archived,
+        row.old_hash,
+        row.old_until_us,
+        row.id,
         was.secret_hash,
         " ".join(was.scopes),
         was.archived,
-        credential.creator.kind,
-        credential.creator.name,
-        credential.creator.key_id,
-        credential.creator.issuer,
-        credential.creator.subject,
+        row.creator.kind,
+        row.creator.name,
+        row.creator.key_id,
+        row.creator.issuer,
+        row.creator.subject,
     )
     if not changed:
         await get_credential(sql, credential.id)  # raises another error if it doesn't exist
         raise credential_changed(credential.id)
-    return _credential(changed[0])
+    return cast("SameKind", _credential(changed[0]))
 
 
 def _credential(row: Any) -> Credential:
@@ -101,4 +103,4 @@ def _credential(row: Any) -> Credential:
     values["scopes"] = rows.words(values["scopes"])
     values["archived"] = bool(values["archived"])
     creator = {name: values.pop(f"creator_{name}") for name in Creator.__struct_fields__}
-    return Credential(**values, creator=Creator(**creator))
+    return from_row(CredentialRow(**values, creator=Creator(**creator)))

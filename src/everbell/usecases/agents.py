@@ -20,6 +20,7 @@ from typing import Literal
 
 from msgspec.structs import replace
 
+from everbell.core.credentials import all_agents
 from everbell.domain.agents.agents import (
     MAX_AGENTS,
     TOKEN_S,
@@ -46,11 +47,11 @@ from everbell.domain.hint_codes import HintCode, coded_hint, joined_text, restat
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import CONTAINER_JOBS_LABEL, label_wanted, matches
 from everbell.domain.record import Record
-from everbell.domain.rights.credentials import Credential
+from everbell.domain.rights.credentials import AgentCredential
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.domain.times import US
 from everbell.ports.observer import Change
-from everbell.ports.store import DefinitionStore, Page, Store
+from everbell.ports.store import DefinitionStore, Store
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, AgentDesk, Services, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
@@ -63,7 +64,7 @@ AgentState = Literal["invited", "expired", "up", "draining", "offline"]
 class AgentStatus(Record, frozen=True):
     """An agent and its latest session, if it had one."""
 
-    credential: Credential
+    credential: AgentCredential
     state: AgentState
     session: Node | None = None
 
@@ -119,7 +120,7 @@ async def add(
     await _forget_sessions(services, name, nodes)  # of an agent whose project was deleted
 
     secret = api_secret(services.entropy)
-    credential = Credential(
+    credential = AgentCredential(
         id=0,
         uuid=uuid7(services.clock, services.entropy),
         name=name,
@@ -129,9 +130,7 @@ async def add(
         project_id=project_id,
         created_us=now_us,
         expires_us=now_us + TOKEN_S * US,
-        kind="agent",
-        # For an agent, this field holds its labels; `Credential.agent_labels` reads them.
-        origin=" ".join(dict.fromkeys(labels)),
+        labels=tuple(dict.fromkeys(labels)),
     )
 
     # Two requests may add the same name at once. The credential with the lower id wins.
@@ -164,7 +163,7 @@ async def list_all(services: Services, actor: Actor) -> list[AgentStatus]:
     ]
 
 
-def _status(credential: Credential, session: Node | None, now_us: int) -> AgentStatus:
+def _status(credential: AgentCredential, session: Node | None, now_us: int) -> AgentStatus:
     state: AgentState = "offline"
     if credential.expires_us is not None:
         state = "invited" if now_us < credential.expires_us else "expired"
@@ -195,7 +194,7 @@ def _require_administrator(actor: Actor, operation: str) -> None:
     actor.require_all_projects(operation)
 
 
-async def _revoke(services: Services, actor: Actor, credential: Credential) -> None:
+async def _revoke(services: Services, actor: Actor, credential: AgentCredential) -> None:
     """Archive a credential. It also gets an expiry, so that it is deleted later."""
     ended = replace(credential, archived=True, expires_us=services.clock.now_us())
     store = audited_store(services, actor, "agent.remove", credential, target=credential.name)
@@ -222,12 +221,11 @@ async def machine_names(store: Store) -> set[str]:
     return hosts | {credential.name for credential in await _credentials(store)}
 
 
-async def _credentials(store: DefinitionStore) -> list[Credential]:
-    credentials, _ = await store.list_credentials(Page(limit=10 * MAX_AGENTS), "agent")
-    return [credential for credential in credentials if not credential.archived]
+async def _credentials(store: DefinitionStore) -> list[AgentCredential]:
+    return [credential for credential in await all_agents(store) if not credential.archived]
 
 
-async def _find(services: Services, key: str) -> Credential | None:
+async def _find(services: Services, key: str) -> AgentCredential | None:
     if not key.isprintable():
         return None
     credential = await services.store.find_credential(key)
@@ -236,7 +234,7 @@ async def _find(services: Services, key: str) -> Credential | None:
     return credential
 
 
-def _has_secret(services: Services, credential: Credential | None, secret: str) -> bool:
+def _has_secret(services: Services, credential: AgentCredential | None, secret: str) -> bool:
     """Compare a secret; an unknown key takes as long as a wrong secret."""
     stored = credential.secret_hash if credential else "0" * 64
     return hmac.compare_digest(hash_secret(services.secret_key, secret), stored)

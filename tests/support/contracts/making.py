@@ -7,6 +7,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from everbell.domain.cluster.node import Node
+from everbell.domain.database.credential_rows import CredentialRow, from_row
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import CommandAction
@@ -30,8 +31,8 @@ def project(name: str = "p") -> Project:
 
 
 def credential(name: str = "c", **values: Any) -> Credential:
-    """Return a credential to be added."""
-    base = Credential(
+    """Return a credential to be added; ``values`` are those of its columns."""
+    base = CredentialRow(
         id=0,
         uuid=f"uuid-{name}",
         name=name,
@@ -41,7 +42,7 @@ def credential(name: str = "c", **values: Any) -> Credential:
         project_id=None,
         created_us=NOW,
     )
-    return replace(base, **values)
+    return from_row(replace(base, **values))
 
 
 def definition(name: str = "job", **values: Any) -> Definition:

@@ -9,6 +9,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.database.credential_rows import from_row, to_row
 from everbell.domain.database.stored import encode, fitting, outline
 from everbell.domain.errors import (
     already_held,
@@ -189,16 +190,9 @@ class MemoryDefinitions(
             was.archived,
         ):
             raise credential_changed(credential.id)
-        changed = replace(
-            old,
-            secret_hash=credential.secret_hash,
-            scopes=credential.scopes,
-            expires_us=credential.expires_us,
-            archived=credential.archived,
-            creator=credential.creator,
-            old_hash=credential.old_hash,
-            old_until_us=credential.old_until_us,
-        )
+        wanted = to_row(credential)
+        columns = "secret_hash scopes expires_us archived creator old_hash old_until_us".split()
+        changed = from_row(replace(to_row(old), **{it: getattr(wanted, it) for it in columns}))
         self._data.credentials[old.id] = changed
         return changed
 

@@ -10,11 +10,10 @@ from everbell.config.extras import install_command
 from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.sign_in import redirect_url, signed_out_url
+from everbell.core.credentials import all_people
 from everbell.ports.identity import Flow, ProviderUnavailable
-from everbell.ports.store import Page
 from everbell.system import SystemClock
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
-from everbell.usecases.rights.credentials import MAX_PEOPLE
 
 UNBLOCKING_CRYPTOGRAPHY = 50
 """From this version on, other threads continue while a password is hashed."""
@@ -56,7 +55,7 @@ async def password_hashing(loaded: Loaded) -> list[Finding]:
     if int(version.partition(".")[0]) >= UNBLOCKING_CRYPTOGRAPHY:
         return []
     async with open_read_only(loaded) as store:
-        people, _ = await store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
+        people = await all_people(store)
     if all(person.archived for person in people):
         return []
     text = f"with cryptography {version}, each sign-in with a password briefly stops the whole node"

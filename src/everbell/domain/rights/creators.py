@@ -11,7 +11,7 @@ from typing import Literal
 
 from everbell.domain.amounts import count
 from everbell.domain.hint_codes import joined_text, not_on_pages
-from everbell.domain.rights.credentials import Creator, Credential
+from everbell.domain.rights.credentials import ApiKey, Creator, PersonCredential
 
 NAMED_KEYS = 8
 NAME_LENGTH = 30
@@ -24,7 +24,7 @@ MadeKeysChoice = Literal["revoke", "keep"]
 MADE_KEYS_CHOICES: tuple[MadeKeysChoice, ...] = ("revoke", "keep")
 
 
-def keys_from(source: Creator, keys: Iterable[Credential]) -> list[Credential]:
+def keys_from(source: Creator, keys: Iterable[ApiKey]) -> list[ApiKey]:
     """Return the keys that a person or a key has created, directly or through other ``keys``.
 
     Revoked keys are included, because the keys that they created may still work.
@@ -36,12 +36,9 @@ def keys_from(source: Creator, keys: Iterable[Credential]) -> list[Credential]:
 
 
 def invited_by(
-    source: Creator, people: Iterable[Credential], keys: Iterable[Credential]
-) -> list[Credential]:
-    """Return the people whose latest invitation is from ``source``, directly or through ``keys``.
-
-    A person with a password is stored as a ``Credential``, whose ``creator`` made that invitation.
-    """
+    source: Creator, people: Iterable[PersonCredential], keys: Iterable[ApiKey]
+) -> list[PersonCredential]:
+    """Return the people whose latest invitation is from ``source``, or from one of its keys."""
     key_ids = {key.id for key in keys_from(source, keys)}
     return [
         person
@@ -83,12 +80,12 @@ def creator_text(kind: str, name: str, key_id: int | None) -> str:
     return name or "unknown"
 
 
-def key_label(key: Credential) -> str:
+def key_label(key: ApiKey) -> str:
     """Return a key's name and id, because names aren't unique."""
     return f"{key.name or key.api_key} (id {key.id})"
 
 
-def made_keys_message(source: Creator, keys: Collection[Credential]) -> str:
+def made_keys_message(source: Creator, keys: Collection[ApiKey]) -> str:
     """Return the message that a person or key is out, and which keys from them still work."""
     named = [key_label(key) for key in keys]
     if len(named) > KEYS_IN_ERROR:
@@ -115,7 +112,7 @@ def remaining_keys_note(person: str, names_by_id: Mapping[int, str]) -> str:
     return joined_text(f"{keys} from {person[:80]} still {verb} (", how, f"): {', '.join(named)}")
 
 
-def open_invitations_note(person: str, invited: Collection[Credential]) -> str:
+def open_invitations_note(person: str, invited: Collection[PersonCredential]) -> str:
     """Return a note that names a person's open invitations, and says how to revoke them."""
     named = [guest.name[:NAME_LENGTH] for guest in invited]
     if len(named) > NAMED_KEYS:

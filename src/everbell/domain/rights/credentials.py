@@ -1,10 +1,8 @@
-"""What callers prove their identity with."""
+"""What callers prove their identity with: API keys, people's passwords, sessions and agents."""
 
 from __future__ import annotations
 
-from typing import Literal
-
-from msgspec.structs import replace
+from typing import Literal, TypeVar
 
 from everbell.domain.record import Record
 from everbell.domain.rights.levels import Scope
@@ -34,56 +32,66 @@ class Creator(Record, frozen=True, kw_only=True):
     subject: str = ""
 
 
-class Credential(Record, frozen=True):
-    """An API key. The secret is shown once; only its keyed hash is stored.
+class _Identity(Record, frozen=True):
+    """What all credentials have. A secret is shown once, and only its keyed hash is stored.
 
-    ``project_id`` None = all projects. ``old_hash`` is valid until ``old_until_us`` after a
-    rotation. ``archived`` = revoked. ``origin``: how a session began, see
-    ``usecases.rights.origins``. ``creator``: who created an API key, or the latest link of a
-    person.
-
-    People and agents store other values in some of these fields. The properties name those values.
+    ``api_key`` is the public half, by which a request names the credential. ``project_id`` None =
+    all projects. ``archived`` = revoked, removed or ended.
     """
 
     id: int
     uuid: str
     name: str
     api_key: str
-    secret_hash: str  # for a person: of their password, or of their invitation link
+    secret_hash: str
     scopes: tuple[Scope, ...]
     project_id: int | None
     created_us: int
     expires_us: int | None = None
     archived: bool = False
-    old_hash: str = ""  # for a person: `session_stamp`
-    old_until_us: int = 0  # for a person: `invitation_expires_us`
-    kind: CredentialKind = "key"
-    origin: str = ""  # for an agent: `agent_labels`
+
+
+class ApiKey(_Identity, frozen=True, kw_only=True):
+    """A key for programs. After a rotation, ``old_hash`` is valid until ``old_until_us``."""
+
+    kind: Literal["key"] = "key"
+    old_hash: str = ""
+    old_until_us: int = 0
     creator: Creator = Creator()
 
-    @property
-    def session_stamp(self) -> str:
-        """A value that changes with a person's password or role, which ends their sessions."""
-        return self.old_hash
 
-    @property
-    def invitation_expires_us(self) -> int:
-        """When a person's invitation expires; 0 once they have chosen a password."""
-        return self.old_until_us
+class PersonCredential(_Identity, frozen=True, kw_only=True):
+    """A person who signs in to the dashboard with a name and a password. No API accepts it.
 
-    @property
-    def agent_labels(self) -> list[str]:
-        """The labels that an agent was added with."""
-        return self.origin.split()
+    ``api_key`` is a keyed hash of the name, so the database keeps names unique. ``secret_hash`` is
+    that of the password, or of an invitation.
+    """
 
-    def with_session_stamp(self, stamp: str) -> Credential:
-        """Return a person with another ``session_stamp``."""
-        return replace(self, old_hash=stamp)
+    kind: Literal["person"] = "person"
+    session_stamp: str = ""
+    """A value that changes with the person's password or role, which ends their sessions."""
+    invitation_expires_us: int = 0
+    """0 once they have chosen a password."""
+    creator: Creator = Creator()
+    """Who made their latest invitation."""
 
-    def with_invitation(self, link_hash: str, expires_us: int) -> Credential:
-        """Return a person who has an invitation instead of a password."""
-        return replace(self, secret_hash=link_hash, old_until_us=expires_us)
 
-    def with_password(self, password_hash: str) -> Credential:
-        """Return a person who has this password, and no invitation."""
-        return replace(self, secret_hash=password_hash, old_until_us=0)
+class SessionCredential(_Identity, frozen=True, kw_only=True):
+    """A session of the dashboard, or a link that starts one once. No API accepts it."""
+
+    kind: Literal["session", "link"] = "session"
+    origin: str = ""
+    """How its holder signed in, as the JSON of ``usecases.rights.origins.Origin``."""
+
+
+class AgentCredential(_Identity, frozen=True, kw_only=True):
+    """An agent. Until it joins, its secret is a token that expires."""
+
+    kind: Literal["agent"] = "agent"
+    labels: tuple[str, ...] = ()
+    """The labels that it was added with."""
+
+
+Credential = ApiKey | PersonCredential | SessionCredential | AgentCredential
+SameKind = TypeVar("SameKind", bound=Credential)
+"""For a function that returns the kind of credential that it was given."""

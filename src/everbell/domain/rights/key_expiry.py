@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from everbell.domain.rights.credentials import Credential
+from everbell.domain.rights.credentials import ApiKey
 from everbell.domain.times import DAY_US, US
 
 NOTICE_US = 14 * DAY_US
@@ -29,7 +29,7 @@ def replace_hint(
     return f"replace it with `{shlex.join(words)}`, then revoke the old key"
 
 
-def expires_soon(key: Credential, now_us: int) -> bool:
+def expires_soon(key: ApiKey, now_us: int) -> bool:
     """Return whether a long-lived key still works, but expires within ``NOTICE_US``."""
     if key.archived or key.expires_us is None:
         return False

@@ -21,8 +21,10 @@ from typing import get_args
 import msgspec
 from msgspec.structs import replace
 
+from everbell.core.credentials import all_of_kinds
 from everbell.core.lookup import all_jobs
 from everbell.domain.audit import AuditEntry, AuditFilter
+from everbell.domain.database.credential_rows import CredentialRow, from_row, to_row
 from everbell.domain.database.stored import is_placeholder
 from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.projects.private_hosts import NO_HOSTS, HostList
@@ -65,7 +67,7 @@ class _Changes(Record, frozen=True, kw_only=True):
 class _Known(Record, frozen=True):
     """The last known state of a credential."""
 
-    credential: Credential
+    row: CredentialRow = msgspec.field(name="credential")
     changed_us: int
     """It hasn't changed after this time."""
 
@@ -91,9 +93,9 @@ async def read(replaced: Store) -> Access:
             changes.removed_us[key] = max(int(value), changes.removed_us.get(key, 0))
         else:
             credentials[key] = msgspec.json.decode(value, type=_Known)
-    for credential in await _credentials(replaced):
+    for credential in await all_of_kinds(replaced, *get_args(CredentialKind)):
         changed_us = _time_of(credential, changes.changed_us) or changes.since_us
-        credentials[credential.uuid] = _Known(credential, changed_us)
+        credentials[credential.uuid] = _Known(to_row(credential), changed_us)
 
     projects, _ = await replaced.list_projects(None, WHOLE)
     try:
@@ -134,14 +136,6 @@ async def carry_over(
     return revoked
 
 
-async def _credentials(store: Store) -> list[Credential]:
-    credentials: list[Credential] = []
-    for kind in get_args(CredentialKind):
-        of_kind, _ = await store.list_credentials(WHOLE, kind)
-        credentials += of_kind
-    return credentials
-
-
 async def _changes(store: Store) -> _Changes:
     entries: list[AuditEntry] = []
     for kind in (*_AUDIT_KINDS.values(), "project"):
@@ -179,7 +173,7 @@ async def _carry_credentials(
     services: Services, actor: Actor, replaced: Access, own_changes: _Changes
 ) -> list[Credential]:
     store = services.store
-    credentials = await _credentials(store)
+    credentials = await all_of_kinds(store, *get_args(CredentialKind))
     revoked = []
     ended_sessions = []
     for old in credentials:
@@ -215,7 +209,7 @@ def _remaining(old: Credential, replaced: Access, changed_us: int) -> Credential
     if known is None:
         return old
 
-    latest = known.credential
+    latest = from_row(known.row)
     expiries = [it.expires_us for it in (old, latest) if it.expires_us is not None]
     expires_us = min(expiries, default=None)
     # After a restore of an older backup that could carry nothing over, the newer secret is ours.
@@ -226,20 +220,14 @@ def _remaining(old: Credential, replaced: Access, changed_us: int) -> Credential
     if old.scopes and not scopes:
         return replace(old, archived=True)
     return replace(
-        old,
-        secret_hash=newer.secret_hash,
-        old_hash=newer.old_hash,
-        old_until_us=newer.old_until_us,
-        creator=newer.creator,
-        scopes=scopes,
-        expires_us=expires_us,
+        newer, id=old.id, project_id=old.project_id, scopes=scopes, expires_us=expires_us
     )
 
 
 def _was_removed(old: Credential, known: _Known | None, changes: _Changes) -> bool:
     """Return whether a credential was revoked, removed or ended in the replaced database."""
     if known is not None:
-        return known.credential.archived
+        return known.row.archived
     if old.kind not in _AUDIT_KINDS:
         return True
     # An agent's name can be used again, so only a removal after its creation counts.
@@ -272,7 +260,7 @@ async def _keep_for_later(store: Store, replaced: Access, own_uuids: Collection[
     """
     entries = list(replaced.former_users)
     for uuid, known in replaced.credentials.items():
-        if uuid not in own_uuids and known.credential.kind in _AUDIT_KINDS:
+        if uuid not in own_uuids and known.row.kind in _AUDIT_KINDS:
             value = msgspec.json.encode(known)
             entries.append(Remembered(ABSENT_CREDENTIALS, uuid, value, FOREVER_US))
     for subject, at_us in replaced.changes.removed_us.items():

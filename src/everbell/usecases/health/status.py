@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from everbell.core.last_runs import last_runs_of
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job
-from everbell.domain.rights.credentials import Credential
+from everbell.domain.rights.credentials import ApiKey
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import has_chosen_time, is_summary
 from everbell.domain.runs.states import WAITING
@@ -150,7 +150,7 @@ async def _undone_slots(services: Services, actor: Actor) -> UndoneSlotsOut | No
     return UndoneSlotsOut(failed=undone.failed, skipped=undone.skipped, is_cut=undone.is_cut)
 
 
-async def expiring_keys(services: Services, actor: Actor) -> list[Credential]:
+async def expiring_keys(services: Services, actor: Actor) -> list[ApiKey]:
     """Return the API keys that expire soon, among those that the actor may list."""
     return await credentials.expiring(services.store, actor, services.clock.now_us())
 

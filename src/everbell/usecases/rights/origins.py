@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import msgspec
 
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import NotFoundError, no_such
 from everbell.domain.rights.access import Person
-from everbell.domain.rights.credentials import Creator, Credential
+from everbell.domain.rights.credentials import Creator, SessionCredential
 from everbell.usecases.context import Actor, Services
 
 PROXY = "proxy"
@@ -49,10 +49,12 @@ async def of_actor(services: Services, actor: Actor) -> Origin:
         return Origin(key=credential.id, secret_hash=secret_hash)
     if credential.kind == "person":
         return Origin(issuer=PASSWORD, key=credential.id, secret_hash=credential.session_stamp)
+    if credential.kind == "agent":
+        raise no_such("credential", credential.id)  # an agent is never the actor of a user
     return of_session(credential)
 
 
-def of_session(session: Credential) -> Origin:
+def of_session(session: SessionCredential) -> Origin:
     """Return the origin that is stored with a session or a sign-in link."""
     return msgspec.json.decode(session.origin, type=Origin)
 

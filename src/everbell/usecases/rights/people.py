@@ -1,11 +1,4 @@
-"""People who sign in to the dashboard with a name and a password.
-
-Each is a credential of the kind ``person``, which no API accepts:
-
-- ``api_key`` is a keyed hash of the name, so the database keeps names unique.
-- ``secret_hash`` is that of the password, or of an invitation.
-- ``session_stamp`` changes with the password and the role, which ends the person's sessions.
-"""
+"""Invites, changes and authenticates the people who sign in with a name and a password."""
 
 from __future__ import annotations
 
@@ -14,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.credentials import all_people
 from everbell.domain.errors import (
     AuthenticationError,
     ConflictError,
@@ -29,7 +23,7 @@ from everbell.domain.questions import Doubt
 from everbell.domain.remembered import topic
 from everbell.domain.rights import passwords
 from everbell.domain.rights.access import ROLES
-from everbell.domain.rights.credentials import Creator, Credential
+from everbell.domain.rights.credentials import Creator, PersonCredential
 from everbell.domain.rights.levels import Scope
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.domain.times import US
@@ -47,16 +41,16 @@ INVITATION_S = 86_400
 class Invitation(NamedTuple):
     """A person, and the path of the link with which they choose a password."""
 
-    person: Credential
+    person: PersonCredential
     path: str
 
 
-def role_of(person: Credential) -> str:
+def role_of(person: PersonCredential) -> str:
     """Return the name of a person's role."""
     return next(name for name, scopes in ROLES.items() if scopes == person.scopes)
 
 
-def invited_until_us(person: Credential) -> int | None:
+def invited_until_us(person: PersonCredential) -> int | None:
     """Return when the person's invitation expires; None = they have chosen a password."""
     return None if passwords.is_hash(person.secret_hash) else person.invitation_expires_us
 
@@ -91,11 +85,15 @@ async def _scopes(services: Services, role: str, project_id: int | None) -> tupl
     return ROLES[role]
 
 
-async def _invited(services: Services, actor: Actor, person: Credential) -> Invitation:
+async def _invited(services: Services, actor: Actor, person: PersonCredential) -> Invitation:
     secret = api_secret(services.entropy)
     expires_us = services.clock.now_us() + INVITATION_S * US
-    person = person.with_invitation(_keyed(services, "invitation", secret), expires_us)
-    person = replace(person, creator=await origins.creator_of(services, actor))
+    person = replace(
+        person,
+        secret_hash=_keyed(services, "invitation", secret),
+        invitation_expires_us=expires_us,
+        creator=await origins.creator_of(services, actor),
+    )
     return Invitation(person, f"/ui/welcome?link={person.api_key}.{secret}")
 
 
@@ -127,8 +125,8 @@ async def invite(
         raise LimitError(f"there are {MAX_PEOPLE:,} people", hint=hint)
 
     uuid = uuid7(services.clock, services.entropy)
-    new = Credential(0, uuid, name, key, "", scopes, project_id, now_us, kind="person")
-    person, path = await _invited(services, actor, new.with_session_stamp(uuid))
+    new = PersonCredential(0, uuid, name, key, "", scopes, project_id, now_us, session_stamp=uuid)
+    person, path = await _invited(services, actor, new)
     try:
         person = await audited_store(services, actor, "person.invite").add_credential(person)
     except ConflictError:
@@ -137,12 +135,12 @@ async def invite(
     return Invitation(person, path)
 
 
-async def _named(services: Services, name: str) -> Credential | None:
+async def _named(services: Services, name: str) -> PersonCredential | None:
     person = await services.store.find_credential(key_of(services, name))
-    return None if person is None or person.archived else person
+    return person if isinstance(person, PersonCredential) and not person.archived else None
 
 
-async def get(services: Services, actor: Actor, key: int | str) -> Credential:
+async def get(services: Services, actor: Actor, key: int | str) -> PersonCredential:
     """Return a person by id or name. Raises ForbiddenError, NotFoundError."""
     _require_administrator(actor)
     key = as_key(key)
@@ -159,12 +157,10 @@ async def get(services: Services, actor: Actor, key: int | str) -> Credential:
     return person
 
 
-async def list_all(services: Services, actor: Actor) -> list[Credential]:
+async def list_all(services: Services, actor: Actor) -> list[PersonCredential]:
     """Return all people by name. Raises ForbiddenError."""
     _require_administrator(actor)
-    # Removed people count towards `MAX_PEOPLE` too. But concurrent invitations can exceed it,
-    # because `invite` counts before it writes, so leave room.
-    people, _ = await services.store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
+    people = await all_people(services.store)
     return sorted(
         (person for person in people if not person.archived),
         key=lambda person: person.name.casefold(),
@@ -172,12 +168,12 @@ async def list_all(services: Services, actor: Actor) -> list[Credential]:
 
 
 async def _change(
-    services: Services, actor: Actor, what: str, new: Credential, was: Credential
-) -> Credential:
+    services: Services, actor: Actor, what: str, new: PersonCredential, was: PersonCredential
+) -> PersonCredential:
     """Store a changed person, which ends their sessions."""
     # The person may still know URLs of jobs from their old role. Later checks must know that role.
     await users.remember(services.store, was)
-    new = new.with_session_stamp(uuid7(services.clock, services.entropy))
+    new = replace(new, session_stamp=uuid7(services.clock, services.entropy))
     try:
         stored = await audited_store(services, actor, what, was).change_credential(new, was)
     except StoreConflict:
@@ -189,15 +185,15 @@ async def _change(
 
 
 async def _change_as_administrator(
-    services: Services, actor: Actor, what: str, new: Credential, was: Credential
-) -> Credential:
+    services: Services, actor: Actor, what: str, new: PersonCredential, was: PersonCredential
+) -> PersonCredential:
     """Store a changed person, and warn of their API keys and invitations, which stay valid."""
     stored = await _change(services, actor, what, new, was)
     await credentials.warn_of_remaining(services, actor, as_source(was))
     return stored
 
 
-def as_source(person: Credential) -> Creator:
+def as_source(person: PersonCredential) -> Creator:
     """Return the ``Creator`` of the keys and invitations that a person makes."""
     return _source(person.id, person.name)
 
@@ -214,7 +210,7 @@ async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:
     return Invitation(stored, path)
 
 
-async def set_role(services: Services, actor: Actor, key: int | str, role: str) -> Credential:
+async def set_role(services: Services, actor: Actor, key: int | str, role: str) -> PersonCredential:
     """Give a person another role."""
     was = await get(services, actor, key)
     new = replace(was, scopes=await _scopes(services, role, was.project_id))
@@ -223,7 +219,7 @@ async def set_role(services: Services, actor: Actor, key: int | str, role: str) 
     return await _change_as_administrator(services, actor, "person.change", new, was)
 
 
-async def remove(services: Services, actor: Actor, key: int | str) -> Credential:
+async def remove(services: Services, actor: Actor, key: int | str) -> PersonCredential:
     """Remove a person. The history keeps their name.
 
     Interfaces call ``removal.remove_person``, which also decides about the person's API keys.
@@ -252,8 +248,7 @@ async def find_removed(services: Services, actor: Actor, key: int | str) -> Crea
     except NotFoundError:
         person = None
     if person is not None:
-        is_removed = person.kind == "person" and person.archived
-        return as_source(person) if is_removed else None
+        return as_source(person) if person.kind == "person" and person.archived else None
 
     # A node soon purges the row. The person's keys and the audit log's names still know them.
     for creator in await credentials.key_creators(services, actor):
@@ -271,13 +266,13 @@ async def find_removed(services: Services, actor: Actor, key: int | str) -> Crea
     return None
 
 
-async def invited(services: Services, token: str) -> Credential:
+async def invited(services: Services, token: str) -> PersonCredential:
     """Return the person whose link has this token. Raises AuthenticationError."""
     key, _, secret = token.partition(".")
     is_readable = token.isascii() and token.isprintable()
     person = await services.store.find_credential(key) if is_readable else None
     if (
-        person is None
+        not isinstance(person, PersonCredential)
         or person.archived
         or not hmac.compare_digest(_keyed(services, "invitation", secret), person.secret_hash)
         or person.invitation_expires_us <= services.clock.now_us()
@@ -287,7 +282,7 @@ async def invited(services: Services, token: str) -> Credential:
     return person
 
 
-async def authenticate(services: Services, name: str, password: str) -> Credential:
+async def authenticate(services: Services, name: str, password: str) -> PersonCredential:
     """Return the person with this name and password. Raises AuthenticationError.
 
     An unknown name takes the same time as a wrong password, and gets the same answer.
@@ -301,8 +296,8 @@ async def authenticate(services: Services, name: str, password: str) -> Credenti
 
 
 async def set_password(
-    services: Services, caller: Actor, person: Credential, password: str
-) -> Credential:
+    services: Services, caller: Actor, person: PersonCredential, password: str
+) -> PersonCredential:
     """Store the password of a person whom ``invited`` or ``authenticate`` has returned.
 
     Raises ValidationError, and ConflictError if another request has used the link first.
@@ -311,7 +306,7 @@ async def set_password(
     salt = services.entropy.token_bytes(16)
     stored = await services.offload.run(passwords.hashed, password, salt, _pepper(services))
     actor = replace(caller, name=person.name, credential_id=person.id)
-    new = person.with_password(stored)
+    new = replace(person, secret_hash=stored, invitation_expires_us=0)
     return await _change(services, actor, "person.password", new, person)
 
 

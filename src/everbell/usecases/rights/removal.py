@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from everbell.domain.errors import MadeKeysRemain, NotFoundError
 from everbell.domain.rights.creators import MadeKeysChoice, made_keys_message
-from everbell.domain.rights.credentials import Creator, Credential
+from everbell.domain.rights.credentials import ApiKey, Creator
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import credentials, origins, people
 
@@ -20,7 +20,7 @@ class Question(NamedTuple):
     """The working keys that come from a person or a key that has been removed."""
 
     source: Creator
-    keys: list[Credential]
+    keys: list[ApiKey]
 
 
 async def revoke_key(
@@ -74,7 +74,7 @@ async def question_about_person(
     return Question(source, await credentials.made_by(services, actor, source))
 
 
-def _as_source(key: Credential) -> Creator:
+def _as_source(key: ApiKey) -> Creator:
     return origins.as_creator(origins.Origin(key=key.id), key.name or key.api_key)
 
 

@@ -12,18 +12,19 @@ revoking an API key also ends its sessions. The fields of an origin depend on th
 - ``local``: all are empty. The link was created without a credential.
 
 Three types describe a user here: a ``Person`` is an identity from the provider or the proxy, a
-``Credential`` is a stored row, and an ``Actor`` has the rights that result from either.
+credential is stored, and an ``Actor`` has the rights that result from either.
 """
 
 from __future__ import annotations
 
 import hmac
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from everbell.core.credentials import all_sessions
 from everbell.domain.errors import (
     AuthenticationError,
     ConflictError,
@@ -33,10 +34,9 @@ from everbell.domain.errors import (
 )
 from everbell.domain.hint_codes import command_only
 from everbell.domain.rights.access import ROLES, AccessRule, Person, rules_for
-from everbell.domain.rights.credentials import Credential, CredentialKind
+from everbell.domain.rights.credentials import PersonCredential, SessionCredential
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.domain.times import US
-from everbell.ports.store import Page
 from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
@@ -48,15 +48,14 @@ STAY_S = 30 * 86_400
 """How long a session lasts if the person chooses "Stay signed in"."""
 PER_PERSON = 20
 """Maximum sessions of one key or person; a further one ends the oldest."""
-_ALL = Page(limit=1_000_000)
-_KINDS: tuple[CredentialKind, ...] = ("session", "link")
+_Kind = Literal["session", "link"]
 
 
 class Session(NamedTuple):
     """A valid session, with the rights that it has now."""
 
     actor: Actor
-    stored: Credential
+    stored: SessionCredential
     origin: Origin
 
 
@@ -66,7 +65,7 @@ def _hash(services: Services, secret: str) -> str:
 
 
 async def _add(
-    services: Services, person: Actor, kind: CredentialKind, origin: Origin, until_us: int = 0
+    services: Services, person: Actor, kind: _Kind, origin: Origin, until_us: int = 0
 ) -> str:
     """Store a session or a link with a person's rights, and return its token.
 
@@ -75,7 +74,7 @@ async def _add(
     now_us = services.clock.now_us()
     secret = api_secret(services.entropy)
     lasts_s = LINK_S if kind == "link" else services.settings.sign_in.hours * 3600
-    new = Credential(
+    new = SessionCredential(
         id=0,
         uuid=uuid7(services.clock, services.entropy),
         name=person.name,
@@ -92,7 +91,7 @@ async def _add(
     # Record limited scopes permanently: the holder may see URLs of jobs, and know them afterwards.
     await users.remember(services.store, new)
     await audited_store(services, person, f"{kind}.create").add_credential(new)
-    sessions, _ = await services.store.list_credentials(_ALL, kind)
+    sessions = await all_sessions(services.store, kind)
     of_holder = [
         other for other in sessions if not other.archived and _holder(other) == _holder(new)
     ]
@@ -101,7 +100,7 @@ async def _add(
     return f"{new.api_key}.{secret}"
 
 
-def _holder(session: Credential) -> tuple[object, ...]:
+def _holder(session: SessionCredential) -> tuple[object, ...]:
     """Return whose session or link it is. A name says too little, because anyone can choose one."""
     origin = origins.of_session(session)
     if origin.person is not None:
@@ -109,7 +108,7 @@ def _holder(session: Credential) -> tuple[object, ...]:
     return (origin.key or session.name,)
 
 
-async def _archive(services: Services, person: Actor, session: Credential) -> bool:
+async def _archive(services: Services, person: Actor, session: SessionCredential) -> bool:
     """End a session or a link; return False if another request did that first."""
     store = audited_store(services, person, f"{session.kind}.end", session)
     try:
@@ -121,18 +120,18 @@ async def _archive(services: Services, person: Actor, session: Credential) -> bo
     return True
 
 
-async def _find(services: Services, token: str, kind: CredentialKind) -> Credential | None:
+async def _find(services: Services, token: str, kind: _Kind) -> SessionCredential | None:
     """Return the session or link of a token, if it is still valid."""
     key, _, secret = token.partition(".")
     is_readable = token.isascii() and token.isprintable()
     session = await services.store.find_credential(key) if is_readable else None
-    if session is None or session.kind != kind or session.archived:
+    if not isinstance(session, SessionCredential) or session.kind != kind or session.archived:
         return None
     is_right = hmac.compare_digest(_hash(services, secret), session.secret_hash)
     return session if is_right and services.clock.now_us() < (session.expires_us or 0) else None
 
 
-async def _person(services: Services, session: Credential) -> Actor | None:
+async def _person(services: Services, session: SessionCredential) -> Actor | None:
     """Return the rights that a session or link has now; None = its origin is no longer valid."""
     origin = origins.of_session(session)
     if origin.issuer == PASSWORD:
@@ -162,7 +161,7 @@ async def _with_password(services: Services, origin: Origin) -> Actor | None:
         person = await services.store.get_credential(origin.key)
     except NotFoundError:
         return None
-    if person.archived or person.session_stamp != origin.secret_hash:
+    if person.kind != "person" or person.archived or person.session_stamp != origin.secret_hash:
         return None
     return await _without_unsafe_exec(services, credentials.actor_of(services, person))
 
@@ -266,7 +265,7 @@ async def start_with_key(services: Services, caller: Actor, key: str, secret: st
 
 
 async def start_with_password(
-    services: Services, caller: Actor, person: Credential, *, stay: bool = False
+    services: Services, caller: Actor, person: PersonCredential, *, stay: bool = False
 ) -> str:
     """Return the token of a session for a person whose password ``people`` has checked."""
     origin = Origin(issuer=PASSWORD, key=person.id, secret_hash=person.session_stamp)
@@ -320,22 +319,20 @@ async def end(services: Services, caller: Actor, token: str, only_of: str = "") 
         await _archive(services, caller, session)
 
 
-async def list_all(services: Services, actor: Actor) -> list[Credential]:
+async def list_all(services: Services, actor: Actor) -> list[SessionCredential]:
     """Return the valid sessions and unused links that the actor can see, newest first."""
     actor.require("admin")
     now_us = services.clock.now_us()
     valid = []
-    for kind in _KINDS:
-        sessions, _ = await services.store.list_credentials(_ALL, kind)
-        for session in sessions:
-            is_current = not session.archived and now_us < (session.expires_us or 0)
-            is_visible = actor.project_id in {None, session.project_id}
-            if is_current and is_visible and await _person(services, session) is not None:
-                valid.append(session)
+    for session in await all_sessions(services.store, "session", "link"):
+        is_current = not session.archived and now_us < (session.expires_us or 0)
+        is_visible = actor.project_id in {None, session.project_id}
+        if is_current and is_visible and await _person(services, session) is not None:
+            valid.append(session)
     return sorted(valid, key=lambda session: -session.id)
 
 
-async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:
+async def revoke(services: Services, actor: Actor, key: int | str) -> SessionCredential:
     """End a session or a link, given by its id or uuid. Raises NotFoundError.
 
     API keys and invitations that its holder has created stay valid. ``services.warn`` names them.
@@ -345,10 +342,8 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
         session = await services.store.get_credential(as_key(key))
     except NotFoundError:
         raise missing("session", key) from None
-    if session.kind not in {"session", "link"} or actor.project_id not in {
-        None,
-        session.project_id,
-    }:
+    is_visible = actor.project_id in {None, session.project_id}
+    if not (isinstance(session, SessionCredential) and is_visible):
         raise missing("session", key)
     if not session.archived:
         await _archive(services, actor, session)
@@ -357,7 +352,7 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
     return session
 
 
-def method_of(it: Credential) -> str:
+def method_of(it: SessionCredential) -> str:
     """Return how a session began: ``password``, ``key``, ``oidc``, ``proxy``, or ``local``."""
     origin = origins.of_session(it)
     if origin.issuer:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
+from everbell.core.credentials import all_of_kinds
 from everbell.domain.remembered import FOREVER_US, topic
 from everbell.domain.rights.access import ROLES, parse_rule
 from everbell.domain.rights.credentials import Credential
@@ -60,11 +61,9 @@ async def limited_users(
 
     ``access`` are the access rules. A revoked key keeps its row, so it counts too.
     """
-    keys, _ = await store.list_credentials(Page(limit=1_000_000))
-    people, _ = await store.list_credentials(Page(limit=1_000_000), "person")
     users = [
         User(key.scopes, key.project_id is not None)
-        for key in (*keys, *people)
+        for key in await all_of_kinds(store, "key", "person")
         if key.project_id in {None, project_id}
     ]
 

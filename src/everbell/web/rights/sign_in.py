@@ -17,7 +17,7 @@ from starlette.responses import Response
 
 from everbell.config.sign_in import signed_out_url
 from everbell.domain.errors import AuthenticationError, EverbellError, UserError, WrongKey
-from everbell.domain.rights.credentials import Credential
+from everbell.domain.rights.credentials import PersonCredential
 from everbell.domain.times import US
 from everbell.ports.identity import IdentityProvider, ProviderUnavailable
 from everbell.serving.refusals import Refusals
@@ -155,14 +155,14 @@ async def attempt(visit: Visit, name: str, browser: str = "") -> AsyncIterator[S
         yield dataclasses.replace(services, offload=queue)
 
 
-async def _with_password(visit: Visit) -> Credential:
+async def _with_password(visit: Visit) -> PersonCredential:
     name = visit.text("name")
     with counting_failures(visit):
         async with attempt(visit, name) as services:
             return await people.authenticate(services, name, visit.form["password"])
 
 
-async def enter_as(visit: Visit, person: Credential, message: str = "") -> Response:
+async def enter_as(visit: Visit, person: PersonCredential, message: str = "") -> Response:
     """Start a session for a person whose password was checked, and remember their browser."""
     services = visit.services
     stay = bool(visit.text("stay"))
