@@ -43,6 +43,7 @@ def needs_come_first(history: History) -> Iterator[Violation]:
     ids = {job.name: job.id for job in history.jobs}
     needs = {job.id: job.definition.needs.jobs for job in history.jobs if job.definition.needs}
     catches_up = {job.id for job in history.jobs if job.definition.misfire.policy == "latest"}
+    jitter_us = {job.id: job.definition.jitter_s * 1_000_000 for job in history.jobs}
     planned: dict[int, list[Run]] = defaultdict(list)
     for row in sorted(history.rows, key=lambda row: row.key):
         if not row.key.trigger_id:
@@ -75,7 +76,10 @@ def needs_come_first(history: History) -> Iterator[Violation]:
             needed_us = latest and latest.key.slot_us
             if latest is not None and latest.until_us is not None and latest.until_us <= slot_us:
                 needed_us = latest.until_us
-            slots = [needed_us]
+            # A run that jitter has delayed counts at the time that it was written for.
+            upcoming = [row.key.slot_us for row in rows[count : count + 1]]
+            delayed = [at_us for at_us in upcoming if at_us - jitter_us[ids[name]] <= slot_us]
+            slots = [needed_us, *delayed]
             if latest is not None:
                 slots += _in_place_of(latest, rows[count:], catches_up=ids[name] in catches_up)
                 if latest.key.slot_us < slot_us and slot_us > history.end_wall_us:
