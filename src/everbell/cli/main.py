@@ -67,7 +67,7 @@ def version() -> None:
 COMMANDS = {
     "demo": ("everbell.cli.server.demo:demo", "Run a temporary node with sample jobs."),
     "init": (
-        "everbell.cli.server.config:init",
+        "everbell.cli.server.init:init",
         "Set up a directory: configuration, secrets, database.",
     ),
     "start": ("everbell.cli.server.start:start", "Start a node: scheduler, workers and API."),
@@ -82,7 +82,7 @@ COMMANDS = {
     "run": ("everbell.cli.runs.run:run", "List runs, read their output, cancel and retry them."),
     "failed": ("everbell.cli.runs.failed:failed", "List, retry and dismiss work that has failed."),
     "ping": ("everbell.cli.urls.ping:ping", "Report a job that runs elsewhere."),
-    "why": ("everbell.cli.ledger:why", "Explain why a job ran, or didn't."),
+    "why": ("everbell.cli.ledger.why:why", "Explain why a job ran, or didn't."),
     "schedule": (
         "everbell.cli.schedule:schedule",
         "Explain and check schedules, without a server.",
@@ -99,13 +99,19 @@ COMMANDS = {
         "everbell.cli.runs.report:report",
         "Compare each job's duration, CPU and memory with the period before.",
     ),
-    "verify": ("everbell.cli.ledger:verify", "Check that no scheduled run was lost or doubled."),
-    "simulate": ("everbell.cli.ledger:simulate", "Show what would happen during an outage."),
+    "verify": (
+        "everbell.cli.ledger.verify:verify",
+        "Check that no scheduled run was lost or doubled.",
+    ),
+    "simulate": (
+        "everbell.cli.ledger.simulate:simulate",
+        "Show what would happen during an outage.",
+    ),
     "backfill": ("everbell.cli.pipelines.backfill:backfill", "Run jobs for times in the past."),
     "project": ("everbell.cli.projects:project", "Manage projects, the namespaces of jobs."),
     "limit": ("everbell.cli.projects:limit", "Limit how many jobs run at the same time."),
     "secret": (
-        "everbell.cli.rights.credential:secret",
+        "everbell.cli.secrets:secret",
         "Store passwords and tokens that jobs use.",
     ),
     "credential": (

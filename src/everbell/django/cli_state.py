@@ -106,7 +106,7 @@ class ProjectState(OutboxState):
         Raises ConflictError (``new``, but there is a database), ConfigError, StoreError.
         """
         from everbell.bootstrap.storage import database_exists
-        from everbell.cli.server.config import set_up_admin
+        from everbell.cli.server.init import set_up_admin
 
         loaded = self.load()
         if home.resolve() not in {Path.cwd(), Path(loaded.directory).resolve()}:

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from everbell.cli.messages import EXIT_USAGE
-from everbell.cli.server.config import open_api
+from everbell.cli.server.init import open_api
 from everbell.client.errors import BadRequest
 from everbell.config.loader import load_settings
 from everbell.config.secrets import require_secrets

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from everbell.cli import values
-from everbell.cli.ledger import verify
+from everbell.cli.ledger.verify import verify
 from everbell.cli.runs import failed, report, run
 
 

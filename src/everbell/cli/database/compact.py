@@ -12,7 +12,7 @@ from everbell.cli.base import Command, state
 from everbell.cli.messages import warn
 from everbell.cli.output import print_record
 from everbell.cli.progress import progress
-from everbell.cli.server.config import open_api
+from everbell.cli.server.init import open_api
 from everbell.config.secrets import require_secrets
 
 

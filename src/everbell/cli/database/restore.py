@@ -27,7 +27,7 @@ from everbell.cli.base import Command, state, yes_option
 from everbell.cli.messages import UsageError, confirm, note, plain, say, warn
 from everbell.cli.output import Column, count, local_time, print_record, some
 from everbell.cli.progress import progress
-from everbell.cli.server.config import open_api
+from everbell.cli.server.init import open_api
 from everbell.config.loader import Loaded
 from everbell.config.secret_files import read_variable
 from everbell.config.secrets import (

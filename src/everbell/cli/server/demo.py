@@ -16,7 +16,7 @@ import click
 
 from everbell.cli.base import Command, state
 from everbell.cli.messages import UsageError, note, say
-from everbell.cli.server.config import generate_secrets
+from everbell.cli.server.init import generate_secrets
 from everbell.config.loader import Loaded, load_settings
 from everbell.config.schema import Server
 from everbell.config.secrets import Secrets, create_secrets, require_secrets, save_cli_key

@@ -97,7 +97,7 @@ def test_a_value_comes_from_a_file(cli, tmp_path):
 
 
 def test_a_value_comes_from_a_hidden_prompt(cli, monkeypatch):
-    monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "swordfish")
+    monkeypatch.setattr("everbell.cli.secrets.getpass", lambda _: "swordfish")
 
     assert cli.with_stdin(b"", "secret", "set", "C", terminal=True) == EXIT_OK
 
@@ -105,7 +105,7 @@ def test_a_value_comes_from_a_hidden_prompt(cli, monkeypatch):
 
 
 def test_the_prompt_refuses_the_first_line_of_a_pasted_key(cli, monkeypatch):
-    monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "-----BEGIN KEY-----")
+    monkeypatch.setattr("everbell.cli.secrets.getpass", lambda _: "-----BEGIN KEY-----")
 
     assert cli.with_stdin(b"", "secret", "set", "FIRST_LINE", terminal=True) == EXIT_USAGE
 
