@@ -11,7 +11,6 @@ from everbell import __version__
 from everbell.api.app import create_app
 from everbell.api.routes_metrics import metrics_route
 from everbell.bootstrap.assembly import AssembledNode, not_ready_reason
-from everbell.config.fields import schema_source
 from everbell.domain.errors import StoreError
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.node import NodeEngine
@@ -136,6 +135,5 @@ def _reading(engine: NodeEngine, app: Starlette) -> Reading:
 
 def _load_before_upgrade() -> None:
     """Load what requests need later, when an upgrade may have replaced the node's files."""
-    schema_source()
     for name in ("everbell.usecases.health.doctor", "everbell.usecases.importing.crontabs"):
         import_module(name)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import math
 import tomllib
 from collections.abc import Iterator
 from functools import cache
-from itertools import pairwise
-from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
 
@@ -33,12 +30,13 @@ class Field(NamedTuple):
     @property
     def doc(self) -> str:
         """The description of this setting."""
-        return descriptions()[self.owner, self.key.rpartition(".")[2]]
+        description: str = self.type.__metadata__[-1]
+        return " ".join(description.split())
 
     @property
     def metas(self) -> tuple[Any, ...]:
         """The bounds and marks of its type."""
-        return getattr(self.type, "__metadata__", ())
+        return tuple(self.type.__metadata__[:-1])
 
     @property
     def name(self) -> str:
@@ -61,46 +59,19 @@ class Field(NamedTuple):
 @cache
 def all_fields() -> dict[str, Field]:
     """Return every setting by its dotted name, in the order of the schema."""
-    sections = get_type_hints(Settings).items()
+    sections = Settings.__annotations__.items()
     return {field.name: field for name, kind in sections for field in _fields_of(name, kind)}
 
 
 def _fields_of(section: str, kind: Any, prefix: str = "") -> Iterator[Field]:
-    hints = get_type_hints(kind, include_extras=True)
-    for info in msgspec.structs.fields(kind):
-        hint = hints[info.name]
-        key = prefix + info.name
-        if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
+    # The schema's annotations aren't postponed. Resolving them again would slow every command.
+    defaults = kind()
+    for name, hint in kind.__annotations__.items():
+        key = prefix + name
+        if get_origin(hint) is Annotated:
+            yield Field(section, key, hint, hint.__origin__, getattr(defaults, name), kind.__name__)
+        else:
             yield from _fields_of(section, hint, f"{key}.")
-            continue
-        default = info.default
-        if info.default_factory is not msgspec.NODEFAULT:
-            default = info.default_factory()
-        base = hint.__origin__ if get_origin(hint) is Annotated else hint
-        yield Field(section, key, hint, base, default, kind.__name__)
-
-
-@cache
-def schema_source() -> bytes:
-    """Return the source of the schema, which has the descriptions of the settings.
-
-    A node calls this at its start. Later, an upgrade may have replaced the file with one that
-    doesn't match the running code.
-    """
-    return Path(__file__).with_name("schema.py").read_bytes()
-
-
-@cache
-def descriptions() -> dict[tuple[str, str], str]:
-    """Return the text below each setting in the source of the schema, by class and name."""
-    texts: dict[tuple[str, str], str] = {}
-    classes = [node for node in ast.parse(schema_source()).body if isinstance(node, ast.ClassDef)]
-    for section in classes:
-        for setting, text in pairwise(section.body):
-            if isinstance(setting, ast.AnnAssign) and isinstance(text, ast.Expr):
-                words = str(ast.literal_eval(text.value)).split()
-                texts[section.name, ast.unparse(setting.target)] = " ".join(words)
-    return texts
 
 
 SECRET = frozenset(
@@ -129,7 +100,7 @@ def shown_value(name: str, value: Any) -> Any:
 @cache
 def section_docs() -> dict[str, str]:
     """Return the description of each section."""
-    return {name: (kind.__doc__ or "").strip() for name, kind in get_type_hints(Settings).items()}
+    return {name: (kind.__doc__ or "").strip() for name, kind in Settings.__annotations__.items()}
 
 
 def expectation(field: Field) -> str:
@@ -268,8 +239,9 @@ def _from_text(field: Field, text: str) -> Any:
 def json_schema() -> dict[str, Any]:
     """Return the JSON schema of a native configuration file, for editors."""
     schema: dict[str, Any] = msgspec.json.schema(Settings)
-    for (section, name), text in descriptions().items():
-        schema["$defs"][section]["properties"][name]["description"] = text
+    for field in all_fields().values():
+        name = field.key.rpartition(".")[2]
+        schema["$defs"][field.owner]["properties"][name]["description"] = field.doc
     return {"title": "Everbell configuration", **schema}
 
 
