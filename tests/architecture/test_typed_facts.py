@@ -1,4 +1,4 @@
-"""States, reasons and run keys are each read in one place, and other code uses that place."""
+"""States, reasons, run keys and tags are each read in one place, which other code uses."""
 
 import ast
 import re
@@ -9,6 +9,7 @@ import pytest
 
 import everbell
 from everbell.domain import stored_sentences
+from everbell.domain.jobs import tags
 from everbell.domain.runs import states
 
 pytestmark = pytest.mark.linter
@@ -108,3 +109,24 @@ def test_only_the_decoder_reads_a_trigger_id():
         return any(ast.unparse(side).endswith("trigger_id") for side in compared(node))
 
     assert files_with(reads_trigger_id) == {"domain/runs/keys.py"}
+
+
+def test_only_one_module_reads_the_tags_that_change_behaviour():
+    constants = {
+        name: tag for name, tag in vars(tags).items() if name.isupper() and isinstance(tag, str)
+    }
+
+    def is_own_tag(node):
+        if isinstance(node, ast.Constant):
+            return node.value in constants.values()
+        return getattr(node, "id", getattr(node, "attr", "")) in constants
+
+    def reads_tag(node):
+        sides = compared(node)
+        is_about_tags = any(re.search(r"\btags?\b", ast.unparse(side)) for side in sides)
+        return is_about_tags and any(is_own_tag(part) for side in sides for part in ast.walk(side))
+
+    # The stores compare a query's filter with `@reboot`, to choose an index.
+    with_index = {"stores/postgres/queries/job_lists.py", "stores/sqlite/queries/jobs.py"}
+    assert len(constants) == len(tags.TagFacts._fields)
+    assert files_with(reads_tag) == {"domain/jobs/tags.py", *with_index}

@@ -13,7 +13,7 @@ from typing import Any
 
 from everbell.compat.names import JobField, Setting
 from everbell.domain.errors import ConfigError
-from everbell.domain.jobs.actions import OUTPUT_TAG
+from everbell.domain.jobs.tags import OUTPUT_TAG, without_tag
 
 
 def _addresses(value: Any) -> Any:
@@ -81,7 +81,7 @@ def changes(job: Mapping[str, Any], row: Mapping[str, Any]) -> dict[str, Any]:
 
     ``notifyonsuccess`` becomes ``OUTPUT_TAG``, the tag with which a job mails its output.
     """
-    tags = [tag for tag in job["tags"] if tag != OUTPUT_TAG]
+    tags = without_tag(job["tags"], OUTPUT_TAG)
     wanted = {
         "enabled": row["enabled"],
         "override": override(row),

@@ -40,9 +40,9 @@ from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words
 from everbell.domain.database.stored import placeholder
 from everbell.domain.errors import ScheduleError
-from everbell.domain.jobs.actions import OUTPUT_TAG
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.policies import Dst
+from everbell.domain.jobs.tags import OUTPUT_TAG, tag_facts, without_tag
 from everbell.domain.schedule.base import aware, to_us
 from everbell.domain.schedule.explain import mark_slots
 from everbell.domain.schedule.own_bounds import split_bounds
@@ -72,7 +72,7 @@ class Shown(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, record: Record) -> Shown:
         """Return what a page shows of a job now."""
-        return cls(record.enabled, OUTPUT_TAG in record.tags, record.override)
+        return cls(record.enabled, tag_facts(record.tags).mails_output, record.override)
 
     def override_text(self, kind: str) -> str:
         """Return the override without its kind, such as "05:30"; "" = none of this kind is set."""
@@ -226,7 +226,7 @@ class JobForm(forms.ModelForm):
         if "enabled" in self.changed_data:
             patch["enabled"] = self.cleaned_data["enabled"]
         if "notify_on_success" in self.changed_data:
-            tags = [tag for tag in record.tags if tag != OUTPUT_TAG]
+            tags = without_tag(record.tags, OUTPUT_TAG)
             if self.cleaned_data["notify_on_success"]:
                 tags.append(OUTPUT_TAG)
             patch["tags"] = tags

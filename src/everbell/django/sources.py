@@ -34,8 +34,8 @@ from everbell.django.declared import DECLARED
 from everbell.domain import start_advice
 from everbell.domain.errors import ValidationError
 from everbell.domain.fields import MAX_TEXT
-from everbell.domain.jobs.actions import OUTPUT_TAG
 from everbell.domain.jobs.policies import Expect
+from everbell.domain.jobs.tags import OUTPUT_TAG
 from everbell.domain.schedule.builder import When
 from everbell.integrations.declare import default_name, first_paragraph, function_name, policies
 from everbell.integrations.problems import Problem

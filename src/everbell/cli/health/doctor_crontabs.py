@@ -7,7 +7,7 @@ from everbell.compat.crontab.installed import installed_cron
 from everbell.compat.crontab.meanings import of_command
 from everbell.core.lookup import all_jobs
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
-from everbell.domain.jobs.tags import MOVED_TAG
+from everbell.domain.jobs.tags import tag_facts
 from everbell.ports.store import DefinitionStore, JobFilter
 from everbell.usecases.health.doctor import WARN, Finding
 
@@ -24,7 +24,10 @@ async def misread_commands(store: DefinitionStore, host: str) -> list[Finding]:
     jobs_left = SEARCHED
     async for job in all_jobs(store, JobFilter(enabled=True, without_copies=True)):
         definition = job.definition
-        if definition.owner.startswith(f"crontab:{host}:") and MOVED_TAG not in definition.tags:
+        if (
+            definition.owner.startswith(f"crontab:{host}:")
+            and not tag_facts(definition.tags).is_moved
+        ):
             argv = getattr(definition.action, "argv", ())
             has_input = WITH_INPUT in argv
             # An import stores `SHELL -c COMMAND`, or `/bin/sh -c WITH_INPUT SHELL COMMAND INPUT`.

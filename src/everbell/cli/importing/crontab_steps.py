@@ -5,7 +5,7 @@ these to the stored jobs: a line that was imported before gets the name of its j
 users have added to it, such as a timeout. A new line gets a free name.
 
 A *move* (``import machine --move``) also comments the imported lines out, and gives their jobs the
-tag ``TAG``. A later import no longer sees those lines, but must leave their jobs alone.
+tag ``MOVED_TAG``. A later import no longer sees those lines, but must leave their jobs alone.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ from everbell.client.errors import Forbidden, Invalid
 from everbell.compat.crontab import Choices, Crontab, Finding, Owner, files, job_bodies
 from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment, cron_environment
 from everbell.compat.crontab.model import Dialect
-from everbell.compat.crontab.moved import TAG
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire
+from everbell.domain.jobs.tags import MOVED_TAG, tag_facts
 from everbell.domain.machines.machines import commands_user
 
 if TYPE_CHECKING:
@@ -216,7 +216,7 @@ def jobs_of_commented_lines(stored: Sequence[JobJson], owner: Owner) -> set[str]
     names = {
         job["uuid"]: job["name"]
         for job in stored
-        if job["owner"] == str(owner) and TAG in job["tags"]
+        if job["owner"] == str(owner) and tag_facts(job["tags"]).is_moved
     }
     if not names:
         return set()
@@ -242,7 +242,7 @@ def moved_jobs(
 
     # Without a `project`, the lines go to "default", but we search all projects for moved jobs.
     # Leave out a job that `lines` already has, which takes the same name and the same project.
-    query = {"owner": str(owner), "tag": TAG}
+    query = {"owner": str(owner), "tag": MOVED_TAG}
     ids_in_project = {job["id"] for job in importing.stored_jobs(api, project or "default", query)}
     new_names = renames_of(lines)
     names = {line["name"] for line in lines} | new_names.keys()

@@ -13,12 +13,10 @@ from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
-from everbell.domain.jobs.tags import MOVED_TAG
 from everbell.domain.shell.lines import Redirection, read_line
 
 MARK = "#moved-to-everbell# "
 """Turns a line into a comment."""
-TAG = MOVED_TAG
 MAX_PAIRS = 250_000
 """The most pairs of lines that are compared for similarity. With more, none counts as similar."""
 MIN_LIKENESS = 0.75

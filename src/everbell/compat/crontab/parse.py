@@ -29,7 +29,7 @@ from everbell.domain.budget import check_budget
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_TEXT
 from everbell.domain.hint_codes import joined_text, not_on_pages, restated
-from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.jobs.tags import AT_BOOT
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.parse import added_syntax
 

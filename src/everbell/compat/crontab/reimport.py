@@ -17,10 +17,10 @@ from itertools import product
 from typing import Any
 
 from everbell.compat.crontab.gone_lines import awaits_line, is_kept
-from everbell.compat.crontab.moved import MAX_PAIRS, TAG, command_words
+from everbell.compat.crontab.moved import MAX_PAIRS, command_words
 from everbell.compat.crontab.names import Line
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
-from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.jobs.tags import AT_BOOT, tag_facts, without_tag
 
 Body = Mapping[str, Any]
 _WORD = re.compile(r"\w+")
@@ -117,10 +117,12 @@ def match_lines(
         match_equal(key, group)
 
     # From here on, jobs that are meant to have no line are left out: those with the tag of a move
-    # (`TAG`), and those that were kept. Unless the record names them, they only match an unchanged
+    # and those that were kept. Unless the record names them, they only match an unchanged
     # line.
     free = {
-        name: job for name, job in free.items() if not (TAG in job.get("tags", ()) or is_kept(job))
+        name: job
+        for name, job in free.items()
+        if not (tag_facts(job.get("tags", ())).is_moved or is_kept(job))
     }
 
     # Lines with an unchanged command.
@@ -178,7 +180,7 @@ def merged(line: Body, job: Body, *, has_delivery: bool) -> dict[str, Any]:
     ``job`` has no default values. ``has_delivery``: the import asks for the line's ``delivery``.
     """
     body = {**job, **line}
-    body["tags"] = [*line.get("tags", ()), *(tag for tag in job.get("tags", ()) if tag != AT_BOOT)]
+    body["tags"] = [*line.get("tags", ()), *without_tag(job.get("tags", ()), AT_BOOT)]
 
     # Early versions imported lines without a umask or cron's other settings. Such a job has
     # defaults there that no user chose, so it takes the line's whole action.

@@ -8,10 +8,6 @@ import msgspec
 
 from everbell.domain.record import Record, RecordWithJson
 
-OUTPUT_TAG = "mail-output"
-"""Jobs with this tag mail their output, as cron does. People set and remove it, not the code."""
-
-
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD"]
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.job import Job
-from everbell.domain.jobs.actions import OUTPUT_TAG, PythonAction
+from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.jobs.changes import changed_fields
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edits import with_stored_parts
+from everbell.domain.jobs.tags import OUTPUT_TAG, tag_facts, without_tag
 from everbell.domain.questions import Doubt
 
 
@@ -25,8 +26,8 @@ def with_lasting_edits(declared: Definition, stored: Job) -> Definition:
     """Return what a program stores: the job in its code, with the edits that people may make."""
     # People set the override of the schedule, and OUTPUT_TAG, which has the output of successful
     # runs mailed. So for these two, the stored job wins over the code.
-    tags = [tag for tag in declared.tags if tag != OUTPUT_TAG]
-    if OUTPUT_TAG in stored.definition.tags:
+    tags = without_tag(declared.tags, OUTPUT_TAG)
+    if tag_facts(stored.definition.tags).mails_output:
         tags.insert(stored.definition.tags.index(OUTPUT_TAG), OUTPUT_TAG)
     definition = replace(declared, override=stored.definition.override, tags=tuple(tags))
     # Keep what only the stored job has, such as the number that identifies its start URL.

@@ -1,38 +1,60 @@
-"""Warns when an edit removes a tag that makes Everbell do something. Pure.
+"""The five tags that change what Everbell does with a job, and the only code that reads them. Pure.
 
-``job edit --tag`` replaces all tags, so a user can easily drop one such as ``mail-output``.
+Rules ask ``tag_facts``. Other code uses a tag's name only to set it, show it or list its jobs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from shlex import quote
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, NamedTuple
 
-from everbell.domain.alerts.alerts import MAILTO_PREFIX, reports
-from everbell.domain.hint_codes import joined_text, restated
-from everbell.domain.job import Job
-from everbell.domain.jobs.actions import OUTPUT_TAG, NotifyAction
-from everbell.domain.jobs.definition import Definition
-from everbell.domain.machines.containers import GONE_TAG
-from everbell.domain.machines.machines import AT_BOOT
+if TYPE_CHECKING:
+    from everbell.domain.jobs.definition import Definition
 
+AT_BOOT = "@reboot"
+"""The tag of a job without a schedule that runs when its machine starts."""
+MAILTO_PREFIX = "cron-mailto-"
+"""The beginning of the name of an alert, and of its tag, for the MAILTO of a crontab."""
+OUTPUT_TAG = "mail-output"
+"""Jobs with this tag mail their output, as cron does. People set and remove it, not the code."""
 MOVED_TAG = "moved-to-everbell"
 """Marks a job whose crontab line or timer ``import machine --move`` has switched off.
 
 Importing the crontab again must not remove the job, although its line seems to be gone.
 """
-LOSSES = {
-    AT_BOOT: "no longer runs when its machine starts",
-    MAILTO_PREFIX: "no longer mails its output and failures, as its MAILTO says",
-    OUTPUT_TAG: "no longer mails its output",
-    MOVED_TAG: joined_text(
-        "can be removed by ",
-        restated("`import crontab --prune`", "the next import of its crontab"),
-        ", although cron no longer runs it",
-    ),
-    GONE_TAG: "stays disabled when its container returns",
-}
-"""What a job does without a tag. Each address of MAILTO has its own tag with that prefix."""
+GONE_TAG = "container-gone"
+"""The tag of a job that was disabled because its container or label is gone."""
+
+
+class TagFacts(NamedTuple):
+    """What a job's tags say. ``runs_at_boot`` decides whether ``at_boot`` has an effect."""
+
+    at_boot: bool
+    has_mailto: bool
+    mails_output: bool
+    is_moved: bool
+    is_container_gone: bool
+
+
+def tag_facts(tags: Collection[str]) -> TagFacts:
+    """Return what some tags say. It is computed on demand, so that a run pays nothing for it."""
+    return TagFacts(
+        at_boot=AT_BOOT in tags,
+        has_mailto=any(kind_of_tag(tag) == MAILTO_PREFIX for tag in tags),
+        mails_output=OUTPUT_TAG in tags,
+        is_moved=MOVED_TAG in tags,
+        is_container_gone=GONE_TAG in tags,
+    )
+
+
+def kind_of_tag(tag: str) -> str:
+    """Return a tag, or ``MAILTO_PREFIX`` for the tag of any MAILTO."""
+    return MAILTO_PREFIX if tag.startswith(MAILTO_PREFIX) else tag
+
+
+def without_tag(tags: Iterable[str], kind: str) -> list[str]:
+    """Return the tags in their order, except those of one ``kind_of_tag``."""
+    return [tag for tag in tags if kind_of_tag(tag) != kind]
 
 
 def runs_at_boot(definition: Definition) -> bool:
@@ -40,41 +62,4 @@ def runs_at_boot(definition: Definition) -> bool:
     # A systemd timer can run both at boot and on a schedule. On any other job with a schedule, the
     # tag has no effect.
     is_plain_tag = definition.schedule and not definition.owner.startswith("systemd:")
-    return AT_BOOT in definition.tags and not is_plain_tag
-
-
-def _meaning(tag: str) -> str:
-    return MAILTO_PREFIX if tag.startswith(MAILTO_PREFIX) else tag
-
-
-def removed_tags(old: Job, new: Job) -> list[str]:
-    """Return the tags that a change removes, unless one with the same meaning replaces them."""
-    ignored = set(map(_meaning, new.definition.tags))
-    # Everbell removes two tags itself, which needs no warning. GONE_TAG goes when a container
-    # returns, and its job is enabled. MOVED_TAG goes when a job is handed back to cron, and
-    # disabled.
-    if new.enabled:
-        ignored.add(GONE_TAG)
-    elif old.enabled:
-        ignored.add(MOVED_TAG)
-    return [tag for tag in old.definition.tags if _meaning(tag) not in ignored]
-
-
-def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[str]:
-    """Yield a warning for each tag whose effect ends; alerts can select jobs by any tag."""
-    losses: dict[str, str] = {}
-    for alert in alerts:
-        action = alert.definition.action
-        if isinstance(action, NotifyAction) and reports(alert, old) and not reports(alert, new):
-            text = f"is no longer reported by the alert `{alert.name:.80}`"
-            losses |= dict.fromkeys(action.tags, text)
-    losses |= LOSSES
-    if not runs_at_boot(old.definition):
-        del losses[AT_BOOT]
-    elif AT_BOOT in new.definition.tags and not runs_at_boot(new.definition):
-        yield f"job `{new.name:.80}` {LOSSES[AT_BOOT]}: `{AT_BOOT}` is for jobs without a schedule"
-    for tag in removed_tags(old, new):
-        if loss := losses.get(_meaning(tag)):
-            undo = f"everbell job edit {new.id} --add-tag {quote(tag)}"
-            hint = restated(f"; to restore it: `{undo}`", "; you can add the tag again")
-            yield joined_text(f"without the tag `{tag}`, job `{new.name:.80}` ", loss, hint)
+    return tag_facts(definition.tags).at_boot and not is_plain_tag

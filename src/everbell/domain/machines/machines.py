@@ -22,8 +22,6 @@ _LABEL = r"[A-Za-z0-9_.-]{1,64}=[A-Za-z0-9_.:/-]{1,190}"
 LABEL = re.compile(rf"{_LABEL}\Z")
 RUN_ON = re.compile(rf"(each|each {_LABEL}|{_LABEL})?\Z")
 EACH = "each"
-AT_BOOT = "@reboot"
-"""The tag of a job without a schedule that runs when its machine starts."""
 ALONE = "*"
 """The label of a node whose database can't be used by other machines, such as an SQLite file.
 Commands such as the import read it to learn that there can be no node elsewhere."""

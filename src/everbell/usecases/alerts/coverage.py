@@ -18,8 +18,9 @@ from everbell.domain.alerts.alerts import has_event, is_alert, reports
 from everbell.domain.amounts import count
 from everbell.domain.job import Job
 from everbell.domain.jobs.action_rules import MAIL
-from everbell.domain.jobs.actions import OUTPUT_TAG, NotifyAction
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.selectors import COUNTED, split_tags
+from everbell.domain.jobs.tags import tag_facts
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule.words import join_words
 from everbell.ports.needs import NeedsStore
@@ -139,7 +140,8 @@ def _awaits_output_tag(alert: Job) -> bool:
     """
     action = alert.definition.action
     assert isinstance(action, NotifyAction)
-    return action.on == ("output",) and action.tags == (OUTPUT_TAG,) and not action.jobs
+    has_only_that_tag = len(action.tags) == 1 and tag_facts(action.tags).mails_output
+    return action.on == ("output",) and has_only_that_tag and not action.jobs
 
 
 def _unknown_jobs_text(names: list[str]) -> str:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from everbell.compat.crontab import Entry
 from everbell.domain.budget import check_budget
-from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.jobs.tags import tag_facts
 
 Body = Mapping[str, Any]
 _OF_MAIL = frozenset({"MAILTO", "MAILFROM"})
@@ -42,7 +42,7 @@ def jobs_with_same_work(
 
     def key(job: Body) -> Hashable:
         action = job["action"]
-        schedule = job.get("override") or job["schedule"] or AT_BOOT in job.get("tags", ())
+        schedule = job.get("override") or job["schedule"] or tag_facts(job.get("tags", ())).at_boot
         machine = job.get("run_on") or defaults.run_on
         user = action.get("user") or defaults.user
         return tuple(action.get("argv") or ()), schedule, machine, user

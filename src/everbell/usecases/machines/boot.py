@@ -15,8 +15,8 @@ from everbell.domain import meta_keys
 from everbell.domain.agents.agents import Agent, agent_runs
 from everbell.domain.errors import UserError
 from everbell.domain.job import Job
-from everbell.domain.jobs.tags import runs_at_boot
-from everbell.domain.machines.machines import AT_BOOT, matches
+from everbell.domain.jobs.tags import AT_BOOT, runs_at_boot
+from everbell.domain.machines.machines import matches
 from everbell.domain.run import RunKey
 from everbell.domain.times import US
 from everbell.ports.store import JobFilter

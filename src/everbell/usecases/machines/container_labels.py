@@ -27,7 +27,8 @@ from everbell.domain import meta_keys
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import ContainerAction
-from everbell.domain.machines.containers import GONE_TAG, OWNER_PREFIX, ContainerList, within_limits
+from everbell.domain.jobs.tags import GONE_TAG, tag_facts, without_tag
+from everbell.domain.machines.containers import OWNER_PREFIX, ContainerList, within_limits
 from everbell.domain.projects.project import Project
 from everbell.domain.rights.levels import SCOPES
 from everbell.domain.times import US
@@ -262,7 +263,7 @@ async def _store(
 
     # Apply it like a file with one job. That leaves `enabled` alone unless it is `given`, so a job
     # that a person has disabled stays so, and one whose label is back is enabled.
-    is_back = stored is not None and GONE_TAG in stored.definition.tags
+    is_back = stored is not None and tag_facts(stored.definition.tags).is_container_gone
     request = ApplyRequest(
         drafts=(draft,),
         given=(frozenset({"enabled"} if is_back else ()),),
@@ -285,7 +286,7 @@ async def _store(
 
 async def _disable(services: Services, job: Job) -> None:
     # A job has at most 32 tags, and one is added.
-    tags = [tag for tag in job.definition.tags if tag != GONE_TAG][:31]
+    tags = without_tag(job.definition.tags, GONE_TAG)[:31]
     draft = Draft(definition=replace(job.definition, tags=(*tags, GONE_TAG)), enabled=False)
     now_us = services.clock.now_us()
     # A person didn't choose this, so have the health checks report that the job's container is

@@ -8,8 +8,8 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.job import Job
-from everbell.domain.jobs.actions import OUTPUT_TAG
 from everbell.domain.jobs.program_notes import declaring_program
+from everbell.domain.jobs.tags import OUTPUT_TAG, tag_facts, without_tag
 from everbell.shapes.merge_patch import Body
 from everbell.web.shared import edits
 from everbell.web.shared.sheets import Field, Offer, Sheet, ask_for_edits
@@ -29,7 +29,7 @@ async def edit(visit: Visit, job: Job) -> Response:
         if "enabled" in edited:
             patch["enabled"] = not visit.text("enabled")
         if "mails_output" in edited:
-            tags = [tag for tag in definition.tags if tag != OUTPUT_TAG]
+            tags = without_tag(definition.tags, OUTPUT_TAG)
             patch["tags"] = [*tags, OUTPUT_TAG] if visit.text("mails_output") else tags
         await edits.save_patch(visit, job, patch)
         return visit.done(f"Saved {job.name}", "jobs", job.id)
@@ -40,7 +40,7 @@ async def edit(visit: Visit, job: Job) -> Response:
     )
     label = "Change the override…" if definition.override else "Override the schedule…"
     schedule = Offer(f"{schedule_words(job)}.", label, visit.url("jobs", job.id, "override"))
-    mails_output = "yes" if OUTPUT_TAG in definition.tags else ""
+    mails_output = "yes" if tag_facts(definition.tags).mails_output else ""
     fields = [
         Field("enabled", "State", "select", "" if job.enabled else "no", options=_STATES),
         Field("mails_output", "Output of successful runs", "select", mails_output, options=_MAILS),

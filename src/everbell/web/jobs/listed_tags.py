@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from everbell.domain.alerts.alerts import MAILTO_PREFIX
-from everbell.domain.jobs.actions import OUTPUT_TAG
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.tags import MOVED_TAG
-from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.jobs.tags import AT_BOOT, MAILTO_PREFIX, MOVED_TAG, OUTPUT_TAG
 
 _OWN_PREFIXES = (MAILTO_PREFIX, "scheduler0-executor=", "scheduler0-without-executor=")
 

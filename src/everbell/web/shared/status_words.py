@@ -10,8 +10,8 @@ from typing import NamedTuple
 from everbell.domain.job import Job
 from everbell.domain.jobs.status import JobStatus
 from everbell.domain.jobs.status_words import state_words
+from everbell.domain.jobs.tags import tag_facts
 from everbell.domain.ledger.why import reason_text
-from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import is_between_attempts, retries
 from everbell.web.shared.hints import worded
@@ -86,7 +86,7 @@ def _no_start_text(job: Job) -> str:
         return "On each machine"
     if job.definition.active_schedule:
         return "No further run"
-    return unscheduled_words(job) if AT_BOOT in job.definition.tags else "No run planned"
+    return unscheduled_words(job) if tag_facts(job.definition.tags).at_boot else "No run planned"
 
 
 def last_words(job: Job, status: JobStatus, cause: str = "") -> Last:

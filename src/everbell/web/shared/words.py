@@ -13,7 +13,7 @@ from everbell.domain.amounts import size as size  # noqa: PLC0414
 from everbell.domain.amounts import span as span  # noqa: PLC0414
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.job import Job
-from everbell.domain.machines.machines import AT_BOOT
+from everbell.domain.jobs.tags import tag_facts
 from everbell.domain.times import DAY_US, US, time_text
 from everbell.usecases.ledger.timeline import schedule_of
 from everbell.web.shared.hints import worded
@@ -47,7 +47,7 @@ def sentence(text: str) -> str:
 
 def unscheduled_words(job: Job) -> str:
     """Return what starts a job that has no schedule."""
-    return "When its machine starts" if AT_BOOT in job.definition.tags else "No schedule"
+    return "When its machine starts" if tag_facts(job.definition.tags).at_boot else "No schedule"
 
 
 def zone_name(zone: str) -> str:

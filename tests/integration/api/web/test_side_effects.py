@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from everbell.domain.jobs.tags import LOSSES
+from everbell.domain.advice.lost_tags import LOSSES
 from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.shapes.job import as_body, to_draft
 from everbell.shapes.job_forms import JobIn

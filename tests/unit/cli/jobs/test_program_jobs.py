@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from everbell import Everbell, EverbellError, every
-from everbell.domain.jobs.actions import OUTPUT_TAG, PythonAction
+from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.holidays import running_out
+from everbell.domain.jobs.tags import OUTPUT_TAG
 from everbell.testing.kit import freeze
 from support.callers.interfaces import Interfaces
 

@@ -19,9 +19,9 @@ from everbell.cli.importing.moving.move import context_of, work_of
 from everbell.cli.importing.moving.record import MovedJob
 from everbell.cli.importing.moving.sources import Table
 from everbell.cli.messages import note, plain, say
-from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import LineLocation, State
 from everbell.domain.cluster.node import LIVING
+from everbell.domain.jobs.tags import tag_facts
 
 if TYPE_CHECKING:
     from everbell.cli.responses import JobJson, NodeJson
@@ -146,7 +146,7 @@ class Earlier:
 
         # A job that wasn't moved before is moved normally, and ends up enabled. So is a disabled
         # job without the move's tag: Everbell disabled it, not the user, because the original ran.
-        if before is None or not (stored["enabled"] or moved.TAG in stored["tags"]):
+        if before is None or not (stored["enabled"] or tag_facts(stored["tags"]).is_moved):
             if not stored["enabled"]:
                 note(f"`{name}` is disabled, but its original runs; a move enables it")
             return MovedJob(name=name, line=line)

@@ -29,8 +29,8 @@ from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.cli.messages import plain, say
 from everbell.cli.output import count
 from everbell.client.errors import NotFound
-from everbell.compat.crontab.moved import TAG
 from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
+from everbell.domain.jobs.tags import MOVED_TAG, without_tag
 from everbell.system import SystemClock
 
 if TYPE_CHECKING:
@@ -231,5 +231,5 @@ def give_back(api: Api, job: JobJson) -> None:
 
     Later imports then treat it like any other job.
     """
-    tags = [tag for tag in job["tags"] if tag != TAG]
+    tags = without_tag(job["tags"], MOVED_TAG)
     api.call("jobs_change", job["uuid"], body={"enabled": False, "tags": tags})

@@ -36,6 +36,7 @@ from everbell.compat.crontab.daemons import dialect_of
 from everbell.compat.crontab.reimport import follow_renames, renames_of
 from everbell.compat.systemd.jobs import Imported
 from everbell.domain.jobs.notes import joined_notes, note_fields, read_notes
+from everbell.domain.jobs.tags import MOVED_TAG
 from everbell.domain.projects.hints import project_flag
 
 if TYPE_CHECKING:
@@ -456,6 +457,6 @@ def _waiting(batch: Batch) -> list[Body]:
     bodies = []
     for body in batch.bodies:
         is_enabled = body["name"] in keeping_state and body["enabled"]
-        tags = list(dict.fromkeys([*body.get("tags", ()), moved.TAG]))
+        tags = list(dict.fromkeys([*body.get("tags", ()), MOVED_TAG]))
         bodies.append(body | {"enabled": is_enabled, "tags": tags})
     return bodies
