@@ -17,9 +17,9 @@ from everbell.domain.ledger.why import summarize
 from everbell.domain.projects import sharing
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import US
-from everbell.usecases import views
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status
+from everbell.usecases.ledger import ledger_views
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
 from everbell.web.shared.rows import run_row
@@ -35,7 +35,7 @@ ONLY_SCHEDULES = {"node.roles": ["scheduler"]}
 async def ask_why(world, job):
     """Return the answer of `why`, as the API gives it."""
     stored = await world.store.get_job(job.id)
-    return views.why(await why(world.services, stored), job)
+    return ledger_views.why(await why(world.services, stored), job)
 
 
 # --- limits that have a setting -------------------------------------------------------------------

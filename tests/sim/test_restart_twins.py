@@ -23,12 +23,12 @@ from everbell.domain.runs.states import UNFINISHED
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import US
 from everbell.ports.store import RunFilter
-from everbell.usecases import views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import status
 from everbell.usecases.ledger import explain_run
 from everbell.usecases.projects import limits
+from everbell.usecases.runs import run_views
 from support.effort import EFFORT
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
@@ -88,7 +88,7 @@ def without_last_digit(text):
 async def job_snapshot(small, job):
     runs = await small.rows(job)
     listed_runs = [
-        ListedRun(second_of(run), run.attempt, without_last_digit(views.run(run, job).why))
+        ListedRun(second_of(run), run.attempt, without_last_digit(run_views.run(run, job).why))
         for run in runs
     ]
     causes = [

@@ -12,9 +12,10 @@ from everbell.domain.holds import Hold
 from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.shapes.records import HoldOut
-from everbell.usecases import views
+from everbell.usecases import hold_views
 from everbell.usecases.jobs import batches, finished
 from everbell.usecases.ledger import hold_warnings
+from everbell.usecases.runs import run_views
 
 _RESULTS = list[BatchResultOut]
 
@@ -49,7 +50,7 @@ async def change_many(call: Call) -> Response:
     )
     added = batches.new_holds(outcomes)
     call.warnings.extend(await hold_warnings.of_new_holds(call.services, call.actor, added))
-    shown_holds = dict(zip(added, await views.holds(call.services, added), strict=True))
+    shown_holds = dict(zip(added, await hold_views.holds(call.services, added), strict=True))
     return answer([_shown(outcome, shown_holds) for outcome in outcomes], **call.notes)
 
 
@@ -88,7 +89,7 @@ def _shown(outcome: batches.Result, shown_holds: dict[Hold, HoldOut]) -> BatchRe
     return BatchResultOut(
         key=str(outcome.key),
         job_id=None if job is None else job.id,
-        run=views.run(created, job) if isinstance(created, Run) else None,
+        run=run_views.run(created, job) if isinstance(created, Run) else None,
         hold=shown_holds[created] if isinstance(created, Hold) else None,
         code=None if error is None else error.code,
         error=None if error is None else error.message,

@@ -9,9 +9,8 @@ from everbell.api.call import PROJECT, Call, Endpoint, answer
 from everbell.domain.job import Job
 from everbell.shapes.records import RunOut
 from everbell.shapes.run_keys import CancelKeyIn, CancelledKeysOut, CancelPrefixIn
-from everbell.usecases import views
 from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import keyed_runs
+from everbell.usecases.runs import keyed_runs, run_views
 
 
 @Endpoint(
@@ -28,7 +27,7 @@ async def cancel_key(call: Call) -> Response:
     body = await call.body(CancelKeyIn)
     job = await _find_job(call)
     run = await keyed_runs.cancel(call.services, call.actor, job, body.key)
-    return answer(replace(views.run(run, job), key=body.key), **call.notes)
+    return answer(replace(run_views.run(run, job), key=body.key), **call.notes)
 
 
 @Endpoint(

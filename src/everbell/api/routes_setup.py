@@ -7,9 +7,9 @@ from starlette.responses import Response
 from everbell.api.call import PROJECT, Call, Endpoint, answer
 from everbell.domain.jobs.kinds import kind_of
 from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
-from everbell.usecases import views
 from everbell.usecases.alerts import deliveries
 from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import run_views
 from everbell.usecases.server import settings
 
 
@@ -68,7 +68,7 @@ async def list_alerts(call: Call) -> Response:
     shown = []
     for alert in alerts:
         delivery = await deliveries.last(services, actor, alert)
-        run = None if delivery is None else views.run(delivery.run, alert)
+        run = None if delivery is None else run_views.run(delivery.run, alert)
         error = "" if delivery is None else delivery.error
         shown.append(AlertOut(id=alert.id, name=alert.name, last_delivery=run, error=error))
     return answer(shown)

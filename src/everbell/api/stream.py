@@ -13,10 +13,9 @@ from everbell.domain.run import Run
 from everbell.domain.runs.states import FINAL
 from everbell.ports.store import OutputChunk
 from everbell.serving.events import event
-from everbell.usecases import views
 from everbell.usecases.context import Services
 from everbell.usecases.rights.credentials import check_still_valid
-from everbell.usecases.runs import runs
+from everbell.usecases.runs import run_views, runs
 from everbell.usecases.runs.held_back import note_on_output
 
 POLL_S = 0.25
@@ -80,7 +79,7 @@ async def follow(
                 sent_note = ""
                 continue
             if not wrote and (run.state in FINAL or run.attempt > attempt):
-                yield event("end", views.run(run, job))
+                yield event("end", run_views.run(run, job))
                 return
             silent_s = 0.0 if wrote else silent_s + POLL_S
             if silent_s >= KEEP_ALIVE_S:

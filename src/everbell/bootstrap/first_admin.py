@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.bootstrap.storage import read_or_create_id
+from everbell.bootstrap.known_databases import read_or_create_id
 from everbell.config.secrets import CliKey
 from everbell.domain.errors import ConflictError
 from everbell.domain.rights.levels import Scope

@@ -173,7 +173,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
 
 
 async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
-    from everbell.bootstrap.storage import open_checked
+    from everbell.bootstrap.known_databases import open_checked
 
     entropy = SystemEntropy()
     store = await open_checked(loaded, require_secrets(loaded.secrets_home), upgrade=note)

@@ -105,7 +105,7 @@ class ProjectState(OutboxState):
         It writes no files: a new key in `.everbell` would lock the project out of its database.
         Raises ConflictError (``new``, but there is a database), ConfigError, StoreError.
         """
-        from everbell.bootstrap.storage import database_exists
+        from everbell.bootstrap.known_databases import database_exists
         from everbell.cli.server.init import set_up_admin
 
         loaded = self.load()

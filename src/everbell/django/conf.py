@@ -200,7 +200,7 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
     come from EVERBELL_SECRET_KEY or a secrets file. Raises ConfigError, StoreError.
     """
     from everbell.bootstrap.left_behind import missing_hint
-    from everbell.bootstrap.storage import read_or_create_key
+    from everbell.bootstrap.program_secrets import read_or_create_key
 
     temporary = under_test.temporary_database()
     if temporary is None:

@@ -8,7 +8,7 @@ import shutil
 import asyncpg
 import pytest
 
-from everbell.cli.importing.import_ import _rows
+from everbell.cli.importing.foreign_database import read_rows
 from everbell.domain import meta_keys
 from everbell.domain.errors import StoreUnavailable
 from everbell.stores.postgres import PostgresStore, Tls
@@ -128,7 +128,7 @@ async def test_a_statement_that_times_out_releases_its_locks(postgres_server, ur
 
 async def test_an_import_leaves_no_statement_in_a_shared_session(postgres_server):
     with pgbouncer(postgres_server, TRANSACTION_MODE, "default_pool_size = 1") as url:
-        await asyncio.to_thread(_rows, url, "SELECT 1 AS id")
+        await asyncio.to_thread(read_rows, url, "SELECT 1 AS id")
 
         other = await asyncpg.connect(url, statement_cache_size=0)
         left = await other.fetch("SELECT name FROM pg_prepared_statements")

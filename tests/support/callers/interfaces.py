@@ -8,8 +8,8 @@ import re
 import socket
 
 from everbell.api.app import create_app
+from everbell.bootstrap.node_labels import user_labels
 from everbell.bootstrap.standalone import open_services
-from everbell.bootstrap.storage import user_labels
 from everbell.config.loader import load_settings
 from everbell.config.secrets import require_secrets
 from everbell.domain.cluster.formats import FORMAT

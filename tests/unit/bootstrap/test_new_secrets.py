@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.bootstrap import storage
+from everbell.bootstrap import program_secrets
 from everbell.config.loader import load_settings
 from everbell.config.secrets import Secrets, read_secrets_file
 from everbell.domain.errors import ConfigError
@@ -20,30 +20,30 @@ def read_only_directory(tmp_path, monkeypatch):
     (tmp_path / "app").mkdir()
     monkeypatch.chdir(tmp_path / "app")
     monkeypatch.delenv("EVERBELL_SECRET_KEY", raising=False)
-    monkeypatch.setattr(storage, "create_secrets", refuse)
+    monkeypatch.setattr(program_secrets, "create_secrets", refuse)
 
 
 def test_a_read_only_program_keeps_its_key_beside_the_database(read_only_directory, tmp_path):
     loaded = load_settings(None, {"EVERBELL_DATABASE_URL": f"sqlite:///{tmp_path}/jobs.db"})
 
-    secrets = storage.load_or_create_secrets(loaded)
+    secrets = program_secrets.load_or_create_secrets(loaded)
 
     assert read_secrets_file(tmp_path / ".everbell-jobs.db.key") == secrets
 
 
 def test_a_read_only_program_without_a_copy_of_its_key_fails(read_only_directory):
     with pytest.raises(ConfigError, match="read-only"):
-        storage.load_or_create_secrets(load_settings(None, {}))
+        program_secrets.load_or_create_secrets(load_settings(None, {}))
 
 
 def test_a_program_uses_the_secrets_of_a_process_that_was_first(tmp_path, monkeypatch):
-    create_secrets = storage.create_secrets
+    create_secrets = program_secrets.create_secrets
 
     def lose_the_race(directory, secrets):
         create_secrets(directory, Secrets(secret_key=KEY))
         create_secrets(directory, secrets)
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(storage, "create_secrets", lose_the_race)
+    monkeypatch.setattr(program_secrets, "create_secrets", lose_the_race)
 
-    assert storage.load_or_create_secrets(load_settings(None, {})).secret_key == KEY
+    assert program_secrets.load_or_create_secrets(load_settings(None, {})).secret_key == KEY

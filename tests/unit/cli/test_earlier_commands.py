@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from everbell.bootstrap.storage import never_had_database
+from everbell.bootstrap.known_databases import never_had_database
 from everbell.config.loader import load_settings
 from everbell.config.secrets import remember_database
 

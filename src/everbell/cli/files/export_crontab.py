@@ -40,6 +40,6 @@ def print_crontab(api: Api, jobs: Sequence[dict[str, Any]], user: str | None) ->
 
 def _configured_user(api: Api) -> str:
     """Return the user of commands on a node that would start here; "" = unknown."""
-    from everbell.bootstrap.storage import user_labels
+    from everbell.bootstrap.node_labels import user_labels
 
     return commands_user(user_labels(state().load(notes=False).settings)) if api.is_local else ""

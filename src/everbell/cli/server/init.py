@@ -131,7 +131,7 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     Raises ConfigError, DatabaseMissing, StoreError, ConflictError (``new``, but there is a
     database).
     """
-    from everbell.bootstrap.storage import database_exists
+    from everbell.bootstrap.known_databases import database_exists
 
     # The configuration.
     config_file = _set_up_config(cli_state, home)

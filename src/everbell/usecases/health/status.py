@@ -23,17 +23,17 @@ from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import ServerProblemOut, StatusOut, UndoneSlotsOut
 from everbell.shapes.records import RunOut
-from everbell.usecases import holds, planned_holds, views
-from everbell.usecases.cluster import nodes
+from everbell.usecases import hold_views, holds, planned_holds
+from everbell.usecases.cluster import cluster_views, nodes
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.health import job_health, server
+from everbell.usecases.health import health_views, job_health, server
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.health.unreadable import unreadable_jobs
-from everbell.usecases.jobs import job_status
+from everbell.usecases.jobs import job_status, job_views
 from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
 from everbell.usecases.ledger.run_state import explain_state
-from everbell.usecases.rights import credentials
-from everbell.usecases.runs import failed_work, future_runs, lingering
+from everbell.usecases.rights import credential_views, credentials
+from everbell.usecases.runs import failed_work, future_runs, lingering, run_views
 from everbell.usecases.runs.owed import counts
 from everbell.usecases.runs.work_requests import WorkSelection
 
@@ -101,23 +101,23 @@ async def status(services: Services, actor: Actor) -> StatusOut:
 
     return StatusOut(
         timezone=services.settings.server.timezone,
-        nodes=tuple(map(views.node, (await nodes.survey(services, actor)).members)),
-        holds=tuple(await views.holds(services, held)),
-        planned_holds=tuple(await views.planned_holds(services, plans)),
-        running=tuple(await views.runs(services, running)),
+        nodes=tuple(map(cluster_views.node, (await nodes.survey(services, actor)).members)),
+        holds=tuple(await hold_views.holds(services, held)),
+        planned_holds=tuple(await hold_views.planned_holds(services, plans)),
+        running=tuple(await run_views.runs(services, running)),
         lingering=tuple(
-            replace(views.run(work.as_run(), None), job=work.job_name, why=work.text)
+            replace(run_views.run(work.as_run(), None), job=work.job_name, why=work.text)
             for work in await lingering.list_all(services, actor)
         ),
         waiting=await _explained(services, await runs("waiting", waiting)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
         failed_work=await failed_work.summary(services, actor, WorkSelection()),
-        long_runs=await views.long_runs(
+        long_runs=await health_views.long_runs(
             services, await long_runs(store, now_us, project_ids=project_ids)
         ),
-        stalled=await views.stalls(services, attention.stalls),
+        stalled=await health_views.stalls(services, attention.stalls),
         failing=await jobs("failing", attention.where),
-        attention=await views.stalls(services, attention.problems),
+        attention=await health_views.stalls(services, attention.problems),
         parked=parked,
         overdue=await _with_status(services, actor, late[:JOBS]),
         totals=totals,
@@ -127,7 +127,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
             )
             for problem in await server.problems(services, actor)
         ),
-        expiring_keys=tuple(map(views.credential, await expiring_keys(services, actor))),
+        expiring_keys=tuple(map(credential_views.credential, await expiring_keys(services, actor))),
         has_uncounted=attention.is_cut or len(late) >= SEARCHED,
         undone_slots=await _undone_slots(services, actor),
     )
@@ -136,9 +136,9 @@ async def status(services: Services, actor: Actor) -> StatusOut:
 async def _with_status(services: Services, actor: Actor, jobs: Sequence[Job]) -> tuple[JobOut, ...]:
     last_runs = await last_runs_of(services.store, jobs, services.clock.now_us())
     statuses = await job_status.of_jobs(services, jobs, last_runs)
-    shown_jobs = await views.jobs(services, actor, jobs, last=last_runs)
+    shown_jobs = await job_views.jobs(services, actor, jobs, last=last_runs)
     return tuple(
-        replace(shown, status=views.job_status(statuses[job.id], job))
+        replace(shown, status=job_views.job_status(statuses[job.id], job))
         for job, shown in zip(jobs, shown_jobs, strict=True)
     )
 
@@ -157,14 +157,14 @@ async def expiring_keys(services: Services, actor: Actor) -> list[ApiKey]:
 
 async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, ...]:
     """Return the views of waiting runs, of which the first ``EXPLAINED`` get a full explanation."""
-    run_views = await explained_runs(services, runs)
+    shown_runs = await explained_runs(services, runs)
     job_ids = sorted({run.key.job_id for run in runs[:EXPLAINED]})
     jobs = {job.id: job for job in await services.store.get_jobs(job_ids)}
     for index, run in enumerate(runs[:EXPLAINED]):
         if job := jobs.get(run.key.job_id):
             explanation = await explain_state(services, run, job)
-            run_views[index] = with_explanation(run_views[index], explanation)
-    return tuple(run_views)
+            shown_runs[index] = with_explanation(shown_runs[index], explanation)
+    return tuple(shown_runs)
 
 
 async def overdue(

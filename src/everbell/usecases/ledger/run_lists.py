@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from everbell.domain.ledger.why import waiting_code
 from everbell.domain.run import Run
 from everbell.shapes.records import RunOut
-from everbell.usecases import views
 from everbell.usecases.context import Services
 from everbell.usecases.ledger.run_state import Explanation, explain_waits
+from everbell.usecases.runs import run_views
 
 
 async def explained_runs(services: Services, runs: Sequence[Run]) -> list[RunOut]:
     """Show runs, with the present cause in ``why`` for those that are due and wait."""
     causes = await explain_waits(services, runs)
-    shown = await views.runs(services, runs)
+    shown = await run_views.runs(services, runs)
     explained = []
     for run, view in zip(runs, shown, strict=True):
         cause = causes.get(run.key)

@@ -22,7 +22,7 @@ from everbell.domain.run import Run
 from everbell.domain.runs.marks import is_mark
 from everbell.domain.runs.run_rules import awaits_ping
 from everbell.domain.times import US
-from everbell.usecases import views
+from everbell.usecases import hold_views
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.shared.hints import worded
 from everbell.web.shared.strips import WORDS
@@ -49,7 +49,7 @@ class NamedPlan(NamedTuple):
 async def named_plans(visit: Visit, plans: Sequence[Hold]) -> list[NamedPlan]:
     """Return planned holds with the names of their targets."""
     named = []
-    for plan, shown in zip(plans, await views.holds(visit.services, plans), strict=True):
+    for plan, shown in zip(plans, await hold_views.holds(visit.services, plans), strict=True):
         name = shown.target or str(plan.target_id)
         target = {"all": "Everything", "project": f"Project {name}", "job": name}[plan.scope]
         named.append(NamedPlan(plan, target))

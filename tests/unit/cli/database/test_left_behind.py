@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from everbell.bootstrap.storage import open_connections
+from everbell.bootstrap.node_storage import open_connections
 from everbell.cli.messages import EXIT_FAILED
 from everbell.config.loader import load_settings
 from everbell.config.secrets import require_secrets

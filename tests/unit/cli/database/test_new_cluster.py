@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from everbell.bootstrap import left_behind, storage
+from everbell.bootstrap import known_databases, left_behind, node_storage
 from everbell.config.loader import load_settings
 from everbell.config.secrets import Secrets, require_secrets
 from everbell.domain.errors import ConfigError
@@ -28,8 +28,8 @@ def start_member(monkeypatch):
 
     async def start(loaded):
         with monkeypatch.context() as patch:
-            patch.setattr(storage, "open_store", open_file)
-            async with storage.open_connections(loaded, require_secrets(".")) as (store, _):
+            patch.setattr(known_databases, "open_store", open_file)
+            async with node_storage.open_connections(loaded, require_secrets(".")) as (store, _):
                 credentials, _ = await store.list_credentials(WHOLE)
         return [credential.name for credential in credentials]
 

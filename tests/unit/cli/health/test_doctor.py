@@ -665,7 +665,7 @@ def test_a_risky_version_of_rqlite_is_named(cli, monkeypatch, version, warnings)
     Path("everbell.toml").write_text(
         '[cluster]\nmembers = ["127.0.0.1:7071"]\naddress = "127.0.0.1:7071"\nprogram = "./rqlited"'
     )
-    monkeypatch.setattr("everbell.cli.health.doctor._database", lambda _loaded: [])
+    monkeypatch.setattr("everbell.cli.health.doctor.check_database", lambda _loaded: [])
 
     findings = doctor(cli).about("rqlite")
 
