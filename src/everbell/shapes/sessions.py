@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from everbell.domain.rights.credentials import SessionCredential
+from everbell.domain.rights.credentials import CredentialKind, SessionCredential
 from everbell.shapes.forms import In, Out, Time, shows
 from everbell.shapes.reading import Key
 from everbell.shapes.records import Name
@@ -22,6 +22,7 @@ class SessionOut(Out, frozen=True, kw_only=True):
     """
 
     method: str
+    kind: CredentialKind
 
 
 class SignInLinkOut(Out, frozen=True, kw_only=True):

@@ -66,7 +66,8 @@ def job_list(installation):
         }
         # The tab lists the copies of a job, which the other tabs leave out.
         is_listed = any(listed.partition("@")[0] == name for listed in failing)
-        yield name, answers | {"is_listed_as_failing": is_listed}
+        # It is the list of the overview's count, so it has no job that needs no attention.
+        yield name, answers | {"is_ok": not is_listed}
 
 
 @reader("dashboard's job page")

@@ -61,9 +61,9 @@ def state_in(words):
 
 
 def first_promise(runs):
-    """Return the first of (time, note) that isn't skipped; None if its note names an obstacle."""
+    """Return the first of (time, note) that takes place; None if its note names an obstacle."""
     for at, note in runs:
-        if "skipped" not in note:
+        if not re.search("skipped|moved to", note):
             is_stopped = re.search("hold|held|parked|disabled|can read|quarantined", note)
             return None if is_stopped else written(at)
     return None
