@@ -33,9 +33,10 @@ from everbell.compat.systemd.service import Manager
 from everbell.compat.systemd.units import Directories
 from everbell.domain import times
 from everbell.domain.errors import EverbellError, ScheduleError, ValidationError
-from everbell.domain.jobs import command_traps, script_hints, shell_arguments
+from everbell.domain.jobs import command_traps, shell_arguments
 from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.programs import runs_python_unbuffered
 from everbell.domain.machines.containers import Container, ContainerList, OfeliaVersion
 from everbell.domain.schedule import days_off, parse_schedule
 from everbell.domain.schedule.explain import explain
@@ -128,7 +129,7 @@ def read_shell_text(data: bytes) -> None:
     names.slug(text)
     programs(text)
     for action in (CommandAction(argv=commands[-1]), ScriptAction(text=text)):
-        script_hints.silence_hint(action, "timed_out")
+        runs_python_unbuffered(action)
         definition = Definition(name="job", action=action, data={"text": text})
         for trap in command_traps.new_traps(definition, None, ["sh"]):
             trap.fix("job", "")

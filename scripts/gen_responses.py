@@ -16,7 +16,7 @@ from generated_file import formatted, write_or_check
 Schema = dict[str, Any]
 
 ROOT = Path(__file__).resolve().parents[1]
-TARGET = ROOT / "src" / "everbell" / "cli" / "responses.pyi"
+TARGET = ROOT / "src" / "everbell" / "shapes" / "responses.pyi"
 HEAD = '''# Generated from docs/reference/openapi.json by scripts/gen_responses.py.
 """The API's responses as types, so that mypy finds a misspelt field or operation.
 

@@ -135,7 +135,7 @@ def cron_root(tmp_path_factory, monkeypatch):
     """The root of a machine without cron, so that imports don't depend on this one's."""
     root = tmp_path_factory.mktemp("machine")
     monkeypatch.setattr("everbell.compat.crontab.environment.ROOT", root)
-    monkeypatch.setattr("everbell.cli.importing.moving.record.ROOT", root)
+    monkeypatch.setattr("everbell.importing.record.ROOT", root)
     monkeypatch.setattr(live, "ROOT", root)
     start_process(root, "init", pid=1)
     return root

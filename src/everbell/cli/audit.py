@@ -8,13 +8,14 @@ import click
 
 from everbell.cli.base import Command, project_option, state
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import UsageError, note
+from everbell.cli.messages import note
 from everbell.cli.output import Column, print_answer
 from everbell.client.errors import NotFound
+from everbell.domain.errors import UsageError
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import AuditJson
+    from everbell.shapes.responses import AuditJson
 
 MAX_ENTRIES = 100_000
 _NAMED_JOBS_MAX = 100

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 import click
 
 from everbell.cli.base import MAY_ASK, State
-from everbell.cli.messages import UsageError, can_ask, note
-from everbell.domain.errors import JOB_DELETED, NotFoundError
+from everbell.cli.messages import can_ask, note
+from everbell.domain.errors import JOB_DELETED, NotFoundError, UsageError
 from everbell.domain.projects.hints import DEFAULT_PROJECT, hint_project, project_flag
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import CredentialJson, JobJson, NamedJob, ProjectJson
+    from everbell.shapes.responses import CredentialJson, JobJson, NamedJob, ProjectJson
 
 
 def connect(

@@ -19,13 +19,12 @@ from everbell.cli.messages import (
     EXIT_OK,
     EXIT_UNREACHABLE,
     EXIT_USAGE,
-    UsageError,
     keep_trace,
     say,
     say_verbatim,
     show_error,
 )
-from everbell.domain.errors import EverbellError
+from everbell.domain.errors import EverbellError, UsageError
 
 
 @click.command(cls=Command)

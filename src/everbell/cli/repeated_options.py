@@ -8,8 +8,7 @@ from collections.abc import Collection, Sequence
 
 import click
 
-from everbell.cli.messages import UsageError
-from everbell.domain.errors import ScheduleError
+from everbell.domain.errors import ScheduleError, UsageError
 
 _SHARED_VALUES = "everbell.shared_values"
 """The key in a context's ``meta`` for the values that the groups in front of a command got."""

@@ -13,11 +13,12 @@ import click
 from everbell.bootstrap import left_behind
 from everbell.cli.base import LazyGroup, project_option, questions_option, state, yes_option
 from everbell.cli.connection import connect
-from everbell.cli.input_files import SECRET, reading
-from everbell.cli.messages import UsageError, can_ask, confirm, note, say, warn
+from everbell.cli.input_files import SECRET
+from everbell.cli.messages import can_ask, confirm, note, say, warn
 from everbell.cli.output import Column, count, print_answer, print_record
 from everbell.client.errors import Conflict
 from everbell.config.addresses import is_shared
+from everbell.config.limited_files import reading
 from everbell.config.loader import Loaded
 from everbell.config.secrets import (
     Secrets,
@@ -27,14 +28,14 @@ from everbell.config.secrets import (
     secrets_path,
 )
 from everbell.domain.cluster.node import LIVING
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import ConflictError, UsageError
 from everbell.domain.file_text import file_text
 from everbell.domain.secrets.secrets import key_id
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.secrets import change_key
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import Response, SecretJson
+    from everbell.shapes.responses import Response, SecretJson
 
 
 SECRETS: list[Column] = [

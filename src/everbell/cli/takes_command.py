@@ -7,7 +7,8 @@ import shlex
 import click
 
 from everbell.cli.base import Command
-from everbell.cli.messages import UsageError, say
+from everbell.cli.messages import say
+from everbell.domain.errors import UsageError
 
 
 class TakesCommand(Command):

@@ -6,17 +6,18 @@ import json
 import math
 import sys
 from datetime import UTC, datetime
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 from zoneinfo import ZoneInfo, available_timezones
 
 import click
 from msgspec import Struct
 
 from everbell.cli.input_files import PART_OF_JOB, parsing, read_text
-from everbell.cli.messages import UsageError, note
+from everbell.cli.messages import note
 from everbell.config.key_lines import json_lines
 from everbell.config.limited_files import FileKind
 from everbell.core.importing import local_zone
+from everbell.domain.errors import UsageError
 from everbell.domain.fields import Count
 from everbell.domain.times import (
     counts_from_now,
@@ -35,12 +36,18 @@ from everbell.system import SystemClock
 def field_type(record: type, name: str) -> click.ParamType[Any]:
     """Return the type of an option with the choices or the range that a record's field declares."""
     declared = get_type_hints(record, include_extras=True)[name]
+    if type(None) in get_args(_bare(declared)):
+        declared = get_args(_bare(declared))[0]
     if get_origin(declared) is Literal:
         return click.Choice([word.replace("_", "-") for word in get_args(declared)])
     number_type, rule = get_args(declared)
     if number_type is float:
         return _Number(rule.meta.ge, rule.meta.le)
     return click.IntRange(rule.meta.ge, rule.meta.le)
+
+
+def _bare(declared: Any) -> Any:
+    return get_args(declared)[0] if get_origin(declared) is Annotated else declared
 
 
 def count_option(count: Count) -> dict[str, Any]:

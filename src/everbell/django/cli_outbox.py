@@ -18,7 +18,7 @@ from everbell.client.records import Run, RunInput
 from everbell.django import conf, waiting
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import RunJson
+    from everbell.shapes.responses import RunJson
 
 
 class ProjectOutbox:

@@ -18,12 +18,12 @@ from typing import Any
 from django.apps import apps
 
 from everbell.bootstrap.assembly import Program
-from everbell.cli.messages import UsageError, note, say
+from everbell.cli.messages import note, say
 from everbell.cli.runs.outbox import OutboxState
 from everbell.config.passwords import without_password
 from everbell.django import conf, under_test
 from everbell.django.cli_outbox import ProjectOutbox
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import ConflictError, UsageError
 
 _NOT_IN_TESTS = frozenset({"ping", "service", "stop"})
 """Commands that reach a server or a process without the API, whichever database is in use."""

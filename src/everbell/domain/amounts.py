@@ -1,6 +1,8 @@
-"""Numbers, durations and sizes with their units, for people to read."""
+"""Numbers, durations and sizes with their units, and shortened lists, for people to read."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 _UNITS = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
@@ -36,3 +38,9 @@ def size(number: float) -> str:
         if number >= factor * 0.99995:
             return f"{number / factor:.1f} {unit}"
     return count(int(number), "byte")
+
+
+def some(names: Sequence[str], limit: int = 10) -> str:
+    """Return the first names, and how many more there are."""
+    more = f" and {len(names) - limit:,} more" if len(names) > limit else ""
+    return ", ".join(names[:limit]) + more

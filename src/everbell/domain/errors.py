@@ -395,3 +395,9 @@ def unreadable_definition() -> ConflictError:
     message = "the stored definition of this job can't be read"
     hint = "upgrade Everbell, replace the whole definition with `everbell apply`, or delete the job"
     return ConflictError(message, hint=command_only(hint))
+
+
+class UsageError(UserError):
+    """An option is missing, or two options conflict."""
+
+    code = "usage"

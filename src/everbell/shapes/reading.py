@@ -10,6 +10,7 @@ import msgspec
 
 from everbell.domain.errors import FieldProblem, ValidationError, invalid_fields_text
 from everbell.domain.hint_codes import STORE_AS_SECRET, not_on_pages
+from everbell.domain.jobs.actions import Action
 from everbell.domain.spelling import similar_names
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -24,7 +25,8 @@ _ABSENT = re.compile(r"Object missing required field `(.*)`\Z", re.DOTALL)
 _EXPECTED = re.compile(r"Expected `([^`]*)`")
 _BOUND = re.compile(r"Expected `(\w+)` (of length )?(<=|>=|<|>) (\S+)")
 _STEP = re.compile(r"\.([^.\[\]]+)|\[(\d+|\.\.\.)\]")
-_KINDS = "http, command, script, container, python, queue, external or notify"
+*_FIRST_KINDS, _LAST_KIND = (action.__struct_config__.tag for action in get_args(Action))
+_KINDS = f"{', '.join(_FIRST_KINDS)} or {_LAST_KIND}"
 _HTTP_ACTION = '{"kind": "http", "url": "https://example.com/callback"}'
 _COMMAND_ACTION = '{"kind": "command", "argv": ["echo", "hello"]}'
 _ACTION_FOR = {"argv": _COMMAND_ACTION, "command": _COMMAND_ACTION, "url": _HTTP_ACTION}

@@ -104,7 +104,7 @@ def _empty_machine(cron_root, monkeypatch):
     """Let the imports read a machine with one crontab line, instead of this one."""
     monkeypatch.setattr("everbell.compat.crontab.files.ETC", cron_root)
     monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", (cron_root,))
-    monkeypatch.setattr("everbell.cli.importing.import_systemd.DEFAULT", cron_root)
+    monkeypatch.setattr("everbell.importing.timer_jobs.DEFAULT", cron_root)
     monkeypatch.setenv("HOME", str(cron_root))
     (cron_root / "etc").mkdir()
     (cron_root / "etc/crontab").write_text("0 3 * * * root true\n")

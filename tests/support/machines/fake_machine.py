@@ -3,7 +3,7 @@
 import json
 import shutil
 
-from everbell.cli.importing.moving import originals
+from everbell.cli.importing.moving import cron_minute
 
 SPOOL = "var/spool/cron/crontabs"
 UNITS = "etc/systemd/system"
@@ -67,6 +67,6 @@ class Killed(BaseException):
 def fake_machine(ready, cron_root, monkeypatch):
     monkeypatch.setattr("everbell.compat.crontab.files.ETC", cron_root / "etc")
     monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", (cron_root / "etc",))
-    monkeypatch.setattr("everbell.cli.importing.import_systemd.DEFAULT", cron_root / UNITS)
-    monkeypatch.setattr(originals, "wait_for_quiet", lambda: None)
+    monkeypatch.setattr("everbell.importing.timer_jobs.DEFAULT", cron_root / UNITS)
+    monkeypatch.setattr(cron_minute, "wait_for_quiet", lambda: None)
     return FakeMachine(cron_root, ready)

@@ -6,7 +6,8 @@ import pytest
 from everbell.cli.base import State
 from everbell.cli.main import cli as program
 from everbell.cli.main import run
-from everbell.cli.messages import EXIT_OK, EXIT_USAGE, UsageError
+from everbell.cli.messages import EXIT_OK, EXIT_USAGE
+from everbell.domain.errors import UsageError
 
 
 def commands(command=program, path=()):

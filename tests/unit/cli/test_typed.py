@@ -53,7 +53,7 @@ def test_one_command_disables_enables_or_deletes_several_jobs(cli):
 @pytest.fixture
 def runs_on_friday(cli, monkeypatch):
     """A user at a wide terminal in India has requested runs of `a` and `b` for Friday, 18:00."""
-    monkeypatch.setattr("everbell.cli.jobs.job.local_zone", lambda: "Asia/Kolkata")
+    monkeypatch.setattr("everbell.cli.jobs.listing.local_zone", lambda: "Asia/Kolkata")
     for name in ("a", "b"):
         assert cli("job", "run", name, "--at", "friday 18:00") == 0
     monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True, raising=False)

@@ -134,7 +134,7 @@ def test_an_unexpected_error_shows_no_trace(cli, monkeypatch):
     def broken(*_):
         raise KeyError("data")
 
-    monkeypatch.setattr("everbell.cli.jobs.job.print_record", broken)
+    monkeypatch.setattr("everbell.cli.jobs.details.print_record", broken)
     assert cli("job", "get", "backup") == 1
     assert cli.err.startswith("error: KeyError: 'data'\n")
     report = Path(re.search(r"\S+everbell-error-\S+", cli.err)[0])

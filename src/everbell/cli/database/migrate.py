@@ -14,7 +14,7 @@ import click
 from everbell.bootstrap import left_behind
 from everbell.cli.advice import WITH_APP
 from everbell.cli.base import Command, state
-from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, UsageError, note, say, warn
+from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, note, say, warn
 from everbell.cli.output import Column, count, print_record
 from everbell.cli.progress import progress
 from everbell.config.addresses import check_postgres_address, rqlite_address
@@ -22,6 +22,7 @@ from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import load_secrets, secrets_path
 from everbell.domain.database.migration import setting_for
 from everbell.domain.database.upgrade import needs_upgrade
+from everbell.domain.errors import UsageError
 from everbell.domain.secrets.secrets import key_check
 from everbell.ports.migration import Source, TargetState
 from everbell.shapes.times import iso

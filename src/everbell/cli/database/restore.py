@@ -24,8 +24,8 @@ from everbell.bootstrap import left_behind
 from everbell.cli.advice import WITH_APP
 from everbell.cli.api import sudo_user
 from everbell.cli.base import Command, state, yes_option
-from everbell.cli.messages import UsageError, confirm, note, plain, say, warn
-from everbell.cli.output import Column, count, local_time, print_record, some
+from everbell.cli.messages import confirm, note, plain, say, warn
+from everbell.cli.output import Column, count, local_time, print_record
 from everbell.cli.progress import progress
 from everbell.cli.server.init import open_api
 from everbell.config.loader import Loaded
@@ -41,8 +41,9 @@ from everbell.config.secrets import (
     write_private,
 )
 from everbell.config.service import installed_config
+from everbell.domain.amounts import some
 from everbell.domain.database.restore_relation import COPY_HINT, COPY_PROBLEM
-from everbell.domain.errors import ConfigError, ConflictError, NotFoundError, StoreError
+from everbell.domain.errors import ConfigError, ConflictError, NotFoundError, StoreError, UsageError
 from everbell.domain.secrets.secrets import key_check, key_id
 from everbell.shapes.times import iso
 from everbell.system import SystemClock

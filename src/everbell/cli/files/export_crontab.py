@@ -10,12 +10,13 @@ import click
 
 from everbell.cli.api import Api
 from everbell.cli.base import state
-from everbell.cli.messages import UsageError, say
+from everbell.cli.messages import say
 from everbell.cli.output import count
 from everbell.compat.crontab.environment import cron_environment
 from everbell.compat.crontab.installed import installed_cron
 from everbell.compat.crontab.machine_export import Machine, machine_crontab
 from everbell.core.importing import local_zone
+from everbell.domain.errors import UsageError
 from everbell.domain.machines.machines import commands_user
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from everbell.cli.output import some
 from everbell.compat.crontab.installed import installed_cron
 from everbell.compat.crontab.meanings import of_command
 from everbell.core.lookup import all_jobs
+from everbell.domain.amounts import some
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.jobs.tags import tag_facts
 from everbell.ports.store import DefinitionStore, JobFilter

@@ -17,13 +17,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from everbell.cli.importing.moving import drift, locations, news, record
-from everbell.cli.importing.moving.drift import Drift
-from everbell.cli.importing.moving.record import Original
+from everbell.cli.importing.moving import accepting, news
 from everbell.cli.messages import plain
-from everbell.cli.output import some
 from everbell.compat.systemd.units import MOVED_DROP_IN
+from everbell.domain.amounts import some
 from everbell.domain.errors import UserError
+from everbell.importing import drift, locations, record
+from everbell.importing.drift import Drift
+from everbell.importing.record import Original
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
 
 _ACCEPT = "everbell import machine --accept"
@@ -39,7 +40,7 @@ def check_with_advice(moved: Sequence[Original]) -> list[Finding]:
     search = _search_drifts(done, drift.changes_of, drift.misread_lines)
     findings += search.errors
     watchers = [(original, original.watcher) for original in done]
-    stored = drift.read_jobs([*watchers, *_jobs_to_read(search.drifts)])
+    stored = accepting.read_jobs([*watchers, *_jobs_to_read(search.drifts)])
     findings += _drift_findings(search.drifts, stored)
     if done:
         findings += _unwatched(done, stored)
@@ -55,7 +56,7 @@ def check_for_alerts(moved: Sequence[Original]) -> list[Finding]:
     done = [original for original in moved if original.is_done]
     search = _search_drifts(done, drift.changes_of)
     findings += search.errors
-    stored = drift.read_jobs(_jobs_to_read(search.drifts))
+    stored = accepting.read_jobs(_jobs_to_read(search.drifts))
     problems = {finding.found for finding in findings}
 
     # An alert reports only the watcher's first failure in a row. So `report_again_if_new` resolves

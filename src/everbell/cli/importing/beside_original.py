@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import click
 
-from everbell.cli.messages import UsageError, can_ask, plain, say
+from everbell.cli.messages import can_ask, plain, say
+from everbell.domain.errors import UsageError
 
 # --yes doesn't imply it: scripts pass that for other questions, and would double their work.
 beside_original_option = click.option(

@@ -23,29 +23,21 @@ from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.importing import importing
 from everbell.cli.importing.beside_original import confirm_beside_original, warn_beside_original
-from everbell.cli.messages import (
-    UsageError,
-    can_ask,
-    caret_lines,
-    confirm,
-    note,
-    plain,
-    say,
-    say_verbatim,
-)
+from everbell.cli.messages import can_ask, caret_lines, confirm, note, plain, say, say_verbatim
 from everbell.cli.output import count
 from everbell.cli.values import field_type
 from everbell.client.errors import Forbidden, Invalid
 from everbell.compat.crontab import Choices, Crontab, Finding, Owner, files, job_bodies
 from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment, cron_environment
 from everbell.compat.crontab.model import Dialect
+from everbell.domain.errors import UsageError
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.jobs.tags import MOVED_TAG, tag_facts
 from everbell.domain.machines.machines import commands_user
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson, NodeJson
+    from everbell.shapes.responses import JobJson, NodeJson
     from everbell.usecases.importing.crontab_jobs import Fitted, Remark
     from everbell.usecases.importing.same_work import Defaults
 
@@ -220,7 +212,10 @@ def jobs_of_commented_lines(stored: Sequence[JobJson], owner: Owner) -> set[str]
     }
     if not names:
         return set()
-    from everbell.cli.importing.moving import originals, record  # --help can do without them
+    from everbell.importing import (
+        originals,  # --help can do without them
+        record,
+    )
 
     # The tag only says that a job was moved. The record of the move lets us find its line today.
     moves = [move for move in record.load() if any(job.uuid in names for job in move.jobs)]

@@ -6,9 +6,9 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
-from everbell.cli.messages import UsageError
 from everbell.config.addresses import check_postgres_address
 from everbell.config.passwords import without_password
+from everbell.domain.errors import UsageError
 
 
 def read_rows(source: str, query: str) -> list[dict[str, Any]]:

@@ -16,8 +16,7 @@ from everbell.cli.connection import connect
 from everbell.cli.files.apply import confirm_removals, send
 from everbell.cli.importing import crontab_steps, importing
 from everbell.cli.importing.beside_original import beside_original_option
-from everbell.cli.input_files import CrontabReader
-from everbell.cli.messages import EXIT_USAGE, UsageError, note, say
+from everbell.cli.messages import EXIT_USAGE, note, say
 from everbell.cli.output import count, print_json
 from everbell.cli.values import DURATION, field_type
 from everbell.compat.crontab import (
@@ -28,11 +27,13 @@ from everbell.compat.crontab import (
 )
 from everbell.compat.crontab.model import Dialect
 from everbell.core.importing import local_zone
+from everbell.domain.errors import UsageError
 from everbell.domain.jobs.definition import Definition
+from everbell.importing.source_files import CrontabReader
 from everbell.system import SystemClock
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import PlanJson, Response
+    from everbell.shapes.responses import PlanJson, Response
     from everbell.usecases.importing.crontab_jobs import Fitted
 
 _CRONTAB = Layout(

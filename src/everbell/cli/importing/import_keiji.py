@@ -12,9 +12,10 @@ from everbell.cli.files.apply import send
 from everbell.cli.importing import importing
 from everbell.cli.importing.foreign_database import read_rows
 from everbell.cli.input_files import read_text
-from everbell.cli.messages import UsageError, note, say
+from everbell.cli.messages import note, say
 from everbell.cli.output import print_json
 from everbell.config.limited_files import CONFIGURATION
+from everbell.domain.errors import UsageError
 
 
 @click.command(cls=Command)

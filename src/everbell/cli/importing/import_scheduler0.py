@@ -14,13 +14,14 @@ from everbell.cli.connection import connect
 from everbell.cli.files.apply_parts import POINTER
 from everbell.cli.importing import importing
 from everbell.cli.importing.foreign_database import read_rows
-from everbell.cli.messages import UsageError, note, say
+from everbell.cli.messages import note, say
 from everbell.cli.output import count, print_json
 from everbell.client.errors import Conflict, Invalid
 from everbell.core.importing import local_zone
+from everbell.domain.errors import UsageError
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import PlanJson
+    from everbell.shapes.responses import PlanJson
 
 
 BATCH_SIZE = 500

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from everbell.cli.api import Api
 from everbell.cli.messages import note, plain
+from everbell.importing.timer_jobs import command_of
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson
+    from everbell.shapes.responses import JobJson
 
 
 def first_names(api: Api, stored: Mapping[str, JobJson], owner: str) -> dict[str, str]:
@@ -28,14 +29,6 @@ def _first_name(api: Api, job: JobJson) -> str:
             if change["field"] == "name" and change["before"]:
                 return str(change["before"])
     return job["name"]
-
-
-def command_of(job: Mapping[str, Any]) -> str:
-    """Return a key that is equal for jobs that run the same command in the same way."""
-    action = job["action"]
-    fields = [action.get(name) or None for name in ("argv", "text", "cwd")]
-    variables = sorted(action.get("env", {}).items())
-    return repr([fields, variables])
 
 
 def repeating_jobs(

@@ -8,15 +8,17 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from everbell.cli.input_files import CALENDAR, reading
-from everbell.cli.messages import UsageError, note, say
+from everbell.cli.input_files import CALENDAR
+from everbell.cli.messages import note, say
 from everbell.cli.output import count
+from everbell.config.limited_files import reading
+from everbell.domain.errors import UsageError
 from everbell.domain.fields import MAX_EXCLUSIONS
 from everbell.domain.jobs.holidays import coming_exclusions, day_of
 from everbell.system import SystemClock
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson
+    from everbell.shapes.responses import JobJson
 
 NAMES_SHOWN = 5
 

@@ -7,50 +7,12 @@ from typing import Any, get_args
 
 from everbell.cli.jobs.job_action import action_body
 from everbell.cli.jobs.one_time_notes import daily_schedule
-from everbell.cli.messages import UsageError, say
+from everbell.cli.messages import say
 from everbell.cli.values import DURATION, job_end_in, read_data, time_in
+from everbell.domain.errors import UsageError
+from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.jobs.policies import ThenOn
 from everbell.domain.times import counts_from_now, duration_text, parse_duration
-
-_FIELDS = {
-    "tz": "timezone",
-    "start_at": "start_at",
-    "end_at": "end_at",
-    "anchor_at": "anchor_at",
-    "jitter": "jitter",
-    "week_start": "week_start",
-    "exclude": "exclude",
-    "on_day_off": "on_day_off",
-    "dst_gap": "dst.gap",
-    "dst_overlap": "dst.overlap",
-    "description": "description",
-    "timeout": "timeout",
-    "retries": "retry.max",
-    "retry_delay": "retry.delay",
-    "retry_multiplier": "retry.multiplier",
-    "retry_cap": "retry.cap",
-    "overlap": "overlap",
-    "max_running": "max_running",
-    "misfire": "misfire.policy",
-    "misfire_window": "misfire.window",
-    "park_after": "on_failure.park_after",
-    "delivery": "delivery",
-    "leftovers": "leftovers",
-    "run_on": "run_on",
-    "start_url": "start_by_url",
-    "needs": "needs.jobs",
-    "needs_wait": "needs.wait",
-    "ok_code": "expect.codes",
-    "min_duration": "expect.min_duration",
-    "expect_text": "expect.text",
-    "fail_on_text": "expect.no_text",
-    "limits": "limits",
-    "tags": "tags",
-}
-"""The field of the job that an option sets, for options whose value is taken as it is."""
-
-_TIMES = ("start_at", "end_at", "anchor_at")
-_WITH_DASHES = ("dst_gap", "dst_overlap", "delivery", "leftovers")
 
 
 def job_body(
@@ -70,30 +32,32 @@ def job_body(
         body["override"] = override
     if action := action_body(options, argv, partial=partial):
         body["action"] = action
-    body |= _simple_fields(options)
+    body |= _plain_fields(options)
     if options.get("once") is not None:
         body["repeat"] = not options["once"]
     if check := _check(options.get("check"), options.get("check_url")):
         body["check"] = check
     if options.get("then"):
         body["then"] = [_then(text) for text in options["then"]]
-    if options.get("data") is not None:
-        body["data"] = read_data(options["data"])
     return body
 
 
-def _simple_fields(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields that the options in ``_FIELDS`` set. Raises UsageError."""
+def _plain_fields(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields that the options of the table set. Raises UsageError."""
     body: dict[str, Any] = {}
-    for option, field in _FIELDS.items():
-        value = options.get(option)
+    for field in JOB_FIELDS:
+        if field.option is None:
+            continue
+        value = options.get(field.option.name)
         if value is None or value == ():
             continue
-        if option in _TIMES:
-            value = _time(value, options, f"--{option.replace('_', '-')}")
-        elif option in _WITH_DASHES:
+        if field.value == "time":
+            value = _time(value, options, field.option.flag)
+        elif field.value == "choice":
             value = value.replace("-", "_")
-        name, _, inner = field.partition(".")
+        elif field.value == "json":
+            value = read_data(value)
+        name, _, inner = field.path.partition(".")
         if inner:
             body.setdefault(name, {})[inner] = value
         else:
@@ -108,7 +72,8 @@ def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
         return {"kind": "http", "url": url, "method": "GET"}
     if command is None:
         return None
-    from everbell.domain.jobs.script_hints import without_shell_warning  # --help can do without it
+    # --help can do without these.
+    from everbell.domain.advice.without_shell import without_shell_warning
     from everbell.domain.shell.words import split_words
 
     try:

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from everbell.cli.messages import UsageError
+from everbell.domain.errors import UsageError
 
 OAUTH_OPTIONS = (
     click.option(

@@ -9,7 +9,7 @@ from everbell.cli.output import count
 from everbell.domain.times import duration_text
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import NeedsJson
+    from everbell.shapes.responses import NeedsJson
 
 
 def _needs(needs: NeedsJson) -> str:

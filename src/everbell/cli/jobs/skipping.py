@@ -8,13 +8,13 @@ import click
 
 from everbell.cli.base import Command, job_argument, project_option, questions_option, state
 from everbell.cli.connection import connect, get_job
-from everbell.cli.jobs.job import show_run
+from everbell.cli.jobs.running import show_run
 from everbell.cli.messages import show_notes
 from everbell.cli.output import local_time, print_answer
 from everbell.cli.values import for_server, time_in
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson
+    from everbell.shapes.responses import JobJson
 
 _slot = click.option("--slot", metavar="TIME", help="Its scheduled time (default: the next).")
 _reason = click.option("--reason", default="", help="Reason, stored with the skipped run.")

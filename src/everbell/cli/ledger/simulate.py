@@ -27,7 +27,7 @@ from everbell.cli.values import (
 )
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import (
+    from everbell.shapes.responses import (
         FateJson,
         JobFateJson,
     )

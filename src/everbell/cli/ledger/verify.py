@@ -16,14 +16,7 @@ from everbell.cli.base import (
 )
 from everbell.cli.connection import connect, get_job
 from everbell.cli.health.status import stall_text
-from everbell.cli.messages import (
-    EXIT_FAILED,
-    EXIT_OK,
-    UsageError,
-    plain,
-    say,
-    say_verbatim,
-)
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain, say, say_verbatim
 from everbell.cli.output import (
     Column,
     count,
@@ -36,10 +29,11 @@ from everbell.cli.values import (
     PERIOD_END,
     PERIOD_START,
 )
+from everbell.domain.errors import UsageError
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import (
+    from everbell.shapes.responses import (
         FindingJson,
     )
 

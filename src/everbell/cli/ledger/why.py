@@ -30,7 +30,7 @@ from everbell.domain.reasons import ReasonCode
 from everbell.domain.runs.states import COMPLETED, FAILED
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import (
+    from everbell.shapes.responses import (
         RunJson,
         WhyJson,
     )

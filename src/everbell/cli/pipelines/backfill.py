@@ -10,15 +10,17 @@ import click
 
 from everbell.cli.base import Command, job_argument, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import UsageError, confirm, say, show_notes
-from everbell.cli.output import Column, count, print_answer, some
+from everbell.cli.messages import confirm, say, show_notes
+from everbell.cli.output import Column, count, print_answer
 from everbell.cli.values import Choices, count_option, note_if_yesterday, time_in
+from everbell.domain.amounts import some
+from everbell.domain.errors import UsageError
 from everbell.domain.fields import BACKFILL_RUNS, BackfillPart
 from everbell.domain.times import is_whole_day
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import BackfillCancelJson, BackfillJson, JobJson, Response
+    from everbell.shapes.responses import BackfillCancelJson, BackfillJson, JobJson, Response
 
 SLOTS: list[Column] = [
     ("SLOT", "local"),

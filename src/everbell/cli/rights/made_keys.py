@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from everbell.cli.messages import UsageError, can_ask, say, show_notes
+from everbell.cli.messages import can_ask, say, show_notes
 from everbell.client.errors import BadRequest, Conflict
-from everbell.domain.errors import MadeKeysRemain
+from everbell.domain.errors import MadeKeysRemain, UsageError
 from everbell.domain.rights.creators import MADE_KEYS_CHOICES
 
 made_keys_option = click.option(

@@ -17,7 +17,7 @@ from everbell.domain.rights.access import ROLES
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import PersonJson, Response
+    from everbell.shapes.responses import PersonJson, Response
 
 COLUMNS: list[Column] = [
     ("ID", "id"),

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 from everbell.cli.base import state
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import UsageError
 from everbell.cli.runs.run_choice import run_id_of
 from everbell.cli.values import for_server, time_in
+from everbell.domain.errors import UsageError
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import Response, RunJson
+    from everbell.shapes.responses import Response, RunJson
 
 
 def mark_done(

@@ -16,8 +16,8 @@ from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
-    from everbell.cli.responses import JobJson, PageJson, Response, RunJson
     from everbell.config.loader import Loaded
+    from everbell.shapes.responses import JobJson, PageJson, Response, RunJson
 
 
 class Outbox(Protocol):

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING
 import click
 
 from everbell.cli.base import Command, state
-from everbell.cli.messages import UsageError, note, say
+from everbell.cli.messages import note, say
 from everbell.cli.server.init import generate_secrets
 from everbell.config.loader import Loaded, load_settings
 from everbell.config.schema import Server
 from everbell.config.secrets import Secrets, create_secrets, require_secrets, save_cli_key
-from everbell.domain.errors import ConfigError
+from everbell.domain.errors import ConfigError, UsageError
 from everbell.domain.machines.machines import MAX_PORT
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import click
 
 from everbell.cli.agents import JOIN, allow_http_option
 from everbell.cli.base import LazyGroup
-from everbell.cli.messages import UsageError, confirm, note, say, say_verbatim
+from everbell.cli.messages import confirm, note, say, say_verbatim
 from everbell.cli.server import service_host as host
 from everbell.cli.server import service_unit
 from everbell.cli.server.service_host import StepKind
@@ -19,6 +19,7 @@ from everbell.cli.server.service_install_plan import (
     run_as_service,
 )
 from everbell.config.service import config_in
+from everbell.domain.errors import UsageError
 
 NAMED = 10
 """How many running jobs a warning lists."""

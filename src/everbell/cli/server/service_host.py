@@ -1,23 +1,18 @@
-"""What installing and uninstalling share: their steps, and running programs on this machine."""
+"""What installing and uninstalling share: their steps, and facts about this machine."""
 
 from __future__ import annotations
 
 import enum
 import pwd
-import shlex
 import shutil
-import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
-
-from everbell.domain.errors import ConfigError
 
 SYSTEMD = Path("/run/systemd/system")
 """Exists if systemd runs this machine (``sd_booted``)."""
 LINK = Path("/usr/local/bin/everbell")
-_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class StepKind(enum.Enum):
@@ -58,32 +53,3 @@ def has_user(name: str) -> bool:
 def boot_link(unit: Path) -> Path:
     """Return the link with which systemd starts a unit at every boot."""
     return unit.parent / "multi-user.target.wants" / unit.name
-
-
-def run_program(
-    *words: str,
-    user: int | None = None,
-    group: int | None = None,
-    cwd: Path = Path("/"),
-    env: Mapping[str, str] | None = None,
-) -> str:
-    """Return a program's output. Raises ConfigError with its own message if it fails."""
-    hint = "fix that, then run this command again; `journalctl -u 'everbell*'` has the log"
-    try:
-        process = subprocess.run(
-            words,
-            capture_output=True,
-            text=True,
-            check=False,
-            cwd=cwd,
-            env={"PATH": _PATH, "LANG": "C.UTF-8", **(env or {})},
-            user=user,
-            group=group,
-            extra_groups=None if user is None else [],
-        )
-    except OSError as error:
-        raise ConfigError(f"can't run {words[0]}: {error.strerror}", hint=hint) from None
-    if process.returncode:
-        error_text = " ".join(process.stderr.split())[-500:]
-        raise ConfigError(f"`{shlex.join(words)}` failed: {error_text}", hint=hint)
-    return process.stdout

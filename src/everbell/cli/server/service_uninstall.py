@@ -10,8 +10,8 @@ from collections.abc import Sequence
 import click
 
 from everbell.cli.base import Command, yes_option
-from everbell.cli.importing.moving import originals, record
-from everbell.cli.messages import UsageError, can_ask, confirm, note, plain, say
+from everbell.cli.importing.moving import cron_minute
+from everbell.cli.messages import can_ask, confirm, note, plain, say
 from everbell.cli.output import count
 from everbell.cli.server import service_host as host
 from everbell.cli.server import service_unit
@@ -24,7 +24,8 @@ from everbell.cli.server.service_uninstall_plan import (
     some_names,
 )
 from everbell.cli.server.service_unit import Service
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import ConflictError, UsageError
+from everbell.importing import record
 
 
 @click.command("uninstall", cls=Command)
@@ -116,7 +117,7 @@ def _carry_out(plan: UninstallPlan) -> None:
         if any(step.kind is host.StepKind.RESTORE for step in plan.steps):
             # Get past the start of a minute first, when cron starts its jobs. If the service has to
             # stop before the restore, neither runs jobs in between, so that gap should be short.
-            originals.wait_for_quiet()
+            cron_minute.wait_for_quiet()
         began = time.strftime("%H:%M:%S")
         for step in plan.steps:
             step.do()

@@ -13,10 +13,10 @@ import click
 
 from everbell.cli.base import project_option, state
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import EXIT_OK, UsageError, say
+from everbell.cli.messages import EXIT_OK, say
 from everbell.cli.takes_command import TakesCommand
 from everbell.cli.urls.ping_command import execute
-from everbell.domain.errors import EverbellError
+from everbell.domain.errors import EverbellError, UsageError
 from everbell.domain.urls.pings import MAX_TEXT
 from everbell.system import SystemEntropy
 

@@ -1,7 +1,7 @@
 """Advice about definitions that are valid, but may not do what their authors mean.
 
 A rule belongs here only if it prevents lost, doubled or silently wrong work, or is a row of a
-table. ``rules`` lists those that need only a job's old and new version. Other modules need more:
+table. ``rules`` lists those that need only a job's old and new version. Other advice needs more:
 
 - ``carry_over``: the runs that an edit keeps, moves or drops
 - ``cron``: the fields of a cron expression, also for ``schedule explain`` and imports

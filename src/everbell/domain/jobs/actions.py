@@ -194,7 +194,7 @@ class NotifyAction(Record, frozen=True, tag_field="kind", tag="notify"):
 
 
 NEW_ALERT_ON: tuple[AlertOn, ...] = (*NotifyAction(to=()).on, "short")
-"""The events of an alert that a person creates. The field's default can't change."""
+"""The events of an alert that names none. The field's default is that of stored alerts."""
 
 Action = (
     HttpAction

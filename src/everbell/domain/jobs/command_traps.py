@@ -17,7 +17,7 @@ from everbell.domain.jobs.actions import Action, ScriptAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.directory_needs import directory_need
 from everbell.domain.jobs.job_rules import actions_of
-from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, command_with_text
+from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
 from everbell.domain.jobs.storing_pipes import BASH_WITH_PIPEFAIL, corrected, storing_pipes
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.secrets.command_passwords import without_passwords

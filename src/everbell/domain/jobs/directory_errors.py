@@ -4,13 +4,9 @@ from __future__ import annotations
 
 import re
 
+from everbell.domain.advice.directories import is_dot_path, possible_paths, runs_in_empty_directory
 from everbell.domain.jobs.actions import Action
-from everbell.domain.jobs.directory_notes import (
-    is_dot_path,
-    possible_paths,
-    runs_in_empty_directory,
-)
-from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, command_with_text
+from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
 from everbell.domain.shell.calls import shell_calls
 from everbell.domain.shell.directories import changes_directory
 from everbell.domain.shell.lines import read_line

@@ -13,13 +13,13 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import NoReturn
 
+from everbell.domain.advice.typos import corrected
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_EXCLUSIONS, WEEKDAYS
 from everbell.domain.hint_codes import HintCode, joined_text, not_on_pages, restated, with_hint
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, to_us
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.fields import WEEKDAY
-from everbell.domain.schedule.typos import corrected
 from everbell.domain.schedule.zones import Zone
 from everbell.domain.times import US
 

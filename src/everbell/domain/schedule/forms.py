@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 
+from everbell.domain.advice.typos import corrected
 from everbell.domain.fields import WEEKDAYS
 from everbell.domain.schedule.base import DAY_S, MAX_US, MIN_S, Schedule, to_us
 from everbell.domain.schedule.clock_times import ListTimes
@@ -18,7 +19,6 @@ from everbell.domain.schedule.durations import parse_clock, parse_go_duration
 from everbell.domain.schedule.fields import WEEKDAY
 from everbell.domain.schedule.intervals import AtSchedule, EverySchedule
 from everbell.domain.schedule.options import Options
-from everbell.domain.schedule.typos import corrected
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import clock_words, join_words
 from everbell.domain.times import US

@@ -8,9 +8,9 @@ from functools import lru_cache
 from typing import NamedTuple
 from zoneinfo import ZoneInfo, available_timezones
 
+from everbell.domain.advice.typos import corrected
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, MIN_S
-from everbell.domain.schedule.typos import corrected
 
 # Files of the time zone database that are different on each machine.
 _NOT_PORTABLE = frozenset({"localtime", "posixrules", "Factory"})

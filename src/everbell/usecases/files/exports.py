@@ -63,6 +63,9 @@ def without_defaults(shown: Mapping[str, Any], kind: type[msgspec.Struct]) -> di
     if body["action"]["kind"] == "external":
         # An external job defaults to `allow`, unlike `kind`, so always write the value.
         body["overlap"] = fields["overlap"]
+    if body["action"]["kind"] == "notify":
+        # An alert without `on` gets more events than `kind` says, so always write them.
+        body["action"]["on"] = list(fields["action"]["on"])
     if body["action"].get("restart"):
         # A restart can default to `skip`, unlike `kind`, so always write the policy.
         body["misfire"] = {"policy": fields["misfire"]["policy"], **body.get("misfire", {})}

@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple
 
+from everbell.domain.advice.needs import warnings_of
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition, needed_names
-from everbell.domain.pipelines.needs_warnings import warnings_of
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import LOOKUPS_MAX, find_cycle

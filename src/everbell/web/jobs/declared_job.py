@@ -1,6 +1,6 @@
 """Edit for a job that is declared in code. It offers only what the program's next start keeps.
 
-``domain.jobs.program_notes`` decides what that is.
+``domain.jobs.declared`` decides what that is.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.job import Job
-from everbell.domain.jobs.program_notes import declaring_program
+from everbell.domain.jobs.declared import declaring_program
 from everbell.domain.jobs.tags import OUTPUT_TAG, tag_facts, without_tag
 from everbell.shapes.merge_patch import Body
 from everbell.web.shared import edits

@@ -10,8 +10,9 @@ import json
 import pytest
 
 from everbell.cli.files.job_file.body import read_job_file
-from everbell.cli.messages import EXIT_USAGE, UsageError
+from everbell.cli.messages import EXIT_USAGE
 from everbell.cli.values import read_json
+from everbell.domain.errors import UsageError
 
 ACTION = "action: {kind: command, argv: [cat]}"
 

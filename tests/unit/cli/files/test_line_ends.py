@@ -4,12 +4,11 @@ import pytest
 
 from everbell.cli.files.job_file.body import read_job_file
 from everbell.cli.input_files import PART_OF_JOB, read_text
-from everbell.cli.messages import UsageError
 from everbell.compat import keiji
 from everbell.config.files import read_document
 from everbell.config.limited_files import CONFIGURATION
 from everbell.config.schema import Server, ServerTls
-from everbell.domain.errors import ConfigError
+from everbell.domain.errors import ConfigError, UsageError
 from everbell.serving.tls import certificate_of
 
 CONFIGURATIONS = {

@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 
 from everbell.cli.importing import import_machine
-from everbell.cli.importing.moving import locations, record
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_FAILED, EXIT_OK
 from everbell.cli.server import service_uninstall_plan, service_unit
 from everbell.compat.crontab.moved import MARK
+from everbell.importing import locations, record
 from support.effort import EFFORT
 from support.machines.fake_machine import MOVE, SPOOL, fake_machine
 from support.versions import releases
@@ -46,7 +46,8 @@ root = record.ROOT = environment.ROOT = pathlib.Path(sys.argv[1])
 files.ETC = root / "etc"
 units.SYSTEM = (root / "etc",)
 import_systemd.DEFAULT = root / "etc/systemd/system"
-originals.wait_for_quiet = lambda: None
+from everbell.cli.importing.moving import cron_minute
+cron_minute.wait_for_quiet = lambda: None
 import_machine._runner = lambda *_: {"roles": ["worker"]}
 main(sys.argv[2:])
 """

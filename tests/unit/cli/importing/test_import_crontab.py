@@ -172,7 +172,7 @@ def test_a_copied_localtime_with_another_zone_gets_a_warning(cli, tmp_path, monk
     etc.mkdir(parents=True)
     (etc / "localtime").write_bytes(tokyo.read_bytes())
     monkeypatch.setattr("everbell.core.importing.ETC", etc)
-    monkeypatch.setattr("everbell.cli.importing.moving.record.ROOT", etc.parent)
+    monkeypatch.setattr("everbell.importing.record.ROOT", etc.parent)
     monkeypatch.delenv("TZ", raising=False)
     Path("tab").write_text("@daily true\n")
 

@@ -18,10 +18,11 @@ import pytest
 
 from everbell.cli.api import Api
 from everbell.cli.importing import import_machine
-from everbell.cli.importing.moving import originals, record
-from everbell.cli.messages import EXIT_CONFLICT, EXIT_FAILED, EXIT_USAGE
+from everbell.cli.importing.moving import cron_minute
+from everbell.cli.messages import EXIT_CONFLICT, EXIT_FAILED, EXIT_USAGE, warn
 from everbell.compat.crontab import daemons
 from everbell.compat.crontab.moved import MARK
+from everbell.importing import originals, record
 from everbell.system import SystemClock
 from support.machines.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
 
@@ -380,7 +381,7 @@ def test_a_crontab_that_is_edited_during_the_move_stays_in_cron(running, monkeyp
 
     # The edit happens while the move waits to switch the line off.
     with monkeypatch.context() as patch:
-        patch.setattr(originals, "wait_for_quiet", lambda: file.write_text("@weekly root true\n"))
+        patch.setattr(cron_minute, "wait_for_quiet", lambda: file.write_text("@weekly root true\n"))
         assert running.cli(*MOVE) == EXIT_FAILED
     assert file.read_text() == "@weekly root true\n"
     assert running.jobs()["shop-true"]["enabled"] is False
@@ -410,7 +411,7 @@ def test_a_move_waits_until_the_clock_is_between_seconds_5_and_50(monkeypatch, s
     monkeypatch.setattr(SystemClock, "now_us", lambda _: (600 + second) * 1_000_000)
     monkeypatch.setattr(originals.time, "sleep", slept.append)
 
-    originals.wait_for_quiet()
+    cron_minute.wait_for_quiet()
 
     assert slept == waits
 
@@ -430,7 +431,9 @@ def test_a_timer_that_gets_its_job_back_does_not_catch_up_on_its_runs(cron_root,
 
     monkeypatch.setattr(originals, "_systemctl", fake_systemctl)
 
-    originals.switch_on(SimpleNamespace(path="", user="", timer="report.timer", links={}), ["job"])
+    originals.switch_on(
+        SimpleNamespace(path="", user="", timer="report.timer", links={}), ["job"], warn
+    )
 
     assert min(stamp_times) > long_ago
 

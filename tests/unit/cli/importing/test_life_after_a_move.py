@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 from everbell.cli.importing import import_machine
-from everbell.cli.importing.moving import record
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK
 from everbell.cli.server import service_uninstall_plan, service_unit
 from everbell.cli.server.service_host import Step, StepKind
+from everbell.importing import record
 from support.effort import EFFORT
 from support.machines.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
 

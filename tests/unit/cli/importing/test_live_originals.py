@@ -14,10 +14,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from everbell.cli.importing import beside_original, import_machine
-from everbell.cli.importing.moving import delayed_slots, originals, systemctl
 from everbell.cli.messages import EXIT_OK, EXIT_USAGE
 from everbell.compat.crontab.moved import MARK
 from everbell.domain.schedule import parse
+from everbell.importing import delayed_slots, originals, systemctl
 from support.machines.fake_machine import MOVE, UNITS, Killed, fake_machine
 from support.machines.fake_processes import start_process
 

@@ -2,7 +2,7 @@
 
 import json
 
-from everbell.cli.importing.moving import record
+from everbell.importing import record
 
 LINE = "0 1 * * * echo purge"
 JOB = {

@@ -13,10 +13,10 @@ import shutil
 
 import pytest
 
-from everbell.cli.importing.moving import originals, record
-from everbell.cli.messages import EXIT_FAILED, EXIT_OK, EXIT_USAGE
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, EXIT_USAGE, warn
 from everbell.cli.server import service_unit
 from everbell.compat.crontab.moved import MARK
+from everbell.importing import originals, record
 from everbell.usecases.jobs import jobs
 from support.machines.fake_machine import MOVE, SPOOL, UNITS, fake_machine
 from support.processes.flushes import Flushes
@@ -94,7 +94,7 @@ def test_a_restored_timer_is_flushed(machine, moved_timer, monkeypatch):
     [timer] = record.load()
     flushes = Flushes(machine.root / UNITS, monkeypatch)
 
-    originals.switch_on(timer, timer.jobs)
+    originals.switch_on(timer, timer.jobs, warn)
 
     assert flushes.missing() == []
 

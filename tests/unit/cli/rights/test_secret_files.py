@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from everbell.cli.messages import UsageError
 from everbell.cli.secrets import _value
+from everbell.domain.errors import UsageError
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])

@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.cli.api import Log
-from everbell.cli.jobs import job
+from everbell.cli.jobs import running
 
 CLAIMED = {"state": "claimed"}
 QUEUED = {"state": "queued"}
@@ -34,9 +34,9 @@ class ScriptedApi:
     ],
 )
 def test_it_waits_until_the_run_has_started_or_the_cause_is_known(states, output, monkeypatch):
-    monkeypatch.setattr(job, "CLAIM_POLL_S", 0)
+    monkeypatch.setattr(running, "CLAIM_POLL_S", 0)
     api = ScriptedApi(states, output)
 
-    job._wait_for_start(api, "1-1", None)
+    running._wait_for_start(api, "1-1", None)
 
     assert api.unread == []

@@ -2,6 +2,7 @@
 
 import pytest
 
+from everbell.bootstrap import system_programs
 from everbell.cli.server import service_host, service_install_plan, service_unit
 
 pytestmark = pytest.mark.requires("root")
@@ -17,7 +18,7 @@ def machine_without_service(tmp_path, monkeypatch):
     monkeypatch.setattr(service_unit, "NODE", node)
     monkeypatch.setattr(service_host, "SYSTEMD", tmp_path)
     monkeypatch.setattr(service_host, "LINK", tmp_path / "link")
-    monkeypatch.setattr(service_host, "run_program", lambda *_, **__: "")
+    monkeypatch.setattr(system_programs, "run_program", lambda *_, **__: "")
     monkeypatch.setattr(service_install_plan, "_is_active", lambda *_: False)
 
 

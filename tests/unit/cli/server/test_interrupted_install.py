@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from everbell.bootstrap import system_programs
 from everbell.cli.server import service_host, service_install_plan, service_unit
 from everbell.config.agent_file import FILE_NAME, AgentFile, read_agent_file, write_agent_file
 from everbell.domain.agents.agents import Token
@@ -29,7 +30,7 @@ def verbs(bare_cli, tmp_path, monkeypatch):
     monkeypatch.setattr(service_unit, "NODE", node)
     monkeypatch.setattr(service_host, "SYSTEMD", tmp_path / "run/systemd/system")
     monkeypatch.setattr(service_host, "LINK", tmp_path / "link")
-    monkeypatch.setattr(service_host, "run_program", lambda *_, **__: "")
+    monkeypatch.setattr(system_programs, "run_program", lambda *_, **__: "")
     monkeypatch.setattr(service_install_plan, "_init_steps", lambda *_: [])
     monkeypatch.setattr(service_install_plan, "_is_active", lambda _: "start" in asked)
     monkeypatch.setattr(service_install_plan, "_systemctl", lambda _, verb: asked.append(verb))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from everbell.bootstrap import system_programs
 from everbell.cli.server import service_host, service_install_plan, service_unit
 from support.processes.flushes import Flushes
 
@@ -34,7 +35,7 @@ def units(bare_cli, cron_root, tmp_path, monkeypatch):
     monkeypatch.setattr(service_unit, "NODE", node)
     monkeypatch.setattr(service_host, "SYSTEMD", tmp_path / "run/systemd/system")
     monkeypatch.setattr(service_host, "LINK", root / "link")
-    monkeypatch.setattr(service_host, "run_program", run_program)
+    monkeypatch.setattr(system_programs, "run_program", run_program)
     monkeypatch.setattr(service_install_plan, "_is_active", lambda _: False)
     return folder
 

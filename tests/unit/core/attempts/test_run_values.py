@@ -17,13 +17,13 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec.structs import replace
 
+from everbell.domain.advice.run_values import template_notes
 from everbell.domain.errors import ValidationError
 from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire, Retry, Then
 from everbell.domain.jobs.run_values import template_problems, with_run_values
-from everbell.domain.jobs.template_notes import template_notes
 from everbell.domain.times import DAY_US, US, iso
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL

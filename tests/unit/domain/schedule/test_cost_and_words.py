@@ -137,7 +137,6 @@ def test_describe(text, words):
         ("0 0 30 2,3 *", "UTC", "day of month 30 does not exist in all of month 2,3"),
         ("0 0 29 2 *", "UTC", "leap years only"),
         ("*/5 * * * * *", "UTC", "six fields begin with seconds"),
-        ("0 0 * * 7", "UTC", "7 is Sunday here"),
     ],
 )
 def test_lint(text, tz, warning):

@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from everbell.cli.importing.moving.notices import _is_guarded
 from everbell.compat.crontab.meanings import of_command
 from everbell.compat.crontab.programs import programs
+from everbell.domain.advice.without_shell import without_shell_warning
 from everbell.domain.budget import budget
 from everbell.domain.jobs.actions import CommandAction
-from everbell.domain.jobs.script_hints import silence_hint, without_shell_warning
 from everbell.domain.jobs.shell_arguments import deliver, replaced_variables
 from everbell.domain.jobs.storing_pipes import storing_pipes
 from everbell.domain.shell.lines import read_line
+from everbell.importing.notices import _is_guarded
 from everbell.web.jobs.job_fields import FIELDS
 
 FRAGMENTS = [
@@ -66,7 +66,6 @@ def test_an_unsure_line_gets_no_hints(line):
     action = CommandAction(argv=("sh", "-c", line))
 
     assert storing_pipes(action.argv) == []
-    assert silence_hint(action, "failed") == ""
     assert programs(line) == []
     assert without_shell_warning(line) == ""
 

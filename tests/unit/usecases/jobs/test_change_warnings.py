@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from everbell.domain.advice.schedules import schedule_notes
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.schedule_notes import schedule_notes
 from support.virtual.small_cluster import WORK
 
 

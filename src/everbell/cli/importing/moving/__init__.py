@@ -1,8 +1,5 @@
-"""Moves the crontabs and timers of a machine into Everbell, and back.
+"""The steps of ``everbell import machine`` that call the API or print.
 
-``everbell import machine --move`` creates a job for each crontab line and systemd timer, and
-switches these *originals* off. ``everbell service uninstall`` switches them on again.
-
-Start with ``record`` (what a move writes down). Then read ``sources`` (what can be imported),
-``plan`` (which jobs that gives), ``move`` (the switch) and ``drift`` (later changes of originals).
+``plan`` fits the machine's sources to the stored jobs, and ``move`` switches over. The rules and
+file changes are in ``everbell.importing``.
 """

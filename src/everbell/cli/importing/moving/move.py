@@ -16,25 +16,27 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.importing import importing
-from everbell.cli.importing.moving import delayed_slots, originals, record
-from everbell.cli.importing.moving.delayed_slots import Stop
-from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.cli.importing.moving import cron_minute, handing_over
 from everbell.cli.messages import plain, say
 from everbell.cli.output import count
 from everbell.client.errors import NotFound
 from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
 from everbell.domain.jobs.tags import MOVED_TAG, without_tag
+from everbell.importing import delayed_slots, originals, record
+from everbell.importing.delayed_slots import Stop
+from everbell.importing.record import MovedJob, Original, context_of, work_of
 from everbell.system import SystemClock
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson, NodeJson
+    from everbell.shapes.responses import JobJson, NodeJson
+
 
 POLL_S = 1.0
 
@@ -113,19 +115,6 @@ def note_stored(api: Api, project: str | None) -> None:
     )
 
 
-def work_of(job: Mapping[str, Any]) -> str:
-    """Return a digest of what a job runs, when, and as which user."""
-    work = [job["schedule"], *map(job["action"].get, ("argv", "text", "user"))]
-    return record.digest(repr(work).encode())[:16]
-
-
-def context_of(job: Mapping[str, Any]) -> str:
-    """Return a digest of a job's time zone, variables and directory."""
-    variables = sorted(job["action"].get("env", {}).items())
-    context = [job["timezone"], variables, job["action"].get("cwd")]
-    return record.digest(repr(context).encode())[:16]
-
-
 def finish(api: Api) -> bool:
     """Switch off the originals whose jobs are stored, and enable those jobs.
 
@@ -149,7 +138,7 @@ def finish(api: Api) -> bool:
             # If one of its jobs was deleted meanwhile, leave the original on. Otherwise, stay clear
             # of the full minute, when cron rereads its files and starts their lines.
             if original.name not in started and all(stored[job.uuid] for job in original.jobs):
-                originals.wait_for_quiet()
+                cron_minute.wait_for_quiet()
                 settled_us = originals.switch_off(original)
                 # After an interruption, the first stop counts: systemd has forgotten the timer.
                 if settled_us is not None or original.name not in stops:
@@ -195,7 +184,7 @@ def _enable(
             # An enabled job starts with its next slot, so it never catches up on one of cron's.
             enabled = api.call("jobs_enable", job.uuid)["data"]
             if stop is not None:
-                delayed_slots.hand_over(api, enabled, original, job.line, stop)
+                handing_over.hand_over(api, enabled, original, job.line, stop)
         else:
             give_back(api, body)
 

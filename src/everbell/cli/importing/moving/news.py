@@ -18,12 +18,13 @@ import msgspec
 
 from everbell.cli.base import state
 from everbell.cli.connection import connect
-from everbell.cli.importing.moving import move, record
-from everbell.cli.importing.moving.record import Original
+from everbell.cli.importing.moving import move
 from everbell.cli.messages import plain, say
 from everbell.client.errors import ClientError
 from everbell.config.secrets import write_private
 from everbell.domain.errors import EverbellError
+from everbell.importing import record
+from everbell.importing.record import Original
 
 
 def report_again_if_new(moved: Sequence[Original], problems: set[str]) -> None:

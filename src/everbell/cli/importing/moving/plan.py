@@ -19,101 +19,64 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
 from everbell.cli.files.apply import send
 from everbell.cli.importing import crontab_steps, import_systemd, importing, timer_history
-from everbell.cli.importing.live_timers import Timer
-from everbell.cli.importing.moving import locations, record, sources
-from everbell.cli.importing.moving.earlier_moves import Earlier, under_new_host
-from everbell.cli.importing.moving.record import Original
-from everbell.cli.importing.moving.sources import Sources, Table
+from everbell.cli.messages import note, plain, warn
 from everbell.compat.crontab import Choices, Owner, files, moved
 from everbell.compat.crontab.daemons import dialect_of
 from everbell.compat.crontab.reimport import follow_renames, renames_of
 from everbell.compat.systemd.jobs import Imported
 from everbell.domain.jobs.notes import joined_notes, note_fields, read_notes
-from everbell.domain.jobs.tags import MOVED_TAG
 from everbell.domain.projects.hints import project_flag
+from everbell.importing import locations, record, sources, timer_jobs
+from everbell.importing.batches import Batch, Body, MovePlan, waiting_bodies
+from everbell.importing.earlier_moves import Earlier, under_new_host
+from everbell.importing.live_timers import Timer
+from everbell.importing.record import Original
+from everbell.importing.sources import Sources, Table
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson, NodeJson, PlanJson, Response
+    from everbell.shapes.responses import JobJson, PlanJson, Response
     from everbell.usecases.importing.crontab_jobs import Remark
 
-Body = dict[str, Any]
+
+def send_plan(
+    api: Api, plan: MovePlan, *, dry_run: bool, moving: bool = False
+) -> Response[PlanJson]:
+    """Apply or check all batches, and return one combined response.
+
+    With ``moving``, the jobs are tagged as moved, and stored disabled until their originals are
+    off. A job that was moved before keeps its state.
+    """
+    common = importing.request_fields(plan.project, dry_run=dry_run)
+    parts = []
+    notes: list[str] = []
+    for batch in plan.batches:
+        jobs = waiting_bodies(batch) if moving else batch.bodies
+        request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
+        request |= common | {"prune": False}
+        answer = send(api, request, batch.origins)
+        notes += read_notes(answer)
+        parts.append(answer["data"])
+
+    total = importing.total_of(parts, dry_run=dry_run)
+    response: Response[PlanJson] = {"data": total, "success": True}
+    fields = note_fields(joined_notes(notes))
+    for name in ("notes", "note_codes"):
+        if name in fields:
+            response[name] = fields[name]
+    return response
 
 
-class Batch(NamedTuple):
-    """The jobs of one owner, which are applied in one request."""
-
-    owner: str
-    bodies: list[Body]
-    origins: list[str]  # for each body, its timer or its "FILE:LINE"
-    originals: list[Original]  # the crontabs or timers that the jobs come from
-    take_over: bool = False  # some of the jobs are stored under another owner, and get this one
-
-
-class MovePlan(NamedTuple):
-    """The jobs that an import or a move of this machine stores."""
-
-    host: str
-    project: str | None  # None = the default project
-    sources: Sources
-    policies: Choices  # --overlap and --misfire
-    nodes: Sequence[NodeJson]
-    batches: Sequence[Batch]
-    """One for each owner. No two jobs have the same name."""
-    timers: Sequence[Timer]
-    alerts: Sequence[Body]
-    """The alerts that MAILTO asks for."""
-    remarks: Sequence[Remark]
-    doubled_timers: Sequence[Timer]
-    """The timers that get their first job, although they still run."""
-    repeating: Sequence[JobJson]
-    """The jobs of earlier imports to disable, because they repeat the work of a timer's job."""
-
-    @property
-    def bodies(self) -> list[Body]:
-        """The jobs of all batches."""
-        return [body for batch in self.batches for body in batch.bodies]
-
-    @property
-    def originals(self) -> list[Original]:
-        """The crontabs and timers of all batches."""
-        return [original for batch in self.batches for original in batch.originals]
-
-    def send(self, api: Api, *, dry_run: bool, moving: bool = False) -> Response[PlanJson]:
-        """Apply or check all batches, and return one combined response.
-
-        With ``moving``, the jobs are tagged as moved, and stored disabled until their originals are
-        off. A job that was moved before keeps its state.
-        """
-        common = importing.request_fields(self.project, dry_run=dry_run)
-        parts = []
-        notes: list[str] = []
-        for batch in self.batches:
-            jobs = _waiting(batch) if moving else batch.bodies
-            request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
-            request |= common | {"prune": False}
-            answer = send(api, request, batch.origins)
-            notes += read_notes(answer)
-            parts.append(answer["data"])
-
-        total = importing.total_of(parts, dry_run=dry_run)
-        response: Response[PlanJson] = {"data": total, "success": True}
-        fields = note_fields(joined_notes(notes))
-        for name in ("notes", "note_codes"):
-            if name in fields:
-                response[name] = fields[name]
-        return response
-
-    def add_alerts(self, api: Api, *, dry_run: bool) -> None:
-        """Create the alerts that MAILTO asks for."""
-        common = importing.request_fields(self.project, dry_run=dry_run)
-        crontab_steps.add_alerts(api, self.alerts, common)
+def add_alerts(api: Api, plan: MovePlan, *, dry_run: bool) -> None:
+    """Create the alerts that MAILTO asks for."""
+    common = importing.request_fields(plan.project, dry_run=dry_run)
+    crontab_steps.add_alerts(api, plan.alerts, common)
 
 
 class Planner:
@@ -150,7 +113,7 @@ class Planner:
         self._ids = {job["id"] for job in stored.values()}
         self._renamed = under_new_host(stored, host, self.nodes)
         stored |= self._renamed
-        self._earlier = Earlier(stored)
+        self._earlier = Earlier(stored, lambda text, hint: warn(plain(text), hint), note)
         # The stored jobs by name. Each batch adds its jobs, so later ones see those names as taken.
         self._jobs: dict[str, Any] = dict(stored)
 
@@ -224,15 +187,15 @@ class Planner:
 
     def _add_timers(self, timers: Mapping[Timer, Imported]) -> None:
         """Add one batch with the jobs of all timers that can be imported."""
-        owner = import_systemd.owner_of(self._host)
-        earlier = {timer: self._earlier.of(import_systemd.label(timer)) for timer in timers}
+        owner = timer_jobs.owner_of(self._host)
+        earlier = {timer: self._earlier.of(timer_jobs.label(timer)) for timer in timers}
 
         # A timer stays if its job couldn't test the unit's conditions here, or if the job from an
         # earlier move has since got another owner, such as a jobs file.
         usable = {}
         for timer, imported in timers.items():
             if why := imported.untestable or self._earlier.taken_over(earlier[timer], owner):
-                self._inventory.stays[import_systemd.label(timer)] = why
+                self._inventory.stays[timer_jobs.label(timer)] = why
             else:
                 usable[timer] = imported
 
@@ -256,7 +219,7 @@ class Planner:
         elsewhere = self._elsewhere(owner)
         moved_elsewhere = self._moved_elsewhere(owner)
         for timer, bodies in fitted.items():
-            label = import_systemd.label(timer)
+            label = timer_jobs.label(timer)
             name = bodies[0]["name"]
             why = ""
             # Importing it would run it twice if its job is in another project. Look for that job by
@@ -280,7 +243,7 @@ class Planner:
                 jobs=tuple(self._earlier.moving(body) for body in bodies),
                 timer=timer.name,
                 service=timers[timer].service,
-                user=import_systemd.user_of(timer),
+                user=timer_jobs.user_of(timer),
                 links={str(link): str(link.readlink()) for link in self._inventory.links[timer]},
             )
             self.timers.append(timer)
@@ -290,7 +253,7 @@ class Planner:
 
         if batch.bodies:
             imported_timers = {timer: fitted[timer] for timer in self.timers}
-            self.doubled_timers = import_systemd.doubled_timers(imported_timers, self._jobs)
+            self.doubled_timers = timer_jobs.doubled_timers(imported_timers, self._jobs)
             self.repeating = import_systemd.repeating_jobs(imported_timers, self._jobs, first_names)
             self._add(batch)
 
@@ -444,19 +407,3 @@ def _line_with_login(job: Mapping[str, Any]) -> str:
     action = job["action"]
     login = action.get("user") or action.get("env", {}).get("LOGNAME")
     return repr([job.get("schedule"), action.get("argv"), login])
-
-
-def _waiting(batch: Batch) -> list[Body]:
-    """Return the jobs as a move first stores them: tagged, and disabled while the originals run.
-
-    A job that was moved before (``keeps_state``) stays enabled if it is.
-    """
-    keeping_state = {
-        job.name for original in batch.originals for job in original.jobs if job.keeps_state
-    }
-    bodies = []
-    for body in batch.bodies:
-        is_enabled = body["name"] in keeping_state and body["enabled"]
-        tags = list(dict.fromkeys([*body.get("tags", ()), MOVED_TAG]))
-        bodies.append(body | {"enabled": is_enabled, "tags": tags})
-    return bodies

@@ -18,16 +18,17 @@ from msgspec.structs import replace
 from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.importing import importing
-from everbell.cli.importing.moving import move, record
+from everbell.cli.importing.moving import move
 from everbell.cli.messages import note, plain, say
 from everbell.cli.server import service_host, service_unit
 from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.compat.crontab.names import digest
 from everbell.config.service import SANDBOX
 from everbell.domain.machines.machines import USER_LABEL
+from everbell.importing import record
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson, NodeJson
+    from everbell.shapes.responses import JobJson, NodeJson
 
 NAME = "check-moved-originals"
 MINUTES = 5

@@ -14,9 +14,9 @@ import contextlib
 import fcntl
 import hashlib
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -191,3 +191,16 @@ def unfinished(originals: Sequence[Original]) -> Interruption | None:
         names += ", ..."
     text = f"a move was interrupted or is still running, so the jobs of {names} may not run"
     return Interruption(text, f"finish it: {pending[-1].command}")
+
+
+def work_of(job: Mapping[str, Any]) -> str:
+    """Return a digest of what a job runs, when, and as which user."""
+    work = [job["schedule"], *map(job["action"].get, ("argv", "text", "user"))]
+    return digest(repr(work).encode())[:16]
+
+
+def context_of(job: Mapping[str, Any]) -> str:
+    """Return a digest of a job's time zone, variables and directory."""
+    variables = sorted(job["action"].get("env", {}).items())
+    context = [job["timezone"], variables, job["action"].get("cwd")]
+    return digest(repr(context).encode())[:16]

@@ -19,19 +19,18 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.cli.importing import import_systemd
-from everbell.cli.importing.import_systemd import label, read_unit, user_of
-from everbell.cli.importing.live_timers import Timer, can_disable
-from everbell.cli.importing.moving import record
-from everbell.cli.importing.moving.packages import packages_of
-from everbell.cli.input_files import CRONTAB, CrontabReader, reading
-from everbell.cli.messages import UsageError
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import Crontab, Entry, daemons, files, meanings
 from everbell.compat.crontab.installed import Cron
 from everbell.compat.systemd.units import Directories
-from everbell.domain.errors import UserError
+from everbell.config.limited_files import reading
+from everbell.domain.errors import UsageError, UserError
 from everbell.domain.machines.accounts import expired_accounts
+from everbell.importing import record, timer_jobs
+from everbell.importing.live_timers import Timer, can_disable
+from everbell.importing.packages import packages_of
+from everbell.importing.source_files import CRONTAB, CrontabReader, read_unit
+from everbell.importing.timer_jobs import label, user_of
 
 # The lines with which a distribution runs /etc/cron.daily and the like.
 _RUN_PARTS = re.compile(
@@ -235,7 +234,7 @@ class Sources:
 
     def _timers(self) -> Iterator[tuple[Timer, list[Path]]]:
         """Yield the timers of the system and of each user, with the symlinks that enable them."""
-        everyone = [Directories(import_systemd.DEFAULT, read_unit)]
+        everyone = [Directories(timer_jobs.DEFAULT, read_unit)]
         # In reverse, so that the first of several accounts with one id wins.
         accounts = {account.pw_uid: account for account in reversed(pwd.getpwall())}
         for account in accounts.values():

@@ -1,6 +1,6 @@
 """The warning about relative paths in a job that runs in an empty directory. Pure.
 
-It is about the paths that are probably a mistake. ``directory_needs`` has those that are refused.
+It is about the paths that are probably a mistake. ``jobs.directory_needs`` has the refused ones.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from everbell.domain.hint_codes import joined_text, restated, with_hint
 from everbell.domain.jobs.actions import Action, CommandAction, ScriptAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.notes import NoteCode, with_code
-from everbell.domain.jobs.script_hints import SEARCHED_LENGTH, command_with_text
+from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
 from everbell.domain.shell.calls import shell_calls
 from everbell.domain.shell.directories import DIRECTORY_OPTIONS, LEADING_WORDS
 from everbell.domain.shell.lines import SUBSTITUTION, Command, Redirection, read_line

@@ -16,34 +16,23 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
-from everbell.cli.api import Api
-from everbell.cli.importing.moving import record
-from everbell.cli.importing.moving.record import Original
-from everbell.cli.importing.moving.systemctl import systemctl
-from everbell.cli.messages import note, plain
-from everbell.cli.server.service_host import run_program
-from everbell.client.errors import Conflict, Forbidden, Invalid
+from everbell.bootstrap.system_programs import run_program
 from everbell.compat.crontab import files
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError
 from everbell.domain.record import Record
-from everbell.domain.schedule import parse_schedule
-from everbell.domain.times import DAY_US, US, time_text
+from everbell.domain.times import DAY_US, US
+from everbell.importing import record
+from everbell.importing.record import Original
+from everbell.importing.systemctl import systemctl
 
-if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson
-
-OLDEST_US = 7 * DAY_US
-"""A persistent timer can owe a slot from before a boot. Its job catches up for this long."""
 _FILE = FileKind("the times of a move", 16 * MIB, ConfigError)
 _LOGGED_START = re.compile(
     r"^(\d+)\.\d+ \S+ CROND\[\d+\]: \(([^)\n]+)\) CMD \((.*)\)$", re.MULTILINE
@@ -105,73 +94,7 @@ def _instant_us(text: str) -> int | None:
     return int(instant.timestamp()) * US
 
 
-def hand_over(api: Api, job: JobJson, original: Original, line: str, stop: Stop) -> None:
-    """Make a job that was just enabled run its original's last slot, unless the original has.
-
-    ``line`` is the job's crontab line, or "" for a timer. A repeated call changes nothing.
-    """
-    has_delay = job["jitter"] or original.timer
-    if not (has_delay and job["schedule"]) or "@every" in job["schedule"]:
-        return
-    schedule = parse_schedule(job["schedule"], job["timezone"])
-    slot_us = schedule.previous_us(stop.at_us + 1)
-    if slot_us is None or stop.at_us - slot_us > OLDEST_US:
-        return
-    following_us = schedule.next_us(slot_us)
-    next_run_us = _us(job["next_run"]) if job["next_run"] else None
-    is_planned = next_run_us is not None and (following_us is None or next_run_us < following_us)
-    is_in_delay = stop.at_us - slot_us <= job["jitter"] * US
-
-    is_owed: bool | None = False
-    if stop.settled_us is not None:
-        is_owed = slot_us > stop.settled_us
-    elif is_in_delay:
-        is_owed = None if original.timer else _is_owed_by_cron(original, line, slot_us)
-
-    if is_planned and not is_owed:
-        api.call("jobs_skip_next", job["uuid"], body={"reason": "its original had this slot"})
-    if is_owed is None:
-        _ask_to_check(job, slot_us, "it is unknown whether the original has started that slot")
-    elif is_owed and not is_planned:
-        # The job's own time for the slot has passed, and is at most its jitter after the slot.
-        until_us = min(slot_us + int(job["jitter"] * US), _us(job["updated_at"]))
-        if following_us is not None:
-            until_us = min(until_us, following_us - 1)
-        _queue(api, job, slot_us, max(slot_us, until_us))
-
-
-def _us(text: str) -> int:
-    return round(datetime.fromisoformat(text).timestamp() * US)
-
-
-def _iso(at_us: int) -> str:
-    return datetime.fromtimestamp(at_us / US, UTC).isoformat()
-
-
-def _queue(api: Api, job: JobJson, slot_us: int, until_us: int) -> None:
-    """Backfill the job's slot in a period. That starts nothing if the slot already has a run."""
-    reason = "its original was still delaying this slot"
-    body = {"from": _iso(slot_us), "to": _iso(until_us), "max": 1, "reason": reason}
-    try:
-        filled = api.call("jobs_backfill", job["uuid"], body=body)["data"]
-    except (Conflict, Forbidden, Invalid) as error:
-        _ask_to_check(job, slot_us, error.message)
-        return
-    if filled["slots"]:
-        note(plain(f"`{job['name']}` runs its slot of {time_text(slot_us)} now: {reason}"))
-
-
-def _ask_to_check(job: JobJson, slot_us: int, why: str) -> None:
-    command = shlex.join(["everbell", "job", "run", str(job["id"])])
-    note(
-        plain(
-            f"`{job['name']}` doesn't run its slot of {time_text(slot_us)}: {why};"
-            f" if that work isn't done, use `{command}`"
-        )
-    )
-
-
-def _is_owed_by_cron(crontab: Original, line: str, slot_us: int) -> bool | None:
+def is_owed_by_cron(crontab: Original, line: str, slot_us: int) -> bool | None:
     """Return whether cron's log lacks a start of this line since a slot; None = it can't say."""
     if crontab.cron != "cronie":
         return False  # other crons have no random delay

@@ -11,46 +11,26 @@ import contextlib
 import os
 import pwd
 import shutil
-import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from everbell.cli.importing.import_systemd import read_unit
-from everbell.cli.importing.moving import delayed_slots, locations, record
-from everbell.cli.importing.moving.record import MovedJob, Original
-from everbell.cli.importing.moving.systemctl import systemctl
-from everbell.cli.input_files import CRONTAB
-from everbell.cli.messages import say
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import LineLocation
 from everbell.compat.systemd.accounts import account_of, acting_as
 from everbell.compat.systemd.units import MOVED_DROP_IN, Directories
 from everbell.config.durable_files import create_directory, sync_directory, write_public, writing
-from everbell.system import SystemClock
+from everbell.importing import delayed_slots, locations, record
+from everbell.importing.record import MovedJob, Original
+from everbell.importing.source_files import CRONTAB, read_unit
+from everbell.importing.systemctl import systemctl
 
-QUIET_S = (5, 50)
-"""The part of a minute in which cron has started its jobs, and won't look at its files soon."""
 _NEVER = """\
 # Everbell runs this timer's work. This condition is never true, so no other unit starts the timer.
 # `everbell service uninstall` removes this file.
 [Unit]
 ConditionPathExists=!/
 """
-
-
-def wait_for_quiet() -> None:
-    """Wait until cron is between two minutes.
-
-    It reads changed files at the start of a minute, just before it runs that minute's lines. So
-    after a change in between, cron and Everbell agree on which of them has the next slot.
-    """
-    second = SystemClock().now_us() / 1e6 % 60
-    start_s, end_s = QUIET_S
-    if not start_s <= second <= end_s:
-        wait_s = (start_s - second) % 60
-        say(f"waiting {wait_s:.0f} s, until this minute's jobs have started")
-        time.sleep(wait_s)  # noqa: TID251  (a command that waits for cron)
 
 
 def switch_off(original: Original) -> int | None:
@@ -188,7 +168,7 @@ def is_running(original: Original) -> bool:
     return sub_state not in {"", "dead", "exited", "failed"}
 
 
-def switch_on(original: Original, jobs: Sequence[MovedJob]) -> None:
+def switch_on(original: Original, jobs: Sequence[MovedJob], warn: Callable[[str], None]) -> None:
     """Let cron run the lines of these jobs again, or systemd the timer."""
     if original.path:
         data = content(original)
@@ -221,7 +201,7 @@ def switch_on(original: Original, jobs: Sequence[MovedJob]) -> None:
     if _systemctl(original, "show", "--value", "-pLoadState", original.timer) in {"", "loaded"}:
         _systemctl(original, "start", original.timer)
     else:
-        say(f"warning: systemd can't load {original.name} any more, so it doesn't run")
+        warn(f"systemd can't load {original.name} any more, so it doesn't run")
 
 
 def _is_orphan(original: Original) -> bool:

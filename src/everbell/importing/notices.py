@@ -1,4 +1,4 @@
-"""Prints the warnings and notes below the plan of ``everbell import machine``.
+"""Finds the warnings and notes below the plan of ``everbell import machine``.
 
 With ``--move``, that command replaces crontab lines and timers with jobs, and switches these
 *originals* off. Before agreeing, the user should know what will change, for example::
@@ -14,19 +14,16 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any
 
 from msgspec.structs import replace
 
-from everbell.cli.importing.crontab_steps import finding, say_remarks
-from everbell.cli.importing.moving import rewritten
-from everbell.cli.importing.moving.plan import MovePlan
-from everbell.cli.messages import note, plain
-from everbell.cli.output import some
-from everbell.compat.crontab import Crontab, Finding, Source
+from everbell.compat.crontab import Finding
 from everbell.compat.crontab.differences import MAIL_HINT, OVERLAP
+from everbell.domain.amounts import some
 from everbell.domain.jobs.tags import tag_facts
 from everbell.domain.shell.lines import read_line
+from everbell.importing.batches import MovePlan
 
 _COMMENT = re.compile(r"^[ \t]*[#;].*", re.MULTILINE)
 # The comments that configuration tools leave in their files, such as `#Ansible: backup` or `#
@@ -40,33 +37,7 @@ _MANAGED = re.compile(
 _TESTS = frozenset({"test", "[", "[[", "pgrep", "pidof", "mountpoint", "grep"})
 
 
-def show(plan: MovePlan, job_warnings: Sequence[str]) -> list[dict[str, Any]]:
-    """Print each kind of notice once, warnings first. ``job_warnings`` come from the server.
-
-    Returns the notices about the whole plan as findings for JSON output.
-    """
-    from everbell.usecases.importing import crontab_jobs  # --help can do without it
-
-    notices = [*_of_plan(plan), *rewritten.problems(plan)]
-    remarks = [crontab_jobs.Remark("warning", text) for text in job_warnings]
-    remarks += crontab_jobs.joined_remarks(plan.remarks)
-    for notice in (*_of_single_lines(plan), *notices):
-        message = plain(notice.message)
-        hint = plain(notice.hint)
-        level: Literal["note", "warning"] = "note" if notice.level == "note" else "warning"
-        remarks.append(crontab_jobs.Remark(level, message, hint))
-
-    say_remarks(*(remark for remark in remarks if remark.level == "warning"))
-    # A note has its hint on the same line, so that the warnings stand out.
-    for remark in remarks:
-        if remark.level == "note":
-            note("; ".join(filter(None, (remark.message, remark.hint))))
-
-    no_file = Crontab(source=Source(name=""), entries=(), findings=())
-    return [finding(no_file, notice) for notice in notices]
-
-
-def _of_single_lines(plan: MovePlan) -> Iterator[Finding]:
+def of_single_lines(plan: MovePlan) -> Iterator[Finding]:
     """Yield each kind of finding about lines once, with the jobs of all crontabs that have it."""
     job_names = {
         origin: body["name"]
@@ -78,7 +49,7 @@ def _of_single_lines(plan: MovePlan) -> Iterator[Finding]:
     subjects: dict[Finding, list[str]] = {}
     for table in plan.sources.tables:
         for about_line in table.crontab.findings:
-            # Errors were printed while reading, and `_of_plan` has what is true of a whole file.
+            # Errors were printed while reading, and `of_plan` has what is true of a whole file.
             if about_line.level == "error" or not about_line.line:
                 continue
             origin = f"{table.crontab.source.name}:{about_line.line}"
@@ -90,7 +61,7 @@ def _of_single_lines(plan: MovePlan) -> Iterator[Finding]:
         yield replace(kind, message=f"{', '.join(names)}: {kind.message}")
 
 
-def _of_plan(plan: MovePlan) -> Iterator[Finding]:
+def of_plan(plan: MovePlan) -> Iterator[Finding]:
     """Yield how the jobs will differ from cron, and which files a tool such as Ansible manages."""
     # A batch has either crontabs or timers, and only a crontab has a `path`.
     batches = (batch for batch in plan.batches if batch.originals[0].path)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import pwd
 
-from everbell.cli.importing.moving import record
-from everbell.cli.server.service_host import run_program
+from everbell.bootstrap.system_programs import run_program
+from everbell.importing import record
 
 
 def systemctl(user: str, verb: str, *words: str) -> str:

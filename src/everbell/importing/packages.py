@@ -8,8 +8,8 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
-from everbell.cli.importing.moving import record
 from everbell.domain.errors import ConfigError
+from everbell.importing import record
 
 _DATABASES = ("var/lib/dpkg/status", "var/lib/rpm", "usr/lib/sysimage/rpm")
 

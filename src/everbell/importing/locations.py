@@ -23,10 +23,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from everbell.cli.importing.moving import record
-from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.compat.crontab import files, moved, occurrences
 from everbell.compat.crontab.occurrences import Copy, Line, LineLocation, Match
+from everbell.importing import record
+from everbell.importing.record import MovedJob, Original
 
 UNCLEAR_HINT = (
     f"in that file, remove `{moved.MARK.strip()}` from each of those lines that should run, put"

@@ -10,11 +10,11 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
-from everbell.cli.importing.moving import locations
-from everbell.cli.importing.moving.plan import MovePlan
-from everbell.cli.output import some
 from everbell.compat.crontab import Finding, daemons, files, moved
+from everbell.domain.amounts import some
 from everbell.domain.errors import ConflictError
+from everbell.importing import locations
+from everbell.importing.batches import MovePlan
 
 _STOPS_LINES = "stops_lines"
 

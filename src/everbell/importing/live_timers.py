@@ -8,10 +8,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from everbell.cli.importing.moving import record
-from everbell.cli.importing.moving.systemctl import systemctl
 from everbell.compat.systemd.units import Directories
 from everbell.domain.errors import ConfigError
+from everbell.importing import record
+from everbell.importing.systemctl import systemctl
 
 _ADMIN_FOLDERS = ("etc", "run")  # where `systemctl enable` puts the links of system timers
 

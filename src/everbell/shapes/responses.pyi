@@ -783,11 +783,11 @@ class SessionJson(TypedDict, closed=True):
     uuid: str
     name: str
     method: str
+    kind: str
     scopes: list[str]
     project_id: int | None
     created_at: str
     expires_at: str | None
-    kind: str
 
 class SettingJson(TypedDict, closed=True):
     name: str

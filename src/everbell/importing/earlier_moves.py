@@ -11,20 +11,18 @@ and user) and ``context`` (time zone, variables and directory). They show which 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from everbell.cli.importing.moving import locations, record
-from everbell.cli.importing.moving.move import context_of, work_of
-from everbell.cli.importing.moving.record import MovedJob
-from everbell.cli.importing.moving.sources import Table
-from everbell.cli.messages import note, plain, say
 from everbell.compat.crontab.occurrences import LineLocation, State
 from everbell.domain.cluster.node import LIVING
 from everbell.domain.jobs.tags import tag_facts
+from everbell.importing import locations, record
+from everbell.importing.record import MovedJob, context_of, work_of
+from everbell.importing.sources import Table
 
 if TYPE_CHECKING:
-    from everbell.cli.responses import JobJson, NodeJson
+    from everbell.shapes.responses import JobJson, NodeJson
 
 
 def under_new_host(
@@ -49,7 +47,15 @@ def under_new_host(
 class Earlier:
     """The moved jobs among the stored ``jobs``, which are given by name."""
 
-    def __init__(self, jobs: Mapping[str, JobJson]) -> None:
+    def __init__(
+        self,
+        jobs: Mapping[str, JobJson],
+        warn: Callable[[str, str], None],
+        note: Callable[[str], None],
+    ) -> None:
+        """``warn`` receives each warning with its hint, and ``note`` each note."""
+        self._warn = warn
+        self._note = note
         # A job with `copy_of` is one machine's copy of a job that runs on each machine.
         self._named = {name: job for name, job in jobs.items() if "copy_of" not in job}
         self._stored = {job["uuid"]: job for job in self._named.values()}  # by uuid
@@ -130,7 +136,7 @@ class Earlier:
         for job in jobs:
             stored = self._stored.get(job.uuid)
             if stored and stored["enabled"] and "gone" not in job.accepted:
-                say(f"warning: `{plain(self.name(job))}` {lack} any more, but still runs")
+                self._warn(f"`{self.name(job)}` {lack} any more, but still runs", "")
 
     def moving(self, body: dict[str, Any], line: str = "") -> MovedJob:
         """Return the record's entry for a job to move. ``line`` is "" for a timer.
@@ -148,14 +154,14 @@ class Earlier:
         # job without the move's tag: Everbell disabled it, not the user, because the original ran.
         if before is None or not (stored["enabled"] or tag_facts(stored["tags"]).is_moved):
             if not stored["enabled"]:
-                note(f"`{name}` is disabled, but its original runs; a move enables it")
+                self._note(f"`{name}` is disabled, but its original runs; a move enables it")
             return MovedJob(name=name, line=line)
 
         # Otherwise, the job stays enabled or disabled as the user left it (`keeps_state`).
         body["enabled"] = stored["enabled"]
         if not stored["enabled"]:
-            say(f"warning: `{plain(name)}` stays disabled, so after a move it runs nowhere")
-            say("  hint: enable the job, or keep its original running with --exclude")
+            hint = "enable the job, or keep its original running with --exclude"
+            self._warn(f"`{name}` stays disabled, so after a move it runs nowhere", hint)
 
         # If the original has changed, or the job has no edits, the original defines the job. A line
         # counts as unchanged even if the variables above it have changed.
@@ -170,13 +176,13 @@ class Earlier:
         # The original is unchanged and the job was edited, so keep the edits. The record keeps the
         # old digests, so that the next move recognizes the edits too.
         if has_new_context and context_of(stored) != context_of(body):
-            say(
-                f"warning: `{plain(name)}` doesn't get the changed variables or time zone of its"
-                " crontab, because it keeps its edits"
+            self._warn(
+                f"`{name}` doesn't get the changed variables or time zone of its crontab, because"
+                " it keeps its edits",
+                "set them with `everbell job edit`",
             )
-            say("  hint: set them with `everbell job edit`")
         else:
-            note(f"`{name}` keeps its edits, because its original is as it was")
+            self._note(f"`{name}` keeps its edits, because its original is as it was")
         body |= {key: stored[key] for key in ("schedule", "timezone", "action")}
         if body["action"].get("keep_background"):
             body.pop("leftovers", None)  # a job can't have both

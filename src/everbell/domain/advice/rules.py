@@ -1,0 +1,43 @@
+"""The list of rules that every interface applies to a new or changed job. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from everbell.domain.advice.directories import directory_notes
+from everbell.domain.advice.run_values import template_notes
+from everbell.domain.advice.schedules import misfire_notes, schedule_notes, unaligned_ping_notes
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.edits import reschedules
+
+Concern = Callable[[Definition, Definition], bool]
+
+
+class Rule(NamedTuple):
+    """``notes`` takes the old definition, or None for a new job, and the new one."""
+
+    notes: Callable[[Definition | None, Definition], list[str]]
+    concerns_edit: Concern
+    """A quick test, so that most edits parse nothing."""
+
+
+def _changes(*fields: str) -> Concern:
+    return lambda old, new: any(getattr(old, name) != getattr(new, name) for name in fields)
+
+
+RULES = (
+    Rule(schedule_notes, reschedules),
+    Rule(directory_notes, _changes("action")),
+    Rule(
+        template_notes,
+        _changes("action", "check", "jitter_s", "misfire", "schedule", "override", "repeat"),
+    ),
+    Rule(misfire_notes, _changes("misfire")),
+    Rule(unaligned_ping_notes, reschedules),
+)
+
+
+def notes_by(rules: Iterable[Rule], old: Definition | None, new: Definition) -> list[str]:
+    """Return the notes of some rules. It parses scripts, so don't call it on the event loop."""
+    return [note for rule in rules for note in rule.notes(old, new)]
