@@ -53,7 +53,7 @@ EXAMPLES = {
         pattern for _, _, patterns in module._FORMATS for pattern in patterns
     ],
     "compat/systemd/service.py tests": lambda _: ["Condition[A-Za-z]+"],
-    "domain/advice/respelling.py respell": lambda module: [row[0] for row in module._ROWS],
+    "domain/advice/respelling.py respell": lambda module: [row.pattern for row in module._ROWS],
     "domain/jobs/action_rules.py CHAT": lambda module: [module.CHAT.pattern],
     "domain/rights/access.py _fits": lambda module: [module._as_regex("*a*a*a")],
     "domain/secrets/lookalikes.py _SECRETS": lambda module: [
@@ -78,7 +78,6 @@ PASSED_TO = {
     "compat/crontab/names.py _WRAPPER": "match",
     "compat/crontab/parse.py _FIELDS": "match",
     "compat/crontab/parse.py _LONG_FIELDS": "match",
-    "domain/advice/respelling.py respell": lambda module: [row[0] for row in module._ROWS],
     "domain/jobs/action_rules.py CHAT": "fullmatch",
     "domain/jobs/action_rules.py MAIL": "fullmatch",
     "domain/jobs/action_rules.py WEB": "fullmatch",

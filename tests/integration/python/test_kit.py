@@ -2,11 +2,13 @@
 
 import asyncio
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
 from everbell import Everbell, Skip, context, cron, every, on
 from everbell.domain.errors import UserError
+from everbell.domain.stored_sentences import Retirement
 from everbell.integrations import sync
 from everbell.testing.kit import freeze
 from everbell.usecases import holds
@@ -270,7 +272,9 @@ def test_a_job_that_an_operator_enabled_returns_enabled(
         del app.jobs[job.name]
         with monkeypatch.context() as patch:
             if by_earlier_release:
-                patch.setattr(sync, "RETIRED_WHILE_ENABLED", sync.RETIRED)
+                unknown = Retirement.UNKNOWN
+                before_1_5 = SimpleNamespace(WHILE_ENABLED=unknown, UNKNOWN=unknown)
+                patch.setattr(sync, "Retirement", before_1_5)
             time.outage(seconds=1)
         app.jobs[job.name] = job
         time.outage(seconds=1)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
+from everbell.domain.fields import WEEKDAYS
 from everbell.domain.schedule import fields
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.fields import CronFields, Field
-from everbell.domain.schedule.words import ordinal
-from everbell.domain.schedule.working_days import MONTHS_MAX
+from everbell.domain.schedule.words import clock_words, join_words, ordinal
+from everbell.domain.schedule.working_days import DAYS_MAX, MONTHS_MAX
 
 _SPANS = {"second": 60, "minute": 60, "hour": 24}
 _AROUND = {"second": "minute", "minute": "hour", "hour": "day"}
@@ -28,8 +31,8 @@ def lint_cron(
         warnings += _seconds_first(second, minute, hour)
     warnings += _quartz(parsed.day, parsed.weekday)
     for field in (second, minute, hour):
-        warnings += _uneven(field)
-    warnings += _uneven_days(parsed.day)
+        warnings += _uneven(field, parsed)
+    warnings += _uneven_days(parsed)
     warnings += _uneven_months(parsed.month)
     warnings += _short_months(parsed.day, parsed.month, is_phrase=is_phrase)
     warnings += _sundays(parsed.weekday)
@@ -70,7 +73,7 @@ def _and_or(day: Field, weekday: Field) -> list[str]:
     return [f"day of month {day.text} OR day of week {weekday.text} {why}"]
 
 
-def _uneven(field: Field) -> list[str]:
+def _uneven(field: Field, parsed: CronFields) -> list[str]:
     span = _SPANS[field.kind.name]
     warnings = []
     for first, last, step in field.steps:
@@ -78,12 +81,50 @@ def _uneven(field: Field) -> list[str]:
             warnings.append(f"the step {step} is larger than its range: only {first} is left")
         # As minutes, `*/7` runs at :56 and again at :00. A limited range like `10-30/7` is fine.
         elif last == field.kind.high and first < step and span % step:
-            advice = f"a step that divides {span}, or `every {step} {field.kind.name}s`"
+            advice = _even_spacing(field, step, parsed)
             warnings.append(
                 f"{field.text} is uneven: the step {step} starts again at every "
                 f"{_AROUND[field.kind.name]}; for even spacing use {advice}"
             )
     return warnings
+
+
+def _even_spacing(field: Field, step: int, parsed: CronFields) -> str:
+    """Return what to write instead of an uneven step, such as ``every 7 minutes`` for ``*/7``.
+
+    If no such schedule keeps the hours and days of the other fields, the advice is general.
+    """
+    unit = field.kind.name
+    general = f"a step that divides {_SPANS[unit]}"
+    if not (parsed.day.every and _is_in_all_months(parsed)):
+        return general
+    clock = [parsed.second, parsed.minute, parsed.hour]
+    position = clock.index(field)
+    if any(smaller.mask.bit_count() > 1 for smaller in clock[:position]):
+        return general
+    interval = f"every {step} {unit}s"
+    if parsed.weekday.every and all(larger.every for larger in clock[position + 1 :]):
+        return f"`{interval}`"
+
+    hours = parsed.hour.values()
+    is_one_range = len(hours) == hours[-1] - hours[0] + 1
+    if unit != "minute" or not is_one_range or parsed.weekday.nth:
+        return general
+    phrase = f"{interval} from {_first_time(parsed)} to {hours[-1]:02}:59"
+    if not parsed.weekday.every:
+        names = [WEEKDAYS[number].title() for number in parsed.weekday.values()]
+        phrase += f" on {join_words(names)}"
+    return f"`{phrase}`"
+
+
+def _is_in_all_months(parsed: CronFields) -> bool:
+    return parsed.month.every and (parsed.year is None or parsed.year.every)
+
+
+def _first_time(parsed: CronFields) -> str:
+    """Return the time of a day's first run, such as ``09:00``."""
+    minutes = parsed.hour.values()[0] * 60 + parsed.minute.values()[0]
+    return clock_words(minutes * 60 + parsed.second.values()[0])
 
 
 def _seconds_first(second: Field, minute: Field, hour: Field) -> list[str]:
@@ -94,22 +135,23 @@ def _seconds_first(second: Field, minute: Field, hour: Field) -> list[str]:
     return [f"{first} in each matching minute; for minutes give five fields"]
 
 
-def _uneven_days(day: Field) -> list[str]:
-    """Warn about a step in the day of the month, such as ``*/4``."""
+def _uneven_days(parsed: CronFields) -> list[str]:
+    """Warn about a step in the day of the month, such as ``*/4``.
+
+    Suggest ``every 4 days at 09:00`` only if that phrase can express the other fields too.
+    """
+    day = parsed.day
     step = max((step for _, _, step in day.steps), default=1)
     if step == 1:
         return []
-    advice = f"for even spacing use `every {step} days at ...`, with a start"
-    return [f"{day.text} as day of month starts again on the 1st of each month; {advice}"]
-
-
-def _sundays(weekday: Field) -> list[str]:
-    """Warn about a step that reaches Sunday as 7: ``1/2`` gives 1, 3, 5 and 7."""
-    return [
-        f"{weekday.text} as day of week includes Sunday, as 7"
-        for first, last, step in weekday.steps
-        if last == fields.WEEKDAY.high and first > 0 and (7 - first) % step == 0
-    ]
+    warning = f"{day.text} as day of month starts again on the 1st of each month"
+    clock = (parsed.second, parsed.minute, parsed.hour)
+    has_one_time = all(field.mask.bit_count() == 1 for field in clock)
+    is_only_step = day.text in {f"*/{step}", f"1/{step}", f"1-31/{step}"} and step <= DAYS_MAX
+    if has_one_time and is_only_step and parsed.weekday.every and _is_in_all_months(parsed):
+        phrase = f"every {step} days at {_first_time(parsed)}"
+        warning += f"; for even spacing use `{phrase}`, with a start"
+    return [warning]
 
 
 def _uneven_months(month: Field) -> list[str]:
@@ -122,6 +164,19 @@ def _uneven_months(month: Field) -> list[str]:
             advice = f"for even spacing use `every {step} months on ... at ...`, with a start"
             return [f"{month.text} as month starts again each year; {advice}"]
     return []
+
+
+def _sundays(weekday: Field) -> list[str]:
+    warnings = []
+    if re.search(r"(?<![0-9#/])7", weekday.text):
+        warnings.append(
+            "7 is Sunday here, as is 0; some schedulers count 1 as Sunday and 7 as Saturday"
+        )
+    for first, last, step in weekday.steps:
+        # `1/2` gives 1, 3, 5 and 7.
+        if last == fields.WEEKDAY.high and first > 0 and (7 - first) % step == 0:
+            warnings.append(f"{weekday.text} as day of week includes Sunday, as 7")
+    return warnings
 
 
 def _short_months(day: Field, month: Field, *, is_phrase: bool) -> list[str]:

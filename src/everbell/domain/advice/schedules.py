@@ -6,17 +6,22 @@ it is meant (``typed_schedule``), or refused (``unclear_texts``).
 *Bounds* are the ``starting`` and ``until`` in a schedule's text, as in
 ``every 30 hours starting 2027-03-01``. They are separate from the job's fields ``start_us`` and
 ``end_us`` (``--start-at``, ``--end-at``).
+
+Several functions clear two fields before they compile a schedule. Without ``run_on``, a job that
+runs on each machine has the slots of its copies, instead of none. Without ``pins``, we see the
+schedule as written, and not the single runs that earlier edits kept at their old times.
 """
 
 from __future__ import annotations
 
+from datetime import MAXYEAR, datetime, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.hint_codes import joined_text, not_on_pages, restated
+from everbell.domain.hint_codes import joined_text, not_on_pages, restated, with_options
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import ExternalAction
 from everbell.domain.jobs.carry_over import kept_first_day
@@ -24,15 +29,19 @@ from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.own_start import is_from_run_time
 from everbell.domain.jobs.policies import Misfire
-from everbell.domain.jobs.typed_schedule import bare_schedule
+from everbell.domain.jobs.typed_schedule import bare_schedule, has_anchor_of_start
 from everbell.domain.schedule import Schedule, parse_schedule
+from everbell.domain.schedule.base import MAX_US, aware, to_us
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.joined import wall_parts
 from everbell.domain.schedule.own_bounds import split_bounds
 from everbell.domain.schedule.phrases import counts_from_start
+from everbell.domain.schedule.words import clock_words
+from everbell.domain.schedule.working_days import DAYS_MAX
 from everbell.domain.schedule.zones import MISTAKEN_ZONES
-from everbell.domain.times import US, local_text
+from everbell.domain.times import DAY_US, US, iso, local_text
 
 
 def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -61,6 +70,9 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
             _warnings(bare_schedule(new)) if counts_from_start(text) else _text_warnings(text)
         )
         notes += [joined_text(f"{subject}: ", warning) for warning in warnings]
+    if not is_from_run_time(new):  # a program may set thousands, each with its own start
+        notes += _elapsed_days_notes(old, new)
+        notes += _changed_starting_notes(old, new)
     zone = _fixed_zone(new)
     if zone and (old is None or zone != _fixed_zone(old)):
         place, _ = MISTAKEN_ZONES[zone]
@@ -69,6 +81,68 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
             f" the local clock all year, replace {zone} with `{place}`"
         )
     return notes
+
+
+def _elapsed_days_notes(old: Definition | None, new: Definition) -> list[str]:
+    """Return a note if ``every 24 hours starting 2027-03-26 09:00`` won't stay at 09:00."""
+    is_same = old is not None and (old.schedule, old.timezone) == (new.schedule, new.timezone)
+    first_run = None if is_same else _first_run_of_interval(new) or _run_at_start(new)
+    if first_run is None:
+        return []
+    months = (first_run + timedelta(days=30 * month) for month in range(13))
+    if first_run.year >= MAXYEAR - 1 or len({at.utcoffset() for at in months}) == 1:
+        return []
+    phrase = _as_days_at_a_time(replace(new, start_us=to_us(first_run)))
+    if not phrase:
+        return []
+    problem = f"job `{new.name:.80}` counts days of 24 hours, so it moves when clocks change"
+    advice = f"use the schedule `{phrase}`, with `--start-at {first_run.date()}`"
+    return [with_options(f"{problem}; for the same local time all year, {advice}")]
+
+
+def _changed_starting_notes(old: Definition | None, new: Definition) -> list[str]:
+    """Return a note if an edit moves an interval's runs, by a new zone or by dropping ``starting``.
+
+    An interval with an anchor keeps its runs through both edits.
+    """
+    before = None if old is None else _first_run_of_interval(old)
+    if (
+        old is None
+        or before is None
+        or new.override
+        or not isinstance(bare_schedule(new), EverySchedule)
+    ):
+        return []
+    bounds = split_bounds(new.schedule)
+    kept = bounds._replace(starting=before.isoformat()).text
+    if not bounds.starting and (new.anchor_us, new.start_us) == (old.anchor_us, old.start_us):
+        problem = "no longer counts from its `starting`"
+    elif bounds.starting == split_bounds(old.schedule).starting:
+        after = _first_run_of_interval(new)
+        if after is None or to_us(after) == to_us(before):
+            return []
+        problem = "reads its `starting` in the new time zone, which moves its runs"
+    else:
+        return []
+    return [f"job `{new.name:.80}` {problem}; to count as before, use the schedule `{kept}`"]
+
+
+def _first_run_of_interval(job: Definition) -> datetime | None:
+    """Return the local time of the ``starting`` of an interval; None = the job has no such text."""
+    bounds = split_bounds(job.schedule)
+    core = bare_schedule(job) if bounds.starting and not job.override else None
+    if not isinstance(core, EverySchedule):
+        return None
+    zone = ZoneInfo(core.tz)
+    return aware(bounds.start_us(zone), zone)
+
+
+def _run_at_start(job: Definition) -> datetime | None:
+    """Return the local time of an interval's start; None = the job has no run then."""
+    core = bare_schedule(job) if has_anchor_of_start(job) and not job.override else None
+    if core is None or job.start_us is None or job.start_us >= MAX_US:
+        return None
+    return aware(job.start_us, ZoneInfo(core.tz))
 
 
 def _unwatched_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -84,21 +158,6 @@ def _unwatched_notes(old: Definition | None, new: Definition) -> list[str]:
     return [f"{problem}: {reason}; give it a schedule, unless another job or a person starts it"]
 
 
-def unaligned_ping_notes(old: Definition | None, new: Definition) -> list[str]:
-    """Return a note if a new external job expects its pings at times that nothing has chosen."""
-    action = new.action
-    if old is not None or not isinstance(action, ExternalAction) or not counts_from_creation(new):
-        return []
-    core = bare_schedule(new)
-    if isinstance(core, EverySchedule) and core.interval_us <= action.grace_s * US:
-        return []  # `grace` lasts until the next slot, so a ping may come at any time
-    note = (
-        f"job `{new.name:.80}` expects pings at fixed times that count from now, not from its last"
-        " ping; give it the cron schedule of the watched job, or a start at one of its runs"
-    )
-    return [note]
-
-
 def _is_unwatched(job: Definition) -> bool:
     return kind_of(job.action).runs_elsewhere and not job.active_schedule
 
@@ -108,6 +167,36 @@ def _is_change_overridden(old: Definition, new: Definition) -> bool:
     if not new.override or new.override != old.override:
         return False
     return split_bounds(old.schedule).times != split_bounds(new.schedule).times
+
+
+def start_notes(old: Definition | None, new: Definition, now_us: int) -> list[str]:
+    """Return a note if an interval job won't run at its start time, unless ``old`` was the same.
+
+    ``--every 24h`` with a start on Monday at 09:00 first runs on Tuesday. Intervals count from the
+    job's *anchor*, which is its start by default, and the anchor itself isn't a slot.
+    """
+    anchor_us = _missing_anchor_us(new, now_us)
+    if anchor_us is None or (old is not None and anchor_us == _missing_anchor_us(old, now_us)):
+        return []
+    advice = f"count intervals from an earlier anchor: `--anchor-at {iso(anchor_us)}`"
+    if phrase := _as_days_at_a_time(new):
+        advice = f"and at the same local time all year, use the schedule `{phrase}`"
+    problem = f"job `{new.name:.80}` first runs one interval after its start"
+    return [with_options(f"{problem}; for a run at the start, {advice}")]
+
+
+def _as_days_at_a_time(job: Definition) -> str:
+    """Return an interval of whole days as a phrase with the time of its start; "" = it has none."""
+    core = bare_schedule(job)
+    if not isinstance(core, EverySchedule) or job.start_us is None or job.start_us >= MAX_US:
+        return ""
+    days, rest_us = divmod(core.interval_us, DAY_US)
+    start = aware(job.start_us, ZoneInfo(core.tz))
+    # A phrase has whole seconds, and it would lose a zone that only the interval's text names.
+    if rest_us or days > DAYS_MAX or start.microsecond or core.tz != job.timezone:
+        return ""
+    clock = clock_words(start.hour * 3600 + start.minute * 60 + start.second)
+    return f"every day at {clock}" if days == 1 else f"every {days} days at {clock}"
 
 
 def moved_start_notes(old: Job, new: Job, now_us: int) -> list[str]:
@@ -154,8 +243,6 @@ def _with_old_start(old: Definition, new: Definition) -> Definition | None:
 
 def _next_run_text(definition: Definition, job: Job, now_us: int) -> str:
     """Return the next slot that a definition gives a job or its copies; "" = there is none."""
-    # A job that runs on each machine only has slots without `run_on`, and `pins` keep single runs
-    # at the times that they had before an edit.
     plain = replace(definition, run_on="", pins=())
     try:
         schedule = compile_schedule(plain, job.uuid, job.created_us)
@@ -165,6 +252,19 @@ def _next_run_text(definition: Definition, job: Job, now_us: int) -> str:
         return ""
     next_us = schedule.next_us(now_us)
     return "" if next_us is None else local_text(next_us, ZoneInfo(schedule.tz))
+
+
+def _missing_anchor_us(job: Definition, now_us: int) -> int | None:
+    """Return the anchor that gives an interval a run at its future start; None = none is needed."""
+    if job.anchor_us is not None or job.start_us is None or job.start_us <= now_us:
+        return None
+    if split_bounds(job.schedule).starting:
+        return None
+    core = bare_schedule(job)
+    # An anchor can't be before 1970.
+    if not isinstance(core, EverySchedule) or core.interval_us > job.start_us:
+        return None
+    return job.start_us - core.interval_us
 
 
 def _fixed_zone(job: Definition) -> str:
@@ -189,6 +289,21 @@ def _text_warnings(text: str) -> tuple[str, ...]:
 def _warnings(core: Schedule | None) -> tuple[str, ...]:
     parts = () if core is None else wall_parts(core)
     return tuple(dict.fromkeys(text for part in parts for text in part.text_warnings()))
+
+
+def unaligned_ping_notes(old: Definition | None, new: Definition) -> list[str]:
+    """Return a note if a new external job expects its pings at times that nothing has chosen."""
+    action = new.action
+    if old is not None or not isinstance(action, ExternalAction) or not counts_from_creation(new):
+        return []
+    core = bare_schedule(new)
+    if isinstance(core, EverySchedule) and core.interval_us <= action.grace_s * US:
+        return []  # `grace` lasts until the next slot, so a ping may come at any time
+    note = (
+        f"job `{new.name:.80}` expects pings at fixed times that count from now, not from its last"
+        " ping; give it the cron schedule of the watched job, or a start at one of its runs"
+    )
+    return [note]
 
 
 def misfire_notes(old: Definition | None, new: Definition) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
@@ -15,16 +15,17 @@ from everbell.domain.secrets.shell_text import shell_texts
 from everbell.domain.shell.lines import Command, read_line
 
 SEARCHED_LENGTH = 20_000
-_TO_FILE = frozenset({">", ">>", ">|", "&>", "&>>"})
-_PYTHON = re.compile(r"\bpython[\d.]{0,9}(?!\S)|\.py\b")
+TO_FILE = frozenset({">", ">>", ">|", "&>", "&>>"})
+PYTHON = re.compile(r"\bpython[\d.]{0,9}(?!\S)|\.py\b")
 _PREPARATIONS = frozenset({"", "cd", ".", "source", "export", "set"})
 
 
 class Program(NamedTuple):
-    """What a job starts: its command line, and the texts that a shell reads."""
+    """What a job starts: its command line, the texts that a shell reads, and its variables."""
 
     line: str
     shell_texts: Sequence[str]
+    variables: Collection[str]
     is_in_container: bool = False
 
     def commands(self) -> tuple[Command, ...] | None:
@@ -36,12 +37,13 @@ class Program(NamedTuple):
 def program_of(action: Action | Mapping[str, Any]) -> Program | None:
     """Return what an action, or its public form, starts; None = no command and no script."""
     fields = action if isinstance(action, Mapping) else asdict(action)
+    variables = fields.get("env") or ()
     if argv := fields.get("argv"):
-        return Program(" ".join(argv), list(shell_texts(argv)), "container" in fields)
+        return Program(" ".join(argv), list(shell_texts(argv)), variables, "container" in fields)
     if not (text := fields.get("text")):
         return None
     line = fields.get("interpreter") or interpreter_of(text)
-    return Program(line, list(shell_texts([*line.split(), "-c", text])))
+    return Program(line, list(shell_texts([*line.split(), "-c", text])), variables)
 
 
 def command_with_text(action: Action) -> Sequence[str]:
@@ -70,24 +72,25 @@ def runs_python_unbuffered(action: Action) -> bool:
     Other jobs keep Python's buffer. Without it, a large export is slower, and parallel programs
     that write to one file or pipe mix their output within a line.
     """
-    if not _PYTHON.search(" ".join(command_with_text(action))[:SEARCHED_LENGTH]):
+    if not PYTHON.search(" ".join(command_with_text(action))[:SEARCHED_LENGTH]):
         return False  # this saves most runs the search for shells
     program = program_of(action)
-    return program is not None and _is_unbuffered(program)
+    return program is not None and is_unbuffered(program)
 
 
-def _is_unbuffered(program: Program) -> bool:
+def is_unbuffered(program: Program) -> bool:
+    """Return whether a node switches off Python's buffer for a program."""
     if program.is_in_container:
         return False
     if not program.shell_texts:
-        return bool(_PYTHON.search(program.line))
+        return bool(PYTHON.search(program.line))
     commands = program.commands()
     return commands is not None and all(map(_is_python_for_the_log, commands))
 
 
 def _is_python_for_the_log(command: Command) -> bool:
-    is_redirected = any(redirection.operator in _TO_FILE for redirection in command.redirections)
+    is_redirected = any(redirection.operator in TO_FILE for redirection in command.redirections)
     if is_redirected or command.separator in {"|", "|&"} or command.blocks:
         return False
     is_preparation = command.program in _PREPARATIONS or command.argv == ["exec"]
-    return is_preparation or bool(_PYTHON.search(" ".join(command.argv)))
+    return is_preparation or bool(PYTHON.search(" ".join(command.argv)))

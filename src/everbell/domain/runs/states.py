@@ -78,5 +78,7 @@ NO_RESULT: States = (*CALLED_OFF, "missed")
 BEGUN: States = ("running", *RESULTS, "cancelled")
 """The states that a run can have after its start was stored, unless it found nothing to do."""
 MAY_HAVE_BEGUN: States = ("claimed", *BEGUN)
+CUT_SHORT: States = ("running", "timed_out", "cancelled", "lost")
+"""The run's program hasn't exited by itself."""
 UNTOUCHED: States = ("queued", "cancelled")
 """No node has the run, and it has no result."""

@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 import pytest
 
-from everbell.cli.jobs.job_body import _FIELDS
 from everbell.cli.messages import EXIT_OK
+from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.times import DAY_US
 from everbell.shapes.job import as_body
 from everbell.system import SystemClock
@@ -49,12 +49,12 @@ PROCESS_FIELDS = {"user": "nobody", "cwd": "/usr", "env": {"A": "b"}, "umask": "
 PROCESS_FIELDS |= {"keep_background": True}
 
 # The option of `job edit` or `alert edit` for each field that has one.
-OPTIONS = {field: name.replace("_", "-") for name, field in _FIELDS.items()}
-OPTIONS |= {"tags": "tag", "limits": "limit", "schedule": "schedule", "override": "override"}
+OPTIONS = {it.path: it.option.name.replace("_", "-") for it in JOB_FIELDS if it.option}
+OPTIONS |= {"schedule": "schedule", "override": "override"}
 OPTIONS |= {"command.cwd": "cwd", "command.user": "user", "command.umask": "umask"}
 OPTIONS |= {"script.cwd": "cwd", "script.user": "user", "script.umask": "umask"}
 OPTIONS |= {"script.interpreter": "interpreter", "container.cwd": "cwd", "container.user": "user"}
-OPTIONS |= {"http.method": "method", "http.body": "body", "external.grace": "grace", "data": "data"}
+OPTIONS |= {"http.method": "method", "http.body": "body", "external.grace": "grace"}
 del OPTIONS["start_by_url"]  # a flag without a value
 ALERT_OPTIONS = {"notify.jobs": "job", "notify.tags": "tag", "notify.quiet": "quiet-hours"}
 ALERT_OPTIONS |= {"notify.to": "to", "notify.on": "on", "notify.after": "after"}

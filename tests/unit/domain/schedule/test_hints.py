@@ -102,15 +102,26 @@ def microseconds(at):
 
 
 def offered_schedule(text):
-    """Return the schedule that the hint for a text offers; None = none."""
+    """Return the schedule that the hint for a text offers, with its options; None = none."""
     try:
         parse_schedule(text)
     except ScheduleError as error:
         hint = error.hint
     else:
         return None
-    offer = re.fullmatch("write `([^`]*)`", hint)
-    return None if offer is None else parse_schedule(offer[1])
+    offer = re.fullmatch("write `(.*?)`(?:, with `(.*)`)?", hint)
+    if offer is None:
+        assert not re.search(r"`--[a-z-]+ ", hint), f"{text}: an option without its schedule"
+        return None
+    arguments = {"exclude": []}
+    for option, value in re.findall(r"--(\S+) (\S+)", offer[2] or ""):
+        if option == "exclude":
+            arguments["exclude"].append(value.replace("@HOLIDAYS.ics", str(HOLIDAY)))
+        elif option == "tz":
+            arguments["tz"] = value
+        else:
+            arguments[option.replace("-at", "_us")] = microseconds(datetime.fromisoformat(value))
+    return parse_schedule(offer[1], **arguments)
 
 
 def compositions(limit):
@@ -135,4 +146,4 @@ def test_an_offered_schedule_has_the_times_of_all_parts():
 
         assert [slot for slot in slots if slot <= microseconds(HALF_HOURS[-1])] == meant, text
         offers += 1
-    assert offers > 10
+    assert offers > 300

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from everbell.compat.crontab.meanings import of_command
 from everbell.compat.crontab.programs import programs
+from everbell.domain.advice.silence import silence_hint
 from everbell.domain.advice.without_shell import without_shell_warning
 from everbell.domain.budget import budget
 from everbell.domain.jobs.actions import CommandAction
@@ -66,6 +67,7 @@ def test_an_unsure_line_gets_no_hints(line):
     action = CommandAction(argv=("sh", "-c", line))
 
     assert storing_pipes(action.argv) == []
+    assert silence_hint(action, "failed") == ""
     assert programs(line) == []
     assert without_shell_warning(line) == ""
 
