@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from everbell.domain.job import Job
-from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.record import Record
 from everbell.domain.stored_sentences import is_restore_reason
 
@@ -38,7 +38,7 @@ class Hold(Record, frozen=True):
 
     def covers(self, job: Job) -> bool:
         """Return whether the hold applies to the job, or to the job that it is a copy of."""
-        is_alert = kind_of(job.definition.action).sends_messages
+        is_alert = isinstance(job.definition.action, NotifyAction)
         job_ids = (job.id, job.copy_of) if job.copy_of else (job.id,)
         targets = hold_targets(job.project_id, *job_ids, is_alert=is_alert)
         return (self.scope, self.target_id) in targets

@@ -463,3 +463,14 @@ async def test_container_jobs_are_not_allowed_by_a_label_or_across_projects(serv
 
     assert (await server.local.post("/agents", by_label)).status == 422
     assert (await server.local.post("/agents", across_projects)).status == 422
+
+
+async def test_a_new_installation_ends_the_session_of_an_offline_one(server):
+    caller = await joined(server)
+    await caller.sync()
+    server.clock.us += (LEASE_S + 1) * US
+
+    await caller.sync(instance=OTHER_INSTANCE)
+
+    sessions = [node for node in await server.store.list_nodes() if node.is_agent]
+    assert sorted(session.state for session in sessions) == ["left", "up"]

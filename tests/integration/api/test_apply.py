@@ -401,3 +401,44 @@ async def test_a_file_renames_followers_with_the_same_name_in_two_projects(world
     changed = [job for job in listed if job["description"] == "new"]
     followers = {job["project"]: job["then"][0]["job"] for job in changed}
     assert followers == {"one": "mail", "two": "upload"}
+
+
+def edit_before_the_first_change(world, monkeypatch, name, **fields):
+    """Let another user edit a job between the plan of an apply and its first change."""
+    change = jobs.change
+
+    async def edit_first(*args, **options):
+        monkeypatch.setattr(jobs, "change", change)
+        assert (await world.local.patch(f"/jobs/{name}", fields)).status == 200
+        return await change(*args, **options)
+
+    monkeypatch.setattr(jobs, "change", edit_first)
+
+
+async def test_another_edit_during_an_apply_stays_and_is_reported(world, monkeypatch):
+    await apply(world, DAILY)
+    edit_before_the_first_change(world, monkeypatch, "daily", timeout=9)
+
+    await apply(world, DAILY | {"timeout": 5}, status=412)
+
+    assert (await stored(world))["daily"]["timeout"] == 9
+
+
+async def test_a_rename_does_not_hide_another_edit_of_its_predecessor(world, monkeypatch):
+    await apply(world, linked("first", "second"), linked("second"))
+    renamed = linked("third", renamed_from="second")
+    edit_before_the_first_change(world, monkeypatch, "first", timeout=9)
+
+    await apply(world, renamed, linked("first", "third") | {"timeout": 5}, status=409)
+
+    assert (await stored(world))["first"]["timeout"] == 9
+
+
+async def test_the_plan_of_a_part_refuses_what_storing_it_would_refuse(world):
+    assert (await world.local.post("/agents", {"name": "edge"})).status == 201
+
+    problem = await apply(
+        world, DAILY | {"run_on": "host=edge"}, plan=True, is_part=True, status=422
+    )
+
+    assert "agent" in str(problem)

@@ -191,3 +191,19 @@ async def test_an_agent_gets_no_queued_run_after_a_restart_in_the_window(stage, 
     stage.cluster.boot(1)
     await advance_to(90)
     assert stage.starts == [1]
+
+
+@on_small_cluster()
+async def test_the_window_of_one_job_does_not_delay_the_slots_of_another(small):
+    held = await small.job("held", schedule="* * * * * *")
+    other = await small.job("other", schedule="* * * * * *")
+    end = holds.End(BASE_US + END_S * US, "skip")
+    from_us = BASE_US + START_S * US
+
+    await planned_holds.add(small.services, LOCAL, "job", held.id, from_us=from_us, end=end)
+    small.cluster.shared.writes += 1
+    await advance_to(END_S + 0.5)
+
+    rows = [row for row in await small.rows(other) if from_us <= row.key.slot_us < end.until_us]
+    assert [row.state for row in rows] == ["succeeded"] * (END_S - START_S)
+    assert max(row.claimed_us - row.key.slot_us for row in rows) < 0
