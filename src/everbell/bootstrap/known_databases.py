@@ -59,7 +59,12 @@ def database_exists(loaded: Loaded) -> bool:
 
 
 async def open_checked(
-    loaded: Loaded, secrets: Secrets, *, create: bool = False, upgrade: Announce | None = None
+    loaded: Loaded,
+    secrets: Secrets,
+    *,
+    create: bool = False,
+    upgrade: Announce | None = None,
+    is_brief: bool = False,
 ) -> Store:
     """Open the database and check that it belongs to the secret key.
 
@@ -67,7 +72,9 @@ async def open_checked(
     how to recover it. Raises ConfigError if the database was created with another key.
     """
     try:
-        store = await open_store(loaded.settings, loaded.directory, create=create, upgrade=upgrade)
+        store = await open_store(
+            loaded.settings, loaded.directory, create=create, upgrade=upgrade, is_brief=is_brief
+        )
     except DatabaseMissing as error:
         raise _lost(error, loaded, secrets) from None
 

@@ -13,12 +13,15 @@ import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import unquote
 
 import uvicorn
+from starlette.datastructures import Headers
 
 from everbell.config.schema import Settings
 from everbell.core.process import LISTENERS
-from everbell.serving.auth import LOCAL_FLAG
+from everbell.domain.local_headers import LOCAL_USER_HEADER
+from everbell.serving.auth import LOCAL_FLAG, LOCAL_USER
 from everbell.serving.server import Server, server_config
 
 if TYPE_CHECKING:
@@ -102,6 +105,7 @@ def _is_stale(path: Path) -> bool:
 
 def _as_local(app: ASGIApp) -> ASGIApp:
     async def local(scope: Scope, receive: Receive, send: Send) -> None:
-        await app({**scope, LOCAL_FLAG: True}, receive, send)
+        user = unquote(Headers(scope=scope).get(LOCAL_USER_HEADER, ""))
+        await app({**scope, LOCAL_FLAG: True, LOCAL_USER: user}, receive, send)
 
     return local

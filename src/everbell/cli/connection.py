@@ -26,6 +26,7 @@ def connect(
     create: bool = False,
     reads: bool = False,
     changes: bool = False,
+    by_node: bool = False,
     timeout: float | None = None,
 ) -> Api:
     """Return the API for a command; it is closed when the command ends.
@@ -36,12 +37,15 @@ def connect(
     - ``reads`` is for commands that change nothing. A running node answers if there is one, which
       is faster than opening the database.
     - ``changes`` allows upgrading the database of an older version.
+    - ``by_node`` lets a running node of this version make the changes, which is faster.
 
     Following a run ends after ``timeout`` seconds. Raises ConfigError, UsageError.
     """
     from everbell.cli.api import open_api  # loads client and settings, which --help can do without
 
-    api = open_api(at, create=create, reads=reads, changes=changes, timeout=timeout)
+    api = open_api(
+        at, create=create, reads=reads, changes=changes, by_node=by_node, timeout=timeout
+    )
     context = click.get_current_context()
     # A script that was started on a terminal has it as stdin too, but usually reads the output.
     has_person = can_ask() and sys.stdout.isatty()

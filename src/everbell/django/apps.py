@@ -16,7 +16,7 @@ from everbell.django.under_test import temporary_database
 from everbell.domain.errors import EverbellError
 
 if TYPE_CHECKING:
-    from everbell.integrations.sync import Report
+    from everbell.integrations.host import Report
 
 
 class EverbellConfig(AppConfig):

@@ -33,10 +33,10 @@ import msgspec
 from everbell.domain.errors import StoreError, UserError
 from everbell.domain.job import Job
 from everbell.domain.times import US
-from everbell.integrations.host import Host
+from everbell.integrations.host import Host, Report
 from everbell.integrations.late_jobs import LateJobsRecord
 from everbell.integrations.outdated_schedules import OutdatedSchedules
-from everbell.integrations.sync import Report, StoredJobs, action_of
+from everbell.integrations.sync import StoredJobs, action_of
 from everbell.integrations.versions import (
     Peer,
     Version,

@@ -16,11 +16,13 @@ import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextvars import ContextVar
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from everbell.bootstrap.loops import run_in_new_loop
 from everbell.domain.errors import ConflictError
-from everbell.usecases.context import Services
+
+if TYPE_CHECKING:
+    from everbell.usecases.context import Services
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])

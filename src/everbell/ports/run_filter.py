@@ -52,6 +52,9 @@ class RunFilter(Record, frozen=True):
     Set it with ``only_with_permit``."""
     without_done: bool = False
     """Leave out the runs that succeeded, or found nothing to do."""
+    may_have_printed: str = ""
+    """A case-folded text in one line. A store may leave out the runs whose output certainly lacks
+    it; the caller must still search the others."""
     oldest_first: bool = False
 
     @property

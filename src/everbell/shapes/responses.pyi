@@ -282,6 +282,7 @@ class FailedWorkJson(TypedDict, closed=True):
     run: RunJson
     slot: NotRequired[str]
     is_replaceable: NotRequired[bool]
+    input_preview: NotRequired[str]
 
 class FateJson(TypedDict, closed=True):
     slot: str

@@ -270,7 +270,7 @@ class Time:
             return declared
         copy = self._drive(self._copy_of(stored))
         draft = msgspec.structs.replace(declared.draft, definition=copy.definition)
-        return AppJob(self._app, declared.function, draft)
+        return AppJob(self._app, declared.function, lambda: draft)
 
     async def _copy_of(self, original: Job) -> Job:
         """Return the copy of a job that runs on each machine. Raises UserError."""
@@ -299,7 +299,8 @@ class Time:
         if stored is None or parent is None:
             job_names = ", ".join(sorted(app.jobs)) or "none"
             raise UserError(f"there is no job {name!r}", hint=f"jobs: {job_names}")
-        return AppJob(app, parent.function, following(parent.draft, stored))
+        draft = following(parent.draft, stored)
+        return AppJob(app, parent.function, lambda: draft)
 
     def _call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine for the program under test, as when it starts a job.

@@ -164,7 +164,7 @@ async def alert_libraries(loaded: Loaded) -> list[Finding]:
     from everbell.bootstrap.storage import open_read_only
     from everbell.bootstrap.watches.alert_libraries import check_alert_libraries
 
-    async with open_read_only(loaded) as store:
+    async with open_read_only(loaded, checks_pages=False) as store:
         return await check_alert_libraries(store, _readable_keys(loaded))
 
 
@@ -179,7 +179,7 @@ async def _keys_of_values(loaded: Loaded) -> list[Finding]:
     keys = _readable_keys(loaded)
     if not keys:
         return []
-    async with open_read_only(loaded) as store:
+    async with open_read_only(loaded, checks_pages=False) as store:
         problem = await missing_key(store, keys)
     return [Finding(BAD, "secrets", problem, MISSING_KEY_HINT)] if problem else []
 
@@ -189,7 +189,7 @@ async def _named_users(loaded: Loaded) -> set[str]:
     from everbell.bootstrap.storage import open_read_only
     from everbell.ports.store import JobFilter, Page
 
-    async with open_read_only(loaded) as store:
+    async with open_read_only(loaded, checks_pages=False) as store:
         jobs, _ = await store.list_jobs(JobFilter(enabled=True), Page(limit=1000))
     users = set()
     for job in jobs:
@@ -203,7 +203,7 @@ async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
     from everbell.bootstrap.reading import reading_services
     from everbell.bootstrap.storage import open_read_only
 
-    async with open_read_only(loaded) as store:
+    async with open_read_only(loaded, checks_pages=False) as store:
         settings = loaded.settings
         misread = await misread_commands(store, state().host())
         work = await check_work(store, now_us, settings.sign_in.access)

@@ -54,7 +54,7 @@ async def password_hashing(loaded: Loaded) -> list[Finding]:
     version = cryptography.__version__
     if int(version.partition(".")[0]) >= UNBLOCKING_CRYPTOGRAPHY:
         return []
-    async with open_read_only(loaded) as store:
+    async with open_read_only(loaded, checks_pages=False) as store:
         people = await all_people(store)
     if all(person.archived for person in people):
         return []

@@ -13,7 +13,7 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import Command, Layout, project_option, state, yes_option
 from everbell.cli.connection import connect
-from everbell.cli.files.apply import confirm_removals, send
+from everbell.cli.files.apply import send_confirmed
 from everbell.cli.importing import crontab_steps, importing
 from everbell.cli.importing.beside_original import beside_original_option
 from everbell.cli.messages import EXIT_USAGE, note, say
@@ -244,9 +244,7 @@ def _apply(
     all_origins = enumerate(crontab_steps.origins_of(tables))
     origins = [origin for index, origin in all_origins if index not in fitted.existing]
     origins += [f"job `{body['name']}`" for body in without_line]
-    if not shared_fields["plan"]:
-        confirm_removals(api, request, origins, yes=yes)
-    answer = send(api, request, origins)
+    answer = send_confirmed(api, request, origins, yes=yes)
 
     importing.note_delayed_slots(answer, fitted.bodies)
     crontab_steps.add_alerts(api, fitted.alerts, shared_fields)

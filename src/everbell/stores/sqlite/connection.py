@@ -86,11 +86,13 @@ def open_writer(
     busy_timeout_s: float,
     create: bool = True,
     upgrade: Announce | None = unannounced,
+    trusts_clean_close: bool = False,
 ) -> Connection:
     """Open, check and migrate the database; with ``create``, create it if it is missing.
 
     ``upgrade`` is called with a message before older tables are upgraded. The default upgrades them
-    silently, and None raises DatabaseOutdated instead.
+    silently, and None raises DatabaseOutdated instead. ``trusts_clean_close``: don't read all
+    pages of a file that was closed properly, which takes longer than most commands.
 
     Raises StoreUnavailable (no such directory, no right, locked), StoreCorrupt (damaged, another
     program's, or a newer version's), ConfigError (moved to another database), DatabaseMissing,
@@ -101,6 +103,7 @@ def open_writer(
         raise _missing(path)
     _keep_private(path, create=create)
     busy_timeout_ms = int(busy_timeout_s * 1000)
+    is_trusted = trusts_clean_close and not _has_log(path)
     with translated(path):
         db = connect(path, _READ_WRITE_CREATE if create else apsw.SQLITE_OPEN_READWRITE)
         with _closed_on_error(db):
@@ -110,8 +113,13 @@ def open_writer(
             with db.in_use:
                 if not create and not db.execute("SELECT count(*) FROM sqlite_schema").get:
                     raise _missing(path)
-                _prepare(db, path, synchronous, busy_timeout_ms, upgrade)
+                _prepare(db, path, synchronous, busy_timeout_ms, upgrade, is_trusted=is_trusted)
     return db
+
+
+def _has_log(path: str) -> bool:
+    """Return whether a process has the database open, or has ended without closing it."""
+    return Path(f"{Path(path).resolve()}-wal").exists()
 
 
 def _is_empty(path: str) -> bool:
@@ -184,24 +192,25 @@ def open_reader(path: str, *, busy_timeout_s: float) -> Connection:
     return db
 
 
-def open_read_only_file(path: str) -> Connection:
+def open_read_only_file(path: str, *, checks_pages: bool = True) -> Connection:
     """Open a file read-only, such as a backup. No other file is created or changed.
 
-    An older schema is updated in a temporary copy. Raises StoreUnavailable and
-    StoreCorrupt.
+    An older schema is updated in a temporary copy. ``checks_pages`` False: the caller has just read
+    the whole file. Raises StoreUnavailable and StoreCorrupt.
     """
     if not Path(path).is_file():
         message = f"no file {path}"
         raise StoreUnavailable(message, hint="name an Everbell database, or a backup of one")
     # Without a log file, no process is writing. With one, it is part of the database.
-    live = Path(f"{Path(path).resolve()}-wal").exists()
+    live = _has_log(path)
     uri = f"{Path(path).absolute().as_uri()}?{'mode=ro' if live else 'immutable=1'}"
     with translated(path):
         flags = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
         db = connect(uri, flags)
         try:
             _check_header(db, path)
-            _check_pages(db, path)
+            if checks_pages:
+                _check_pages(db, path)
             if db.pragma("application_id") != APPLICATION_ID:
                 message = f"{path} is not an Everbell database"
                 raise StoreCorrupt(message, hint="name an Everbell database, or a backup")
@@ -250,11 +259,13 @@ def _prepare(
     synchronous: str,
     busy_timeout_ms: int,
     upgrade: Announce | None,
+    *,
+    is_trusted: bool = False,
 ) -> None:
     """Check an open database, apply the settings, and run the missing migrations."""
     _check_header(db, path)
     waiting = BusyHandler(path, busy_timeout_ms)
-    if not _is_checked(db, path):
+    if _needs_check(db, path, is_trusted=is_trusted):
         try:
             _check_pages(db, path)
         except (StoreCorrupt, *DISTURBED_READ):
@@ -306,10 +317,10 @@ def refuse_too_new(db: apsw.Connection, path: str, version: int) -> None:
         check_newer_tables(path, version, newest, db.execute(READ_OLDEST_FORMAT).get)
 
 
-def _is_checked(db: apsw.Connection, path: str) -> bool:
-    """Return whether a running node has checked the file, and no upgrade is about to change it."""
-    is_current = db.pragma("user_version") >= migrations()[-1][0]
-    return is_current and Presence(path).has_node()
+def _needs_check(db: apsw.Connection, path: str, *, is_trusted: bool) -> bool:
+    """Return whether to read all pages. A running node has done that; an upgrade always does."""
+    is_outdated = db.pragma("user_version") < migrations()[-1][0]
+    return is_outdated or not (is_trusted or Presence(path).has_node())
 
 
 def _check_pages(db: apsw.Connection, path: str) -> None:

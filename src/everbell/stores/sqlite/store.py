@@ -96,12 +96,14 @@ class SqliteStore(SqlStore):
         inline: bool = False,
         create: bool = True,
         upgrade: Announce | None = unannounced,
+        trusts_clean_close: bool = False,
     ) -> SqliteStore:
         """Open, check and migrate a database file; with ``create``, create it if it is missing.
 
         With ``synchronous`` "normal", a power loss may lose the last commits (a crash of the
         process never does). ``inline`` uses no threads. Without ``upgrade``, the file of an older
         version stays as it is: the store reads a copy, and its writes raise DatabaseOutdated.
+        ``open_writer`` explains ``trusts_clean_close``.
 
         Raises DatabaseMissing, StoreUnavailable (no such directory, no right, locked, disk full)
         and StoreCorrupt (damaged, another program's, or a newer version's).
@@ -114,6 +116,7 @@ class SqliteStore(SqlStore):
             busy_timeout_s=busy_timeout_s,
             create=create,
             upgrade=upgrade,
+            trusts_clean_close=trusts_clean_close,
         )
         in_thread = partial(asyncio.get_running_loop().run_in_executor, None)
         try:
@@ -147,10 +150,12 @@ class SqliteStore(SqlStore):
         return cls(writer=worker, reader=worker)
 
     @classmethod
-    async def open_read_only_file(cls, path: str | Path) -> SqliteStore:
+    async def open_read_only_file(
+        cls, path: str | Path, *, checks_pages: bool = True
+    ) -> SqliteStore:
         """Open a backup or another file read-only. Raises the same errors as ``open``."""
         name = str(path)
-        db = await asyncio.get_running_loop().run_in_executor(None, open_read_only_file, name)
+        db = await asyncio.to_thread(open_read_only_file, name, checks_pages=checks_pages)
         worker = Inline(Transaction(db, name, write=False))
         return cls(writer=worker, reader=worker)
 

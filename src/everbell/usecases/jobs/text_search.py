@@ -123,7 +123,9 @@ async def runs_with(
 ) -> FoundRuns:
     """Return runs of which an attempt printed a text. Raises ForbiddenError, ValidationError."""
     actor.require("read")
-    search = _Output(services, _wanted(text, "grep"))
+    wanted = _wanted(text, "grep")
+    search = _Output(services, wanted)
+    where = replace(where, may_have_printed=wanted)
     until_s = services.clock.monotonic() + MOST_S
     runs = list[Run]()
     lines = dict[str, str]()
