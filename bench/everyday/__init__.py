@@ -1,0 +1,1 @@
+"""What everyday operations cost, through each interface."""
