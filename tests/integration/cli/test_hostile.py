@@ -84,6 +84,8 @@ def test_a_damaged_database_is_reported_in_one_line_and_not_written(home, comman
     middle = len(raw) // 2 // 4096 * 4096
     raw[middle : middle + 8192] = b"\xa5" * 8192
     file.write_bytes(raw)
+    if command != "start":  # a command checks the whole file only after a crash
+        (home / "everbell.db-wal").touch()
     done = run(home, command)
     assert done.returncode == 1
     lines = done.stderr.splitlines()

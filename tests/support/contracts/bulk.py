@@ -7,7 +7,8 @@ and the single calls are the reference. ``claimed`` starts the run of a job's ne
 
 import asyncio
 import random
-from itertools import product
+from functools import partial
+from itertools import accumulate, product
 from typing import NamedTuple
 
 import pytest
@@ -299,6 +300,27 @@ class BulkContract:
         ]
 
         await assert_same_answers(store, calls)
+
+    @pytest.mark.parametrize(
+        "pieces",
+        [
+            [b"first\nDisk STRASSE full\n"],
+            [b"first\n", b"disk strasse\n"],
+            [b"disk str", b"asse\n"],
+            [b"disk \x1b[31mstrasse\n"],
+            ["disk Straße\n".encode()],
+            [b"\x00\xff\\ disk strasse\n"],
+        ],
+        ids=["upper case", "later chunk", "two chunks", "color", "folded", "binary"],
+    )
+    async def test_a_search_in_output_keeps_each_run_that_has_the_text(self, store, pieces):
+        key = (await claimed(store, await add_job(store))).key
+        offsets = accumulate(map(len, pieces), initial=0)
+        await store.append_output(list(map(partial(chunk, key), offsets, pieces)))
+
+        found = await store.list_runs(RunFilter(may_have_printed="disk strasse"), 10)
+
+        assert [run.key for run in found] == [key]
 
     async def test_outputs_are_read_up_to_their_measured_sizes(self, store):
         job = await add_job(store)

@@ -1,0 +1,49 @@
+"""`job edit` lets the node on its machine make the change, if that node responds."""
+
+import json
+import os
+import signal
+from contextlib import closing
+
+import pytest
+
+from support.callers.cli import everbell
+from support.processes.nodes import NodeProcess
+
+pytestmark = pytest.mark.system
+
+
+@pytest.fixture
+def node(tmp_path):
+    with closing(NodeProcess(tmp_path)) as started:
+        started.cli("job", "create", "backup", "--schedule", "0 2 1 1 *", "--", "true")
+        started.start()
+        yield started
+
+
+def edit(node, description, **variables):
+    words = ("job", "edit", "backup", "--description", description)
+    return everbell(node.directory, os.environ | variables, *words)
+
+
+def stored(node):
+    return json.loads(node.cli("job", "get", "backup", "--json"))["data"]
+
+
+def test_the_node_makes_the_change_in_the_name_of_the_person_who_used_sudo(node):
+    done = edit(node, "nightly", SUDO_USER="zoë", PYTHONPROFILEIMPORTTIME="1")
+
+    [entry, *_] = json.loads(node.cli("audit", "--json"))["data"]
+    assert stored(node)["description"] == "nightly"
+    assert entry["who"] == "local (zoë)"
+    assert "apsw" not in done.stderr  # the command hasn't opened the database
+
+
+def test_a_suspended_node_does_not_repeat_a_change_later(node):
+    node.process.send_signal(signal.SIGSTOP)
+    done = edit(node, "nightly")
+    node.process.send_signal(signal.SIGCONT)
+
+    assert done.returncode == 0, done.stderr
+    assert stored(node)["description"] == "nightly"
+    assert stored(node)["version"] == 2
