@@ -227,13 +227,7 @@ def through_a_node(site):
     for path in LISTS:
         site.request(f"api: {path}", api, f"{URL}/api/v1/{path}")
     site.request("api: /metrics", api, f"{URL}/metrics")
-    browser = urllib.request.build_opener(
-        urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar())
-    )
-    form = browser.open(f"{URL}/ui/sign-in").read().decode()
-    fields = {"csrf": re.search(r'name="csrf" value="(\w+)"', form)[1]}
-    fields |= {"key": key["api_key"], "secret": key["api_secret"]}
-    browser.open(f"{URL}/ui/sign-in", urllib.parse.urlencode(fields).encode()).close()
+    browser = signed_in(site)
     for path in ("", "?period=month", "jobs"):
         site.request(f"page: /ui/{path}, first visit", browser, f"{URL}/ui/{path}", is_first=True)
     for path in PAGES:
@@ -335,3 +329,58 @@ def on_postgres(site):
                 f"postgres: {line}", argv, 1, site.scratch / "elsewhere", site.client_env()
             )
         site.stop()
+
+
+MANY = """
+from everbell.client import Client, CommandAction, JobIn
+with Client(timeout=600) as client:
+    for first in range(0, 20_000, 1000):
+        client.jobs.create([JobIn(name=f"many-{it}", schedule=f"{it % 60} {it % 24} 1 1 *",
+            action=CommandAction(argv=["echo", str(it)])) for it in range(first, first + 1000)])
+"""
+UNUSUAL = (
+    "job create long -- seq 3000000",
+    "job run long --wait",
+    "job logs long",
+    "why long",
+    "run list --job long --grep 2999999",
+    "job create flaky --retries 30 --retry-delay 0s --then long:success -- false",
+    "job run flaky --wait",
+    "why flaky",
+    "job list",
+    "job get many-7",
+    "job next",
+    "status",
+    "failed list",
+    "report",
+)
+
+
+def with_unusual_inputs(site):
+    """Add 20,000 jobs, a very long output and many retries. An open tab reloads these pages."""
+    site.start("unusual: start")
+    env = site.client_env()
+    site.program("unusual: create 20,000 jobs", [site.python, "-c", MANY], 1, env=env)
+    site.wait_until_quiet()
+    for line in UNUSUAL:
+        argv = [site.everbell, *line.split()]
+        site.program(f"unusual: {line}", argv, 1, site.scratch / "elsewhere", env)
+    browser = signed_in(site)
+    for path in ("", "jobs", "runs", "next", "failed", "report", "nodes", "alerts"):
+        site.request(
+            f"unusual: /ui/{path}, first visit", browser, f"{URL}/ui/{path}", is_first=True
+        )
+        site.request(f"unusual: /ui/{path}", browser, f"{URL}/ui/{path}")
+    site.stop()
+
+
+def signed_in(site):
+    key = site.key()
+    browser = urllib.request.build_opener(
+        urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar())
+    )
+    form = browser.open(f"{URL}/ui/sign-in").read().decode()
+    fields = {"csrf": re.search(r'name="csrf" value="(\w+)"', form)[1]}
+    fields |= {"key": key["api_key"], "secret": key["api_secret"]}
+    browser.open(f"{URL}/ui/sign-in", urllib.parse.urlencode(fields).encode()).close()
+    return browser

@@ -30,6 +30,7 @@ from bench.everyday.operations import (
     in_python,
     on_postgres,
     through_a_node,
+    with_unusual_inputs,
 )
 from bench.everyday.site import Receiver, Site
 
@@ -38,6 +39,7 @@ PARTS = {
     through_a_node: ("node", "socket", "server", "api", "page", "client"),
     in_python: ("embedded",),
     in_django: ("django",),
+    with_unusual_inputs: ("unusual",),
     on_postgres: ("postgres",),
 }
 

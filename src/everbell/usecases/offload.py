@@ -10,11 +10,12 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import ParamSpec, Protocol, TypeVar
+from typing import Any, ParamSpec, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+from everbell.core.batching.batches import Batches
 from everbell.domain.budget import budget
 from everbell.domain.errors import LimitError
 
@@ -45,6 +46,34 @@ class InPlace:
     async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Offload.run."""
         return work(*args, **kwargs)
+
+
+class Together:
+    """Runs the computations that a request's concurrent tasks start together in one turn.
+
+    For a small computation, the change of threads costs more than the work.
+    """
+
+    def __init__(self, offload: Offload) -> None:
+        self._batches = Batches(partial(offload.run, _outcomes))
+
+    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Offload.run."""
+        outcome: Future[T] = await self._batches.ask(partial(work, *args, **kwargs))
+        return outcome.result()
+
+
+def _outcomes(works: list[Callable[[], Any]]) -> list[Future[Any]]:
+    """Run computations, and return the result or the error of each."""
+    outcomes = []
+    for work in works:
+        outcome = Future[Any]()
+        try:
+            outcome.set_result(work())
+        except Exception as error:  # noqa: BLE001  (the task that asked for it raises it)
+            outcome.set_exception(error)
+        outcomes.append(outcome)
+    return outcomes
 
 
 class RequestThreads:

@@ -442,3 +442,17 @@ async def test_the_plan_of_a_part_refuses_what_storing_it_would_refuse(world):
     )
 
     assert "agent" in str(problem)
+
+
+async def test_a_failed_change_among_many_is_counted_exactly(world, monkeypatch):
+    many = [DAILY | {"name": f"job{number}"} for number in range(5)]
+    await apply(world, *many)
+    edit_before_the_first_change(world, monkeypatch, "job0", timeout=9)
+
+    problem = await apply(world, *(job | {"timeout": 5} for job in many), status=409)
+
+    timeouts = [job["timeout"] for job in (await stored(world)).values()]
+    audited = [entry["what"] for entry in (await world.local.get("/audit")).data]
+    assert "only 4 of 5 changes were applied" in problem["detail"]
+    assert timeouts == [9, 5, 5, 5, 5]
+    assert audited.count("job.change") == 5
