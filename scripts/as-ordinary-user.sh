@@ -4,12 +4,8 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-# Root's own Python is often in its home directory, which other users can't read.
-PYTHON=/usr/bin/python3
-if ! $PYTHON -c 'import ensurepip' 2>/dev/null; then
-    apt-get update -qq
-    sh scripts/install-packages.sh python3-venv
-fi
+# A shim of pyenv is in root's home directory, which other users can't read. So find the real file.
+PYTHON=$(python3.15 -c 'import os, sys; print(os.path.realpath(sys.executable))')
 
 # The user `nobody` won't do: it has no home directory, and tests take it for another user.
 user=tester$$

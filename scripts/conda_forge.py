@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 def install(package: str, directory: Path) -> Path:
-    """Install a package, such as ``python=3.14``; return the directory of its programs."""
+    """Install a package, such as ``postgresql=18``; return the directory of its programs."""
     if shutil.which("micromamba") is None:
         sys.exit(f"error: the PATH needs micromamba, to install {package}")
     create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(directory)]

@@ -17,11 +17,10 @@ from pathlib import Path
 
 import conda_forge
 from run_tests import ROOT, has_paths
-from setup_newest import LOCK
 
-PYTHON = "3.14"
+LOCK = ROOT / "requirements/dev.lock"
 POSTGRES = "18"
-ENVIRONMENT = Path(sys.prefix, f"current-{PYTHON}")
+ENVIRONMENT = Path(sys.prefix, "current")
 LINTERS = {"ruff", "mypy", "import-linter"}
 """They keep their locked versions, because their new rules don't affect users."""
 RUN_TESTS = "scripts/run_tests.py"
@@ -42,9 +41,8 @@ def newest_environment() -> Path:
     """Create or upgrade the environment, within the limits of Everbell; return its Python."""
     python = ENVIRONMENT / "bin/python"
     if not python.exists():
-        programs = conda_forge.install(f"python={PYTHON}", Path(f"{ENVIRONMENT}-python"))
         venv = ["-m", "venv", "--clear", "--without-pip", str(ENVIRONMENT)]
-        subprocess.run([programs / "python", *venv], check=True)
+        subprocess.run([sys.executable, *venv], check=True)
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = ",".join(project["optional-dependencies"])
     pip = [sys.executable, "-m", "pip", "--python", str(python), "install", "--quiet", "--upgrade"]
@@ -54,7 +52,7 @@ def newest_environment() -> Path:
 
 def run_on_python(words: list[str]) -> int:
     """Run the tests of `make test`; return the exit code."""
-    print(f"testing on Python {PYTHON}, with the newest dependencies", flush=True)
+    print("testing with the newest dependencies", flush=True)
     return subprocess.call([newest_environment(), RUN_TESTS, "--suite", "basic", *words])
 
 

@@ -1,13 +1,11 @@
 """Tests the Django integration with the other versions of Django that Everbell supports.
 
-The environment of all tests has the oldest one. For each of the others, an environment is created
-if a Python that it supports is installed. The last line says which versions were tested.
+Each gets its own environment. The last line says which versions were tested.
 """
 
 import fcntl
 import hashlib
 import os
-import shutil
 import subprocess
 import sys
 import tomllib
@@ -15,10 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-OLDEST = "5.2"
-OTHERS = {"6.0": (3, 12), "6.1": (3, 12)}
-"""Versions of Django, and the oldest Python of each."""
-NEWEST_PYTHON = 14
+LOCKED = "6.0"
+"""The version of all other tests. django-celery-beat, which they need, allows no later one."""
+OTHERS = ("5.2", "6.1")
 # The schedulers that the importers read don't support all of these versions.
 IMPORTERS = ("--ignore-glob=*/test_importing.py", "--ignore-glob=*/test_celery_*.py")
 TESTS = ("tests/unit/django", "tests/integration/django", *IMPORTERS)
@@ -28,27 +25,12 @@ TOOLS = (
 )  # fmt: skip
 
 
-def find_python(oldest: tuple[int, int]) -> str | None:
-    """Return the oldest installed Python that is new enough, also one of pyenv."""
-    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
-    for minor in range(oldest[1], NEWEST_PYTHON + 1):
-        name = f"python3.{minor}"
-        for path in (shutil.which(name), *pyenv.glob(f"versions/3.{minor}.*/bin/{name}")):
-            if path and starts(str(path)):
-                return str(path)
-    return None
-
-
-def starts(python: str) -> bool:
-    """Return whether a Python starts. pyenv has commands for versions that are not selected."""
-    return subprocess.run([python, "-c", ""], check=False, capture_output=True).returncode == 0
-
-
-def environment(version: str, python: str) -> Path:
+def environment(version: str) -> Path:
     """Return the Python of an environment with a version of Django; install it if necessary.
 
     All checkouts on this machine share it, so it doesn't contain Everbell itself.
     """
+    python = os.path.realpath(sys.executable)
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     needed = [*project["dependencies"], *project["optional-dependencies"]["django"], *TOOLS]
     packages = sorted([*needed, f"Django=={version}.*"])
@@ -68,12 +50,8 @@ def environment(version: str, python: str) -> Path:
 
 def run_tests(version: str, words: list[str]) -> subprocess.CompletedProcess[str] | str:
     """Run the tests with a version of Django; return the reason if that isn't possible."""
-    oldest = OTHERS[version]
-    python = find_python(oldest)
-    if python is None:
-        return f"needs Python {oldest[0]}.{oldest[1]}"
     try:
-        command = (str(environment(version, python)), "-m", "pytest", *words, *TESTS)
+        command = (str(environment(version)), "-m", "pytest", *words, *TESTS)
     except subprocess.CalledProcessError:
         return "can't be installed"
     env = {**os.environ, "PYTHONPATH": f"{ROOT / 'src'}{os.pathsep}{ROOT / 'tests'}"}
@@ -82,7 +60,7 @@ def run_tests(version: str, words: list[str]) -> subprocess.CompletedProcess[str
 
 def main(words: list[str]) -> int:
     """Test all versions at the same time; return 1 if a test failed."""
-    tested, missing, failed = [OLDEST], [], False
+    tested, missing, failed = [LOCKED], [], False
     with ThreadPoolExecutor() as pool:
         results = list(pool.map(lambda version: run_tests(version, words), OTHERS))
     for version, result in zip(OTHERS, results, strict=True):

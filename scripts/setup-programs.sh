@@ -24,7 +24,6 @@ need systemd-analyze systemd
 need systemd-nspawn "systemd-container dbus"
 need start-stop-daemon dpkg
 need nginx nginx-light
-need uwsgi_python3 uwsgi-plugin-python3
 need caddy caddy
 need tinyproxy tinyproxy-bin
 need promtool prometheus
@@ -37,8 +36,6 @@ need ps procps
 need chromium-headless-shell chromium-headless-shell
 if [ -n "${DEEP:-}" ]; then # only for `make test-deep`
     need rabbitmq-server rabbitmq-server
-    .venv/bin/python scripts/setup_newest.py .venv/newest
-    .venv/bin/python scripts/setup_newest.py .venv/python-3.13.5 3.13.5
     [ -x .venv/ntfy/bin/ntfy ] || .venv/bin/python scripts/conda_forge.py ntfy .venv/ntfy
 fi
 

@@ -25,4 +25,4 @@ fi
 
 command -v go >/dev/null || exit 0
 go -C tests/support/ofelia build -buildvcs=false -o "$PWD/.venv/ofelia-libraries" . ||
-    echo "warning: the comparison with Ofelia's libraries is skipped; it needs Go 1.25" >&2
+    echo "warning: the comparison with Ofelia's libraries is skipped; it needs Go 1.27" >&2

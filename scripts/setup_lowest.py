@@ -15,7 +15,7 @@ PROJECT = Path(__file__).resolve().parent.parent / "pyproject.toml"
 HOSTS = (
     "Flask==2.3.0",
     "Werkzeug==2.3.0",
-    "gevent==23.9.1",
+    "gevent==26.5.0",
     "gunicorn==21.2.0",
     "loguru==0.7.0",
     "opentelemetry-instrumentation-aiohttp-client==0.51b0",

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Build the container image and use it as a new user would, with podman. Then run the tests of jobs in containers
 # on Podman, and the guide's Compose file on Docker and Podman. The base image is made from Debian
-# packages, because a build server may not reach a registry; elsewhere: BASE=docker.io/library/python:3.13-slim
+# packages, because a build server may not reach a registry; elsewhere: BASE=docker.io/library/python:3.15-slim
 set -eu
 cd "$(dirname "$0")/.."
 port=${PORT:-28080} work=$(mktemp -d)
@@ -19,7 +19,10 @@ export CONTAINERS_CONF="$work/containers.conf"
 base=${BASE:-localhost/python:debian}
 if [ "$base" = localhost/python:debian ] && ! podman image exists "$base"; then
     # Not a pipe: after a failure, podman would keep an empty image, and each later run would use it.
-    mmdebstrap --quiet --variant=minbase --include=ca-certificates,python3-venv trixie "$work/base.tar"
+    # Debian's Python is too old, so the image gets the one of the tests, and the libraries that it may link.
+    prefix=$(.venv/bin/python -c 'import os, sys; print(os.path.realpath(sys.base_prefix))')
+    mmdebstrap --quiet --variant=minbase --include=ca-certificates,libffi8,libsqlite3-0,libreadline8t64 \
+        --customize-hook="sync-in $prefix /usr/local" trixie "$work/base.tar"
     podman import -q "$work/base.tar" "$base" >/dev/null
 fi
 podman build -q --format docker --network host --build-arg PYTHON="$base" -t everbell \

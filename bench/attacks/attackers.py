@@ -54,7 +54,7 @@ class Attacker:
             connection.request(method, f"/api/v1{path}", content, headers)
             answer = connection.getresponse()
             raw = answer.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             self.answers["none"] += 1
             return None
         finally:

@@ -29,7 +29,7 @@ def program(path, text):
 def test_the_set_up_works_after_its_hint_was_followed(tmp_path):
     env = {"PYTHON": program(tmp_path / "python", PYTHON), "VENV": "venv"}
     for _ in range(2):
-        assert "python3-venv" in run("setup.sh", tmp_path, **env).stderr
+        assert "python3.15-venv" in run("setup.sh", tmp_path, **env).stderr
     (tmp_path / "package").touch()
     assert run("setup.sh", tmp_path, **env).returncode == 0
 

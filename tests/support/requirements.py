@@ -42,7 +42,6 @@ _PROGRAMS = (
     "systemd-analyze",
     "systemd-nspawn",
     "tinyproxy",
-    "uwsgi_python3",
     "wget",
 )
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from starlette.responses import Response
@@ -35,7 +35,6 @@ from everbell.usecases import agents
 from everbell.usecases.context import Services
 from everbell.usecases.machines import boot, container_labels
 
-M = TypeVar("M", bound=Versioned)
 MAX_JOIN_BYTES = 4096
 
 
@@ -67,7 +66,7 @@ async def _identify(call: Call, check: Callable[[Services, str, str], Awaitable[
     return _Caller(agent, services, desk.dispatch)
 
 
-async def _read(call: Call, kind: type[M], limit: int) -> M:
+async def _read[M: Versioned](call: Call, kind: type[M], limit: int) -> M:
     body = await read_body(call.request, limit, call.services.settings.api.body_timeout)
     try:
         check_protocol(msgspec.json.decode(body, type=Versioned).protocol)

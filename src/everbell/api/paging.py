@@ -107,7 +107,7 @@ def _read(cursor: str, types: tuple[type, ...]) -> tuple[int, SortKey]:
         passed, after = msgspec.json.decode(text, type=_Cursor)
         if not after or tuple(map(type, after)) == types:
             return passed, after
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         pass
     hint = "send page.next from the last response, with the same filters and order"
     raise ParameterError("cursor can't be read", hint=hint)

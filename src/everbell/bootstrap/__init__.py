@@ -17,13 +17,13 @@ Measured with 10,000 async jobs due at once: 16,700 starts/s instead of 6,800 wi
 COLLECT_AFTER_OBJECTS = 50_000
 """Runs and callbacks need no garbage collector. With Python's default of 700 objects, it took a
 fifth of the time of 1,000 simultaneous callbacks."""
-PYTHONS_THRESHOLDS = (700, 2000)
-"""The defaults of Python up to 3.12, and from 3.13 on."""
+PYTHONS_THRESHOLD = 2000
+"""Python's own default."""
 
 
 def tune_process() -> None:
     """Set up the threads and the garbage collector of a process that only runs a node."""
     sys.setswitchinterval(SWITCH_S)
-    if gc.get_threshold()[0] in PYTHONS_THRESHOLDS:  # a program's own choice stays
+    if gc.get_threshold()[0] == PYTHONS_THRESHOLD:  # a program's own choice stays
         gc.set_threshold(COLLECT_AFTER_OBJECTS, 10, 10)
     gc.freeze()  # what exists by now is mostly modules, which no collection has to search again

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from everbell.bootstrap.storage import database_file, rqlite_client
 from everbell.config.loader import Loaded
@@ -15,8 +15,6 @@ from everbell.stores.sqlite.scratch import scratch_directory
 
 if TYPE_CHECKING:
     from everbell.stores import rqlite
-
-T = TypeVar("T")
 
 
 class RestoreTarget:
@@ -114,7 +112,7 @@ def database_copy(loaded: Loaded, directory: Path) -> Iterator[Path]:
         yield path
 
 
-def _with_rqlite(loaded: Loaded, operation: Callable[[rqlite.Client], Awaitable[T]]) -> T:
+def _with_rqlite[T](loaded: Loaded, operation: Callable[[rqlite.Client], Awaitable[T]]) -> T:
     async def call() -> T:
         client = rqlite_client(loaded.settings, Path(loaded.directory))
         try:

@@ -9,11 +9,9 @@ import selectors
 import sys
 import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from everbell.core.libraries import loaded_module
-
-T = TypeVar("T")
 
 
 class _AsyncState(NamedTuple):
@@ -31,7 +29,7 @@ that greenlet waits, this is its own state. While it runs, this is the state of 
 _traced_hubs: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
-def run_in_new_loop(main: Coroutine[Any, Any, T]) -> T:
+def run_in_new_loop[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on uvloop or, under gevent, on a loop that lets other greenlets run."""
     monkey = loaded_module("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):

@@ -61,7 +61,7 @@ async def examine(loaded: Loaded, backup: DatabaseIdentity, *, exists: bool) -> 
             async with open_read_only(loaded) as store:
                 current = await restored_copy.identity_of(store)
                 access = await revocations.read(store)
-        except (StoreCorrupt, ConfigError):  # ConfigError: a cluster that `migrate` has locked
+        except StoreCorrupt, ConfigError:  # ConfigError: a cluster that `migrate` has locked
             is_damaged = True
     relation = relation_of(backup, current, is_damaged=is_damaged)
     return Replaced(relation, access if relation.shares_history else None)

@@ -34,7 +34,7 @@ def known_names(
         loaded = load()
         scheme, _, file = loaded.settings.database.url.partition(":///")
         return _read(Path(loaded.directory) / file, kind, incomplete) if scheme == "sqlite" else []
-    except (EverbellError, sqlite3.Error, OSError, ValueError):
+    except EverbellError, sqlite3.Error, OSError, ValueError:
         return []
 
 

@@ -251,7 +251,7 @@ def _run(args: Sequence[str] | None, at: State) -> int:
         return _show_click_error(error, typed)
     except EverbellError as error:
         return show_error(error)
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         say("interrupted")
         return EXIT_INTERRUPTED
     except BrokenPipeError:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
-T = TypeVar("T")
 Key = int | str
 """An id or a uuid; for jobs and projects also the name."""
 
@@ -19,7 +18,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     """Base of records. Fields from newer servers are ignored."""
 
 
-class Page(msgspec.Struct, Generic[T], frozen=True, kw_only=True):
+class Page[T](msgspec.Struct, frozen=True, kw_only=True):
     """A page of a list. ``total`` is the length of most lists; others have ``next``, a cursor."""
 
     items: list[T]

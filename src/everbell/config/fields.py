@@ -167,7 +167,7 @@ def read_value(field: Field, value: Any, *, text: bool) -> Any:
         raw = [_any_case(choices, entry) if isinstance(entry, str) else entry for entry in raw]
     try:
         converted = msgspec.convert(raw, field.type, strict=not text)
-    except (msgspec.ValidationError, OverflowError, UnicodeEncodeError):
+    except msgspec.ValidationError, OverflowError, UnicodeEncodeError:
         raise _invalid(field, value, text=text) from None
     if isinstance(converted, float) and not math.isfinite(converted):
         raise _invalid(field, value, text=text)

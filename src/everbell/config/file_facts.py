@@ -50,7 +50,7 @@ def read_file_facts(path: Path) -> FileFacts | None:
                 is_moved=move is not None and move.state == "moved",
                 is_unused=move is None and not any(map(has_rows, _SIGNS_OF_USE)),
             )
-    except (apsw.Error, OSError):
+    except apsw.Error, OSError:
         return None
 
 

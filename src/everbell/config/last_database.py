@@ -32,7 +32,7 @@ def read_last_database(directory: str) -> LastDatabase | None:
         return msgspec.json.decode(
             KEYS.read_bytes(Path(directory, LAST_DATABASE)), type=LastDatabase
         )
-    except (OSError, ValueError, msgspec.DecodeError, UserError):
+    except OSError, ValueError, msgspec.DecodeError, UserError:
         return None
 
 

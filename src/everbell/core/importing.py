@@ -53,7 +53,7 @@ def local_zone() -> str:
         _, _, zone = os.path.realpath(zone).partition("/zoneinfo/")
     try:
         return ZoneInfo(zone).key if zone else "UTC"
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         return "UTC"
 
 
@@ -62,7 +62,7 @@ def differs_from_clock(zone: str, localtime: Path, now_us: int) -> bool:
     try:
         with localtime.open("rb") as file:
             clock = ZoneInfo.from_file(file)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     now = datetime.fromtimestamp(now_us / 1e6, UTC)
     instants = (now + timedelta(weeks=week) for week in range(52))

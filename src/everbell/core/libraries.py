@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from types import ModuleType
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 
 class _HttpSession(Protocol):
@@ -16,10 +16,7 @@ class _HttpSession(Protocol):
     def trace_configs(self) -> list[Any]: ...
 
 
-Session = TypeVar("Session", bound=_HttpSession)
-
-
-def untraced(session: Session) -> Session:
+def untraced[Session: _HttpSession](session: Session) -> Session:
     """Hide the requests of a new aiohttp session from the application's tracing, and return it.
 
     Sentry and OpenTelemetry add themselves to each session of the process, and record whole URLs.

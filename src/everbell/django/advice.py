@@ -79,7 +79,7 @@ def _for_pages(text: str, words_by_pattern: dict[re.Pattern[str], str]) -> str:
 def _in_local_time(found: re.Match[str]) -> str:
     try:
         return f"{localtime(datetime.fromisoformat(found[0])):%Y-%m-%d %H:%M:%S %Z}"
-    except (ValueError, OverflowError):  # a job's own error can contain any digits
+    except ValueError, OverflowError:  # a job's own error can contain any digits
         return found[0]
 
 

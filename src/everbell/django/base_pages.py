@@ -110,7 +110,7 @@ class BasePages(admin.ModelAdmin):
         outcome = Outcome()
         try:
             response = respond()
-        except (PermissionDenied, Http404):
+        except PermissionDenied, Http404:
             outcome = Outcome(is_unchanged=True)
             raise
         else:
@@ -158,7 +158,7 @@ class BasePages(admin.ModelAdmin):
         """Return a job of this project by its id."""
         try:
             record = request.everbell.jobs.get(int(object_id), include=["status", "held_by"])
-        except (ValueError, NotFound):
+        except ValueError, NotFound:
             return None
         if record.project != conf.named().project or isinstance(record.action, NotifyAction):
             return None

@@ -94,7 +94,7 @@ def _can_serialize(task: Any, args: Any, kwargs: Any) -> bool:
 
     try:
         dumps([args, kwargs], serializer=task.serializer)  # type: ignore[no-untyped-call]
-    except (EncodeError, SerializerNotInstalled):
+    except EncodeError, SerializerNotInstalled:
         return False
     return True
 

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from everbell.integrations.declare import ScheduleLike
 
 F = TypeVar("F")
-H = TypeVar("H", bound="Hook")
 
 
 class Declared(NamedTuple):
@@ -37,7 +36,7 @@ def scheduled(schedule: ScheduleLike = None, /, **options: Any) -> Callable[[F],
 
 
 @overload
-def scheduled(schedule: F, /) -> F: ...
+def scheduled[F](schedule: F, /) -> F: ...
 
 
 def scheduled(schedule: Any = None, /, **options: Any) -> Any:
@@ -60,7 +59,7 @@ def scheduled(schedule: Any = None, /, **options: Any) -> Any:
     return declare
 
 
-def around(hook: H) -> H:
+def around[H: "Hook"](hook: H) -> H:
     """Run each job, task and check inside the decorated generator; see ``Everbell.around``."""
     from everbell.core.attempts import hooks
     from everbell.django.connections import fresh_connections

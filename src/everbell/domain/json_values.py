@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
-T = TypeVar("T")
 # The order of an object's keys has no meaning.
 _encode = msgspec.json.Encoder(order="deterministic").encode
 
@@ -19,7 +18,7 @@ def is_same_json(left: Any, right: Any) -> bool:
     return left is right or (left == right and _encode(left) == _encode(right))
 
 
-def own_copy(value: T) -> T:
+def own_copy[T](value: T) -> T:
     """Return a JSON value that shares no list or table with the original."""
     copy: T = msgspec.to_builtins(value)
     return copy

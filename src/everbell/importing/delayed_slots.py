@@ -56,7 +56,7 @@ def load_stops() -> dict[str, Stop]:
     """Return the stops of an unfinished move, by the name of the original."""
     try:
         return msgspec.json.decode(_FILE.read_bytes(_file()), type=dict[str, Stop])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return {}
 
 

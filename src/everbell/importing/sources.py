@@ -297,7 +297,7 @@ def _crontab_files() -> list[Path]:
 def _lines(path: Path) -> list[str]:
     try:
         return CRONTAB.read_bytes(path).decode(errors="replace").split("\n")
-    except (OSError, UserError):
+    except OSError, UserError:
         return []
 
 

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from everbell.usecases.context import Services
 
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class Attached(NamedTuple):
@@ -121,7 +120,7 @@ class Link:
                 return await work
 
 
-def with_services(method: F) -> F:
+def with_services[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Let an async method use ``self.app.services``, wherever it is awaited."""
 
     @functools.wraps(method)

@@ -15,7 +15,7 @@ import threading
 from concurrent.futures import Future
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from typing import Generic, TypeVar
+from typing import TypeVar
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
@@ -49,7 +49,7 @@ _REFUSALS = frozenset({400, 403, 406, 413})
 _PROXY_HINT = "write it like http://proxy.example.com:3128"
 
 
-class _Envelope(msgspec.Struct, Generic[T]):
+class _Envelope[T](msgspec.Struct):
     data: T
 
 
@@ -227,7 +227,7 @@ class HttpLink:
         """Return the error for a response. Only Everbell itself can end the agent, not a proxy."""
         try:
             problem = msgspec.json.decode(body, type=_Problem)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             problem = _Problem()
         for fatal_error in (AuthenticationError, ConflictError):
             if (status, problem.code) == (fatal_error.status, fatal_error.code):

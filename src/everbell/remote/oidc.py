@@ -195,7 +195,7 @@ class OidcProvider:
             try:
                 keys = await self._key_set(discovery, KEYS_MAX_S)
                 decoded = jwt.decode(token, keys, registry=registry)
-            except (InvalidKeyIdError, BadSignatureError):  # the provider may have new keys
+            except InvalidKeyIdError, BadSignatureError:  # the provider may have new keys
                 keys = await self._key_set(discovery, KEYS_MIN_S)
                 decoded = jwt.decode(token, keys, registry=registry)
             jwt.JWTClaimsRegistry(
@@ -219,7 +219,7 @@ class OidcProvider:
                 published: Any = await self._request(discovery.jwks_uri, dict[str, Any])
                 try:
                     self._keys = KeySet.import_key_set(published)
-                except (JoseError, KeyError, ValueError, TypeError):
+                except JoseError, KeyError, ValueError, TypeError:
                     raise self._unavailable("its signing keys can't be read") from None
                 self._keys_read_s = self._clock.monotonic()
             return self._keys

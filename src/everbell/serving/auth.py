@@ -85,5 +85,5 @@ def given_credential(request: Request) -> tuple[str, str]:
 def _decoded(value: str) -> str:
     try:
         return base64.b64decode(value.strip(), validate=True).decode("utf-8")
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise AuthenticationError("the Basic authorization can't be read", hint=_HINT) from None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from starlette.requests import Request
@@ -18,8 +18,6 @@ from everbell.serving.limits import LARGE_BYTES
 from everbell.serving.problems import IncompleteBody, JsonError, MediaTypeError, SlowBody
 from everbell.shapes.job_draft import Draft
 from everbell.shapes.reading import MAX_SHOWN, convert
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 def has_large_body(request: Request) -> bool:
@@ -125,7 +123,7 @@ def decode(body: bytes, content_type: str | None) -> Any:
     return decode_json(body)
 
 
-def read(body: bytes, content_type: str | None, kind: type[T]) -> T:
+def read[T: msgspec.Struct](body: bytes, content_type: str | None, kind: type[T]) -> T:
     """Return a body as a struct. Raises the errors of ``decode`` and ``convert``."""
     return convert(decode(body, content_type), kind)
 

@@ -136,7 +136,7 @@ class TlsListener:
     def _accept(self) -> None:
         try:
             client, _ = self._listener.accept()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return
         except OSError as error:
             log.warning("can't accept connections, retrying in 1 s: %s", error)

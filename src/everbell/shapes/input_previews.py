@@ -9,13 +9,10 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from everbell.domain.secrets.lookalikes import is_secret_name, without_secrets
 from everbell.shapes.parameter_lines import parameter_lines
-
-JobId = TypeVar("JobId")
-RunId = TypeVar("RunId")
 
 MAX_INPUT_BYTES = 32_768
 """A list doesn't read a longer input: 50 inputs of the greatest length would be 13 MB."""
@@ -30,7 +27,7 @@ _OPTION_IN_LIST = re.compile(r'"(-[\w-]{1,80})", ')
 """An option in a JSON list, such as ``"--token", ``, which is masked as on a command line."""
 
 
-def input_previews(
+def input_previews[JobId, RunId](
     inputs_by_job: Mapping[JobId, Mapping[RunId, Mapping[str, Any]]],
 ) -> dict[RunId, str]:
     """Return one line for each run's ``input``, as the API sends it; "" = the run has no input.
@@ -44,7 +41,7 @@ def input_previews(
     return previews
 
 
-def _previews_of_job(inputs: Mapping[RunId, Mapping[str, Any]]) -> dict[RunId, str]:
+def _previews_of_job[RunId](inputs: Mapping[RunId, Mapping[str, Any]]) -> dict[RunId, str]:
     values_by_run = {run: _values_by_path(run_input) for run, run_input in inputs.items()}
     distinct_values = {pair for values in values_by_run.values() for pair in values.items()}
     # For each path, such as "data.order", the number of different values among these runs.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Literal, TypeVar, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
@@ -13,7 +13,6 @@ from everbell.domain.hint_codes import STORE_AS_SECRET, not_on_pages
 from everbell.domain.jobs.actions import Action
 from everbell.domain.spelling import similar_names
 
-T = TypeVar("T", bound=msgspec.Struct)
 Key = int | str
 """An id, uuid or name."""
 
@@ -67,7 +66,7 @@ def as_given(pointer: str, caller_names: Mapping[str, str]) -> str:
     return f"/{shown}" if shown else pointer
 
 
-def convert(
+def convert[T: msgspec.Struct](
     value: Any, kind: type[T], pointer: str = "", caller_names: Mapping[str, str] = {}
 ) -> T:
     """Return a JSON value as a struct. Raises ValidationError with every invalid field.
@@ -79,7 +78,7 @@ def convert(
         raise ValidationError("the body is not an object", problems=(problem,))
     try:
         return msgspec.convert(value, kind)
-    except (msgspec.ValidationError, RecursionError):
+    except msgspec.ValidationError, RecursionError:
         # It stops at the first invalid field, so convert each field separately to find all.
         pass
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}

@@ -54,5 +54,5 @@ def zone_of(name: str | None) -> ZoneInfo | None:
     """Return a time zone; None if it does not exist, which other checks report."""
     try:
         return ZoneInfo(name) if name else None
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         return None

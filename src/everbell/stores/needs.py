@@ -54,7 +54,7 @@ async def waiting_runs(
     if after is None or after.due_us <= now_us:
         start = (now_us, rows.MAX_ID, 0, "")  # after every run that is due now
     else:
-        start = (after.due_us, *astuple(after.key))
+        start = (after.due_us, after.key.slot_us, after.key.job_id, after.key.trigger_id)
 
     # Runs that users have requested for a later time are also queued and due later, and there may
     # be very many. Their WAITING_FROM isn't 0, so the index passes over them.

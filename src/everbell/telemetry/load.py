@@ -22,7 +22,7 @@ class SystemLoad:
         try:
             total = int(self._process.memory_info().rss)
             total += sum(_rss_of(pid) for pid in _descendants(self._process))
-        except (OSError, psutil.Error):
+        except OSError, psutil.Error:
             return self._rss
         self._rss = total
         return total
@@ -34,7 +34,7 @@ class SystemLoad:
         """
         try:
             use = float(psutil.cpu_percent(interval=None))
-        except (OSError, psutil.Error):
+        except OSError, psutil.Error:
             return self._cpu or 0.0
         self._cpu = 0.0 if self._cpu is None else use
         return self._cpu
@@ -43,14 +43,14 @@ class SystemLoad:
         """Return how many cores this process may use; at least 1."""
         try:
             return max(len(self._process.cpu_affinity() or ()), 1)
-        except (AttributeError, OSError, psutil.Error):  # not available on macOS
+        except AttributeError, OSError, psutil.Error:  # not available on macOS
             return psutil.cpu_count() or 1
 
     def memory_bytes(self) -> tuple[int, int]:
         """Return the machine's memory, and how much of it is free for programs; 0 = unknown."""
         try:
             memory = psutil.virtual_memory()
-        except (OSError, psutil.Error):
+        except OSError, psutil.Error:
             return self._memory
         self._memory = int(memory.total), int(memory.available)
         return self._memory

@@ -281,7 +281,7 @@ async def join(services: Services, key: str, token_secret: str, secret: str, add
     store = audited_store(services, actor, "agent.join", credential, target=credential.name)
     try:
         return agent_of(await store.change_credential(joined, credential))
-    except (StoreConflict, NotFoundError):
+    except StoreConflict, NotFoundError:
         raise refusal from None
 
 

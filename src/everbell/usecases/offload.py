@@ -55,7 +55,9 @@ class Together:
     """
 
     def __init__(self, offload: Offload) -> None:
-        self._batches = Batches(partial(offload.run, _outcomes))
+        self._batches = Batches[Callable[[], Any], Future[Any]](
+            lambda works: offload.run(_outcomes, works)
+        )
 
     async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Offload.run."""

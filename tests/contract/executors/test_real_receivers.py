@@ -5,6 +5,7 @@ import contextlib
 import shutil
 import socket
 import subprocess
+import sys
 
 import pytest
 
@@ -51,7 +52,13 @@ def serving(command, directory, port):
 def uwsgi(directory):
     port = free_port()
     (directory / "app.py").write_text(APPLICATION)
-    command = ["uwsgi_python3", "--http-socket", f"127.0.0.1:{port}", "--wsgi-file", "app.py"]
+    command = [
+        f"{sys.prefix}/bin/pyuwsgi",
+        "--http-socket",
+        f"127.0.0.1:{port}",
+        "--wsgi-file",
+        "app.py",
+    ]
     return serving(command, directory, port)
 
 
@@ -71,7 +78,7 @@ async def assert_each_call_arrives_once(http, url, log, *, pause_s):
     until(lambda: log.read_text().split() == tokens, 30, "each call once in the log")
 
 
-@pytest.mark.requires("uwsgi_python3")
+@pytest.mark.system
 async def test_uwsgi_closes_each_connection_without_saying_so(http, tmp_path):
     with uwsgi(tmp_path) as url:
         await assert_each_call_arrives_once(http, url, tmp_path / "calls", pause_s=0)

@@ -118,7 +118,7 @@ def pid_file(tmp_path):
 def is_running(pid_file):
     try:
         return psutil.Process(int(pid_file.read_text())).status() != psutil.STATUS_ZOMBIE
-    except (psutil.Error, OSError, ValueError):
+    except psutil.Error, OSError, ValueError:
         return False
 
 

@@ -28,9 +28,6 @@ from support.requirements import require
 from support.servers.redis_server import RedisServer
 
 LOWEST_PYTHON = Path(sys.prefix) / "lowest/bin/python"
-NEWEST_PYTHON = Path(sys.prefix) / "newest/bin/python"
-PYTHON_WITH_SLOW_EXIT = Path(sys.prefix) / "python-3.13.5/bin/python"
-"""Its exit waits for multiprocessing's resource tracker. Those of 3.11 and the newest don't."""
 IMPORT_ALL = """
 import importlib, pkgutil, django, everbell
 django.setup()
@@ -338,18 +335,3 @@ def test_the_lowest_asyncpg_obeys_the_contract_through_a_transaction_pooler(tmp_
 @pytest.mark.deep
 def test_the_private_parts_of_hosts_work_in_their_lowest_versions(tmp_path):
     assert_tests_pass(LOWEST_PYTHON, TESTS_OF_HOSTS, tmp_path)
-
-
-@pytest.mark.deep
-def test_all_private_parts_work_on_the_newest_python(tmp_path):
-    assert_tests_pass(NEWEST_PYTHON, TESTS_OF_DEPENDENCIES + TESTS_OF_HOSTS, tmp_path)
-
-
-@pytest.mark.deep
-def test_given_up_work_ends_on_a_python_that_waits_for_its_resource_tracker(tmp_path):
-    assert_tests_pass(PYTHON_WITH_SLOW_EXIT, [GIVEN_UP_WORK], tmp_path)
-
-
-@pytest.mark.deep
-def test_lazy_annotations_work_on_the_newest_python(tmp_path):
-    assert_tests_pass(NEWEST_PYTHON, ["integration/python/test_annotations.py"], tmp_path)

@@ -28,7 +28,7 @@ GUNICORN = "gunicorn --workers {workers} --bind 127.0.0.1:{port} flask_web:web"
 GRANIAN = "granian --workers {workers} --host 127.0.0.1 --port {port} --interface"
 HYPERCORN = "hypercorn --workers {workers} --bind 127.0.0.1:{port}"
 UWSGI = (
-    f"/usr/bin/uwsgi_python3 --virtualenv {sys.prefix} --master --die-on-term"
+    f"{sys.prefix}/bin/pyuwsgi --virtualenv {sys.prefix} --master --die-on-term"
     " --processes {workers} --http-socket 127.0.0.1:{port} --module flask_web:web"
 )
 PRELOADING_SERVERS = {

@@ -59,7 +59,7 @@ class Site:
         try:
             while part := await asyncio.wait_for(reader.read(65536), 2 if found else 60):
                 found += part
-        except (TimeoutError, ConnectionResetError):
+        except TimeoutError, ConnectionResetError:
             pass
         writer.close()
         return found

@@ -58,9 +58,8 @@ if __name__ == "__main__":
 
 
 def test_each_kind_of_function_runs_and_gets_its_context(tmp_path):
-    # From 3.14 on, annotations are lazy without this import, and reading them evaluates them.
-    header = "" if sys.version_info >= (3, 14) else "from __future__ import annotations"
-    (tmp_path / "shop.py").write_text(header + PROGRAM)
+    # Annotations are lazy, and reading them evaluates them.
+    (tmp_path / "shop.py").write_text(PROGRAM)
 
     done = subprocess.run(
         [sys.executable, "shop.py"], cwd=tmp_path, capture_output=True, text=True, check=False

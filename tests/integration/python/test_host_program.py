@@ -94,7 +94,7 @@ import _thread
 def refuse(*_):
     raise RuntimeError("can't create new thread at interpreter shutdown")
 
-_thread.start_new_thread = refuse  # as Python 3.12.0 to 3.12.2 do
+_thread.start_new_thread = refuse
 """
 EXIT_WHEN_TOLD = """
 app.start_background(delay_s=0)

@@ -160,13 +160,6 @@ def chosen_start_method():
     return multiprocessing.get_start_method()
 
 
-if sys.version_info < (3, 12):  # later versions refuse this in a script too
-
-    @body
-    def current_event_loop():
-        return asyncio.get_event_loop().run_until_complete(asyncio.sleep(0, "slept"))
-
-
 def neighbour():
     """Print, and return what other jobs may have changed."""
     sys.stdout.write("still here")

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Protocol
 
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry, targets_of
 from support.memory_store.data import Data
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class Audited(Protocol):
@@ -21,7 +18,7 @@ class Audited(Protocol):
     _entry: AuditEntry | None
 
 
-def noted(
+def noted[**P, T](
     verb: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Audited, P], Coroutine[Any, Any, T]]:
     """Return a method that also stores the audit entry, if any, if it changes something."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -33,8 +33,6 @@ from everbell.ports.health import PendingReport
 from everbell.ports.store import NewRun, OutputChunk
 from everbell.stores.rows import possible_id
 from support.memory_store.rules import never_starts
-
-T = TypeVar("T")
 
 
 class FailedRow(NamedTuple):
@@ -375,6 +373,6 @@ def stored(definition: Definition) -> Definition:
     return msgspec.json.decode(msgspec.json.encode(definition), type=Definition)
 
 
-def by_id(items: dict[int, T], key: int | str) -> T | None:
+def by_id[T](items: dict[int, T], key: int | str) -> T | None:
     """Return the item with this id."""
     return items.get(possible_id(key) or 0)

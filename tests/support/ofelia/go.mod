@@ -1,6 +1,6 @@
 module ofelia-libraries
 
-go 1.25
+go 1.27
 
 require (
 	github.com/gobs/args v0.0.0-20210311043657-b8c0b223be93

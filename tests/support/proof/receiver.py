@@ -28,7 +28,7 @@ async def _serve(log: int, reader: asyncio.StreamReader, writer: asyncio.StreamW
             _write(log, "end", headers, who, since_us)
             writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
             await writer.drain()
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         pass
     finally:
         writer.close()

@@ -88,7 +88,7 @@ class Operator:
         ]  # fmt: skip
         try:
             await self._chance.choice(deeds)()
-        except (NotFoundError, ConflictError, LimitError):
+        except NotFoundError, ConflictError, LimitError:
             return
 
     async def repair(self) -> None:

@@ -73,7 +73,7 @@ def parameters(function):
     """Return name, kind and whether it has a default, for each parameter; None = unknown."""
     try:
         found = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [(one.name, one.kind.name, one.default is not one.empty) for one in found]
 

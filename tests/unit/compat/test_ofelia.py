@@ -77,7 +77,7 @@ def translate_or_none(text, version):
     try:
         translation = ofelia_schedules.translate(text, version)
         parse_schedule(translation["schedule"])
-    except (ValueError, ScheduleError):
+    except ValueError, ScheduleError:
         return None
     return translation
 

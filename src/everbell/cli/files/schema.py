@@ -88,7 +88,7 @@ def _add_short_forms(fields: Schema, records: Schema) -> None:
         reference = next(choice["$ref"] for choice in choices if "$ref" in choice)
         return dict(records[reference.rpartition("/")[2]]["properties"][name])
 
-    needed = inner("needs", "jobs") | {"minItems": 0}
+    needed: dict[str, Any] = inner("needs", "jobs") | {"minItems": 0}
     fields["retry"] = _either(fields["retry"], inner("retry", "max"))
     fields["misfire"] = _either(fields["misfire"], inner("misfire", "policy"))
     fields["needs"] = _either(fields["needs"], needed, needed["items"])

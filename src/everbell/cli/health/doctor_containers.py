@@ -41,7 +41,7 @@ def _is_open_to_commands(settings: Settings) -> bool:
     try:
         socket_file = Path(address.removeprefix("unix://")).stat()
         user = pwd.getpwnam(execution.user) if execution.user else None
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return False
     if socket_file.st_mode & stat.S_IWOTH:
         return True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -141,7 +141,7 @@ def read(event: wire.Event) -> Output | End:
     raise api_error(status, msgspec.json.encode(problem))
 
 
-class AsyncPages(Generic[T]):
+class AsyncPages[T]:
     """A list that is fetched page by page while it is read: ``async for item in ...``."""
 
     def __init__(self, core: AsyncCore, ask: wire.Ask, kind: type[T]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import closing
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -138,7 +138,7 @@ def read(event: wire.Event) -> Output | End:
     raise api_error(status, msgspec.json.encode(problem))
 
 
-class Pages(Generic[T]):
+class Pages[T]:
     """A list that is fetched page by page while it is read: ``for item in ...``."""
 
     def __init__(self, core: Core, ask: wire.Ask, kind: type[T]) -> None:

@@ -180,5 +180,5 @@ def _is_field(field: str, low: int, high: int, names: tuple[str, ...]) -> bool:
 def _account(name: str) -> pwd.struct_passwd | None:
     try:
         return pwd.getpwnam(name)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None

@@ -18,7 +18,7 @@ def account_of(user: str) -> pwd.struct_passwd | None:
     """Return the account with a name or a number; None if this machine has none."""
     try:
         return pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
-    except (KeyError, OverflowError, ValueError):
+    except KeyError, OverflowError, ValueError:
         return None
 
 

@@ -74,7 +74,7 @@ class _Around:
 
     def __init__(self, hook: Hook) -> None:
         self._hook = hook
-        self._generator = cast("Generator[None, Any, None]", hook(context()))
+        self._generator = cast("Generator[None, Any]", hook(context()))
         self.result: Any = None
 
     def __enter__(self) -> _Around:

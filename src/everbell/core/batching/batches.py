@@ -6,17 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, Generic, TypeVar
-
-Request = TypeVar("Request")
-Answer = TypeVar("Answer")
+from typing import Any
 
 BATCH_MAX = 500
 """Requests in one call. Their tasks continue in one event loop iteration; keep that short."""
 
 
 @dataclass(slots=True)
-class _Queue(Generic[Request, Answer]):
+class _Queue[Request, Answer]:
     """The requests of one group, and the task that answers them."""
 
     waiting: dict[asyncio.Future[Answer], Request] = field(default_factory=dict)
@@ -27,7 +24,7 @@ class _Queue(Generic[Request, Answer]):
     worker: asyncio.Task[None] | None = None
 
 
-class Batches(Generic[Request, Answer]):
+class Batches[Request, Answer]:
     """Makes one call at a time for each group, for the requests that came before the call began.
 
     ``call`` returns an answer for each request, in the same order. A single request doesn't wait
@@ -73,7 +70,7 @@ class Batches(Generic[Request, Answer]):
                         future.set_exception(error)
 
 
-async def together(coroutines: Iterable[Coroutine[Any, Any, Answer]]) -> list[Answer]:
+async def together[Answer](coroutines: Iterable[Coroutine[Any, Any, Answer]]) -> list[Answer]:
     """Run coroutines, ``BATCH_MAX`` at a time, and return their results in the same order.
 
     The first error cancels the others, and is raised as it is.

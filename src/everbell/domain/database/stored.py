@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import astuple
@@ -14,7 +14,6 @@ from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.record import Record
 
-T = TypeVar("T")
 _decode = msgspec.json.Decoder(Definition).decode
 _encode = msgspec.json.Encoder().encode
 
@@ -121,7 +120,7 @@ def _owner_in(text: str) -> str:
         return ""
 
 
-def fitting(items: Iterable[T], size: Callable[[T], int], max_bytes: int | None) -> list[T]:
+def fitting[T](items: Iterable[T], size: Callable[[T], int], max_bytes: int | None) -> list[T]:
     """Return the first items whose total size is at most ``max_bytes``, and at least one item.
 
     For example, it limits a page of jobs by the size of their stored definitions. It stops reading

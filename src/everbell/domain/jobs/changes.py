@@ -7,7 +7,7 @@ import json
 import operator
 import shlex
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import to_builtins
@@ -17,7 +17,6 @@ from everbell.domain.jobs.definition import INTERNAL, Definition
 from everbell.domain.json_values import is_same_json
 from everbell.domain.record import Record
 
-R = TypeVar("R", bound=Record)
 COMPARED_LINES = 2000
 """Longer values are shown as replaced completely, because comparing them takes too long."""
 SHOWN_LINES = 400
@@ -35,7 +34,7 @@ class FieldChange(msgspec.Struct, frozen=True, kw_only=True):
     after: Any
 
 
-def changed_fields(before: R, after: R) -> list[str]:
+def changed_fields[R: Record](before: R, after: R) -> list[str]:
     """Return the names of the fields that differ between two records of one type."""
     json_fields = getattr(before, "JSON_FIELDS", ())
     names = []
@@ -52,7 +51,7 @@ def field_changes(before: Definition, after: Definition) -> tuple[FieldChange, .
     return tuple(change for change in changes if change.path[0] not in INTERNAL)
 
 
-def _record_changes(path: tuple[str, ...], before: R, after: R) -> Iterator[FieldChange]:
+def _record_changes[R: Record](path: tuple[str, ...], before: R, after: R) -> Iterator[FieldChange]:
     stored_names = dict(zip(before.__struct_fields__, before.__struct_encode_fields__, strict=True))
     for name in changed_fields(before, after):
         place = (*path, stored_names[name])
@@ -81,7 +80,7 @@ def _have_comparable_keys(before: Any, after: Any) -> bool:
     return all(before.get(key, after.get(key)) is not None for key in before.keys() ^ after.keys())
 
 
-def undone(now: R, before: R, after: R) -> R:
+def undone[R: Record](now: R, before: R, after: R) -> R:
     """Return a record without one earlier change; what was changed elsewhere since stays."""
     restored = {}
     for name in changed_fields(before, after):

@@ -18,14 +18,10 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
 from everbell.domain.runs.waiting import Wait
-
-T = TypeVar("T")
-Key = TypeVar("Key", bound=Hashable)
 
 SHARE = 9
 """A project may have up to this many times the capacity that it leaves for others."""
@@ -286,7 +282,7 @@ def _exceeds_share(used: int, free: int) -> bool:
     return used > 0 and used >= SHARE * (free - 1)
 
 
-def _add(counts: dict[Key, int], key: Key, count: int) -> None:
+def _add[Key: Hashable](counts: dict[Key, int], key: Key, count: int) -> None:
     """Change a count. Keys whose count is 0 are removed, or the dictionary would only grow."""
     total = counts.pop(key, 0) + count
     if total:
@@ -294,7 +290,7 @@ def _add(counts: dict[Key, int], key: Key, count: int) -> None:
 
 
 @dataclass(frozen=True)
-class ProjectQueue(Generic[T]):
+class ProjectQueue[T]:
     """The queued runs of a project that can start, and when the first of its runs was due."""
 
     project_id: int
@@ -302,7 +298,7 @@ class ProjectQueue(Generic[T]):
     runs: Iterator[T]
 
 
-def round_robin(queues: Iterable[ProjectQueue[T]], capacity: Capacity) -> Iterator[T]:
+def round_robin[T](queues: Iterable[ProjectQueue[T]], capacity: Capacity) -> Iterator[T]:
     """Return one run of each project in turn, until all queues have ended.
 
     The projects with the fewest active runs start, and among these the one that has waited longest.

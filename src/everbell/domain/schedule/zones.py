@@ -172,7 +172,7 @@ def _load(name: str) -> Zone | None:
         return None
     try:
         return _read(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return None
 
 
@@ -183,7 +183,7 @@ def zone_names() -> tuple[str, ...]:
 
     try:
         listed = (resources.files("tzdata") / "zones").read_text(encoding="ascii").split()
-    except (ModuleNotFoundError, OSError):
+    except ModuleNotFoundError, OSError:
         return tuple(sorted(available_timezones()))
     return tuple(listed)
 

@@ -95,7 +95,7 @@ def decrypt(key: bytes, label: bytes, sealed: bytes) -> str | None:
 
     try:
         return _cipher(key).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], label).decode()
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         return None
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, ParamSpec, TypeVar
+from typing import NamedTuple
 
 from everbell.domain.errors import StoreConflict, StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.run import Run
@@ -17,8 +17,6 @@ from everbell.ports.clock import Clock
 
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 IDLE_S = 3600.0
 """The pause of a service that only works when it is woken."""
 RETRY_MIN_S = 0.05
@@ -32,7 +30,7 @@ READ_PAUSE_MAX_S = 5.0
 """The pause of ``until_available`` doubles between these limits."""
 
 
-def until_available(
+def until_available[**P, T](
     clock: Clock, run: Run, read: Callable[P, Awaitable[T]]
 ) -> Callable[P, Awaitable[T]]:
     """Wrap ``read`` so that it repeats until the database answers.

@@ -49,5 +49,5 @@ def _date_s(text: str) -> float | None:
         if time.tzinfo is None:
             time = time.replace(tzinfo=UTC)
         return time.timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

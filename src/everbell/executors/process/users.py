@@ -58,7 +58,7 @@ def named_user(name: str) -> User:
     """
     try:
         entry = pwd.getpwnam(name)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise MissingOnNode(f"no user {name!r} on this node", hint="create it first") from None
     if os.geteuid() != 0 and entry.pw_uid == os.geteuid():
         return User(entry.pw_name, entry.pw_dir, None)

@@ -75,7 +75,7 @@ class Availability:
         try:
             target = target_of(action)
             search = self._searches.get(target)
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return ""  # no node can use these arguments, and the run shows why
         # Remember a success, but search again after a problem, which may have been fixed since.
         if search is None or (search.done() and search.result()):

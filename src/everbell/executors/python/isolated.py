@@ -91,7 +91,7 @@ def _merge(outcome: Outcome, path: Path, sink: OutputSink, max_bytes: int) -> Ou
     try:
         with path.open("rb") as file:
             report = msgspec.json.decode(file.read(max_bytes), type=Report)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return outcome
     if outcome.state == "failed" and report.error:
         if report.result:

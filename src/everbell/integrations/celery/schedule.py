@@ -57,7 +57,7 @@ def read_again(failed: BeatSchedule, load: Callable[[], Any], source: str) -> Be
     try:
         for call in failed.failed_calls:  # Celery sends each of its signals only once
             call()
-    except (Exception, SystemExit):  # noqa: BLE001  (the application's own code)
+    except Exception, SystemExit:  # noqa: BLE001  (the application's own code)
         return failed
     return read_schedule(load, source)
 

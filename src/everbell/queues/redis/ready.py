@@ -244,7 +244,7 @@ class RedisReadyQueue:
             try:
                 text = _as_dict(fields)[b"keys"].decode()
                 keys = tuple(RunKey.parse(run_id) for run_id in text.split(" "))
-            except (NotFoundError, KeyError, ValueError):
+            except NotFoundError, KeyError, ValueError:
                 invalid_ids.append(entry_id)
             else:
                 offers.append(Offer(id=entry_id, keys=keys))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, TypeVar
 
 from everbell.stores.common import CommonStore
 from everbell.stores.postgres.pool import Pool
@@ -12,7 +12,6 @@ from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import Operation
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -47,7 +46,7 @@ class Connected(CommonStore):
         return await self._queries.write(with_entry(self._entry, change))
 
 
-def reads(
+def reads[**P, T](
     operation: Callable[Concatenate[PostgresSql, P], Awaitable[T]], *, quick: bool = False
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method for an operation that changes nothing; ``quick`` = with a short timeout."""
@@ -59,7 +58,7 @@ def reads(
     return call
 
 
-def writes(
+def writes[**P, T](
     operation: Callable[Concatenate[PostgresSql, P], Awaitable[T]],
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method that runs an operation in a transaction.
@@ -75,7 +74,7 @@ def writes(
     return call
 
 
-def calls(
+def calls[**P, T](
     operation: Callable[Concatenate[Session, P], Awaitable[T]],
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method for an operation of single statements, each in its own transaction."""

@@ -27,7 +27,7 @@ class PostgresWakeUps:
             return
         try:
             await self._session.fetch_one(_NOTIFY, CHANNEL, self._presence.node_id)
-        except (EverbellError, NeedsFullPath):
+        except EverbellError, NeedsFullPath:
             return  # other nodes poll, a little later
 
     def listen(self, on_notify: Callable[[], None]) -> None:

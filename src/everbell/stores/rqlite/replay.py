@@ -261,7 +261,7 @@ class Replay:
         """Run an operation; its writes are stored completely and once, or not at all."""
         try:
             return await self._run(operation, self._level)
-        except (UserError, StoreConflict):
+        except UserError, StoreConflict:
             if self._level == "strong":
                 raise
         # A weak read may have missed a change, so that something seemed not to exist.

@@ -31,7 +31,7 @@ class Result(msgspec.Struct, omit_defaults=True):
         """Return the rows, with the blobs that JSON contains as text."""
         if "blob" not in self.types:
             return [tuple(row) for row in self.values or ()]
-        return [tuple(map(_decoded, self.types, row)) for row in self.values or ()]
+        return [tuple(map(_decoded, self.types, row, strict=True)) for row in self.values or ()]
 
 
 def _decoded(kind: str, value: Any) -> Any:

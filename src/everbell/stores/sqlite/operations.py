@@ -7,7 +7,7 @@ the rules at the top of ``stores.sql``.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Protocol, TypeVar
 
 import apsw
 
@@ -16,7 +16,6 @@ from everbell.stores.sql import Operation
 from everbell.stores.sqlite.queries.audit import with_entry
 from everbell.stores.sqlite.queries.shared import run_shared
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -81,7 +80,7 @@ class Connected(CommonStore):
         return self._writer.call(with_entry(self._entry, change))
 
 
-def reads(
+def reads[**P, T](
     operation: Callable[Concatenate[apsw.Cursor, P], T],
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method for an operation that changes nothing."""
@@ -92,7 +91,7 @@ def reads(
     return call
 
 
-def writes(
+def writes[**P, T](
     operation: Callable[Concatenate[apsw.Cursor, P], T], *, affects_claims: bool = False
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method for an operation that changes something; ``_write`` explains the flag."""

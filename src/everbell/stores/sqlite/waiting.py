@@ -91,7 +91,7 @@ def _described(pid: int) -> str:
         return ""
     try:
         lines = Path(f"/proc/{pid}/status").read_text(encoding="utf-8").splitlines()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return f"process {pid}"
     fields = dict(line.split(":\t", 1) for line in lines if ":\t" in line)
     # The state looks like "T (stopped)", so it supplies the closing bracket: "(python, stopped)".

@@ -47,7 +47,7 @@ def this_boot(proc: Path = Path("/proc")) -> Boot | None:
         kernel_boot_id = (proc / "sys/kernel/random/boot_id").read_text().strip()
         _, _, after_btime = (proc / "stat").read_text().partition("\nbtime ")
         seconds = after_btime.split()[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
     # A container with its own systemd boots later than its kernel, and can do so again.
     systemd = proc.parent / "run/systemd"

@@ -113,7 +113,7 @@ async def _archive(services: Services, person: Actor, session: SessionCredential
     store = audited_store(services, person, f"{session.kind}.end", session)
     try:
         await store.change_credential(replace(session, archived=True), session)
-    except (StoreConflict, NotFoundError):
+    except StoreConflict, NotFoundError:
         return False
     if session.kind == "session":  # its row will be purged
         await keep_name(services, "session", session.id, session.name)

@@ -60,5 +60,5 @@ def report_again_if_new(moved: Sequence[Original], problems: set[str]) -> None:
 def _last_problems() -> set[str]:
     try:
         return msgspec.json.decode(record.problems_file().read_bytes(), type=set[str])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return set()

@@ -14,9 +14,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Collection
-from typing import NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import NamedTuple
 
 FIRST_PAUSE_S = 10.0
 LONGEST_PAUSE_S = 3600.0
@@ -111,7 +109,7 @@ def _doubled(pause_s: float) -> float:
     return min(2 * pause_s, LONGEST_PAUSE_S)
 
 
-def _remember(table: OrderedDict[Caller, T], caller: Caller, value: T) -> None:
+def _remember[T](table: OrderedDict[Caller, T], caller: Caller, value: T) -> None:
     """Store a value. If the table is full, forget the caller that has been idle longest."""
     table[caller] = value
     table.move_to_end(caller)

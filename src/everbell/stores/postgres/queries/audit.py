@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from everbell.domain.audit import AuditEntry, targets_of
 from everbell.stores.audit import COLUMNS, entry_values
 from everbell.stores.postgres.queries import arrays
 from everbell.stores.postgres.session import Operation
 from everbell.stores.postgres.transaction import PostgresSql
-
-T = TypeVar("T")
 
 _NAMES = COLUMNS.split(", ")
 _NUMERIC = {"at_us", "credential_id", "project_id"}
@@ -21,7 +17,7 @@ _ARRAYS = ", ".join(
 _APPEND_ALL = f"INSERT INTO audit ({COLUMNS}) SELECT * FROM unnest({_ARRAYS})"
 
 
-def with_entry(entry: AuditEntry | None, operation: Operation[T]) -> Operation[T]:
+def with_entry[T](entry: AuditEntry | None, operation: Operation[T]) -> Operation[T]:
     """Return an operation that also stores the audit entry, if any, if it changes something."""
     if entry is None:
         return operation

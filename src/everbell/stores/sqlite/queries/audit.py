@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import apsw
 
@@ -11,12 +10,11 @@ from everbell.domain.audit import AuditEntry, targets_of
 from everbell.stores.audit import APPEND, entry_values
 from everbell.stores.sqlite.queries.shared import execute
 
-T = TypeVar("T")
 TOTAL_CHANGES = "SELECT total_changes()"
 """How many rows the connection has changed. On rqlite, ``Recording`` answers this statement."""
 
 
-def with_entry(
+def with_entry[T](
     entry: AuditEntry | None, operation: Callable[[apsw.Cursor], T]
 ) -> Callable[[apsw.Cursor], T]:
     """Return an operation that also stores the audit entry, if any, if it changes something."""

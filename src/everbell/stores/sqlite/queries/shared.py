@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 import apsw
 import msgspec
@@ -18,13 +18,10 @@ from everbell.stores.dialect import SQLITE
 from everbell.stores.sql import Sql
 from everbell.stores.sqlite.queries import failures
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 _PARAMETER = re.compile(r"\$(?=[0-9])")
 
 
-def run_shared(
+def run_shared[**P, T](
     cursor: apsw.Cursor,
     operation: Callable[Concatenate[Sql, P], Coroutine[Any, Any, T]],
     /,
