@@ -507,6 +507,7 @@ def _matches(job: Job, where: JobFilter) -> bool:
     return (
         (where.project_ids is None or job.project_id in where.project_ids)
         and job.id > where.after
+        and (where.next_until_us is None or (job.next_slot_us or 0) <= where.next_until_us)
         and where.search.casefold() in job.name.casefold()
         and (where.name is None or job.name == where.name)
         and (where.enabled is None or job.enabled == where.enabled)

@@ -66,7 +66,7 @@ async def test_a_search_in_parts_finds_each_run_once(
 
     found = [names_by_id[run_id] for page in pages for run_id in page]
     assert found == ["after binary data", "color codes inside", "upper case, with Ü split in two"]
-    assert len(pages) >= len(outputs) / runs_per_request
+    assert len(pages) >= len(list(filter(None, outputs.values()))) / runs_per_request
 
 
 @pytest.fixture

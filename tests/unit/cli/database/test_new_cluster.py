@@ -23,7 +23,7 @@ def configure_cluster():
 def start_member(monkeypatch):
     """Return a function that starts a member and lists its keys. A file stands in for rqlite."""
 
-    async def open_file(_settings, _directory, *, create, upgrade):
+    async def open_file(_settings, _directory, *, create, upgrade, is_brief):
         return await SqliteStore.open(Path("cluster.db"), create=create, upgrade=upgrade)
 
     async def start(loaded):
