@@ -317,6 +317,7 @@ def in_django(site):
 
 def on_postgres(site):
     """Move the installation to a PostgreSQL that is 2 ms away, and count round trips as "sql"."""
+    site.build()  # earlier parts have added jobs
     server = PostgresServer()
     with contextlib.closing(server), distant(server.url(server.new_database()), 0) as database:
         site.setup("migrate", "--to", database.url)

@@ -193,6 +193,7 @@ class Site:
             if code:
                 sys.exit(f"the history couldn't be stored: {text[-1500:]}")
             shutil.move(self.place, kept)
+        shutil.rmtree(self.place, ignore_errors=True)
         shutil.copytree(kept, self.place)
         add_failed_work(self.place / "everbell.db", 20 * self.size)
         elsewhere = self.scratch / "elsewhere"

@@ -10,16 +10,12 @@ from everbell.cli.base import Command, project_option, state
 from everbell.cli.connection import connect, get_job
 from everbell.cli.messages import note
 from everbell.cli.output import Column, print_answer
-from everbell.client.errors import NotFound
 from everbell.domain.errors import UsageError
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
     from everbell.shapes.responses import AuditJson
 
 MAX_ENTRIES = 100_000
-_NAMED_JOBS_MAX = 100
-"""Entries have only the id of a job, and each name in a table costs a request."""
 _COLUMNS: list[Column] = [
     ("ID", "id"),
     ("AT", "at"),
@@ -66,20 +62,11 @@ def audit(job_key: str | None, project: str | None, limit: int, **query: Any) ->
     if state().form != "table":
         print_answer(answer, _COLUMNS)
         return
-    print_answer({"data": _with_job_names(api, answer["data"])}, _COLUMNS)
+    print_answer({"data": list(map(_row, answer["data"]))}, _COLUMNS)
     if cursor := answer["page"].get("next"):
         note(f"there are older entries; add `--cursor {cursor}`, or raise --limit")
 
 
-def _with_job_names(api: Api, entries: list[AuditJson]) -> list[dict[str, Any]]:
-    job_ids = dict.fromkeys(entry["target"] for entry in entries if entry["kind"] == "job")
-    names = {}
-    for job_id in list(job_ids)[:_NAMED_JOBS_MAX]:
-        try:
-            names[job_id] = api.call("jobs_get", job_id)["data"]["name"]
-        except NotFound:
-            names[job_id] = "(deleted)"
-    return [
-        {**entry, "job": names.get(entry["target"]) if entry["kind"] == "job" else None}
-        for entry in entries
-    ]
+def _row(entry: AuditJson) -> dict[str, Any]:
+    is_of_deleted_job = "job" in entry and entry["job"] is None
+    return {**entry, "job": "(deleted)"} if is_of_deleted_job else dict(entry)

@@ -112,6 +112,7 @@ class AttemptJson(TypedDict, closed=True):
 class AuditJson(TypedDict, closed=True):
     id: int
     credential_id: int | None
+    job: NotRequired[str | None]
     at: str
     who: str
     address: str

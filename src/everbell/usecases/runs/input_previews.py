@@ -17,6 +17,7 @@ from everbell.usecases.runs import run_views
 
 async def of_works(services: Services, actor: Actor, works: Sequence[FailedWork]) -> dict[str, str]:
     """Return a short form of each input by run id. Raises ForbiddenError."""
+    actor.require("read")
     too_large = {}
     keys = []
     for work in works:
