@@ -36,7 +36,7 @@ def test_every_named_test_exists() -> None:
 
 
 def test_every_feature_of_the_five_schedulers_names_a_test():
-    page = (ROOT / "docs/reference/other-schedulers.md").read_text()
+    page = (ROOT / "maintainers/other-schedulers.md").read_text()
     tables = [part for part in page.split("\n\n") if part.startswith("feature | ")]
     lines = "\n".join(tables).splitlines()
     named = {line.rpartition(" | ")[2].strip("`") for line in lines if " | " in line}
