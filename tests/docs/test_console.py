@@ -50,7 +50,6 @@ CHECKOUT_EXAMPLES = [
 ]
 REQUIREMENTS_OF_PAGES = {
     "cluster.md": ["rqlite"],
-    "control-bus.md": ["go"],
     "use-the-clients.md": ["node"],
 }
 
