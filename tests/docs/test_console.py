@@ -49,7 +49,7 @@ CHECKOUT_EXAMPLES = [
     example for page in PAGES for example in examples_of(page) if example.steps("checkout")
 ]
 REQUIREMENTS_OF_PAGES = {
-    "cluster.md": ["rqlite"],
+    "rqlite.md": ["rqlite"],
     "use-the-clients.md": ["node"],
 }
 

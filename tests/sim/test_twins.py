@@ -339,10 +339,10 @@ DIFFERENCES = {
         (
             "All worker nodes were down",
             (
-                "A timed pause may end up to ten minutes late, while the nodes [confirm that their"
+                "A timed hold may end up to ten minutes late, while the nodes [confirm that their"
                 " clocks are correct](#wrong-clocks)."
             ),
-            "A timed pause ends on time.",
+            "A timed hold ends on time.",
         ),
     ),
 }
