@@ -7,7 +7,7 @@ import re
 
 from support.manual.pages import ROOT
 
-PAGE = (ROOT / "docs" / "promises.md").read_text()
+PAGE = (ROOT / "maintainers" / "promises.md").read_text()
 NAMED = re.compile(r"^- `([\w/.-]+\.py)::(\w+)`$", re.MULTILINE)
 
 
@@ -16,6 +16,14 @@ def test_all_promises_name_tests() -> None:
     numbered = [part for part in parts if part[0].isdigit()]
     assert [int(part.partition(".")[0]) for part in numbered] == list(range(1, 17))
     assert [part.splitlines()[0] for part in numbered if not NAMED.search(part)] == []
+
+
+def test_the_manual_makes_the_promises_that_are_tested() -> None:
+    manual = (ROOT / "docs" / "promises.md").read_text()
+
+    promised = re.findall(r"^(\d+\. )\*\*(.+?)\.\*\*", manual, re.MULTILINE)
+
+    assert ["".join(title) for title in promised] == re.findall(r"^## (\d.*)", PAGE, re.MULTILINE)
 
 
 def test_every_named_test_exists() -> None:
@@ -32,7 +40,7 @@ def test_every_named_test_exists() -> None:
         if name not in names:
             missing.append(f"{path}::{name}")
     assert missing == []
-    assert all("test_" in line for line in PAGE.splitlines() if line.startswith("- `"))
+    assert all("test_" in line for line in PAGE.splitlines() if line.startswith("- `tests/"))
 
 
 def test_every_feature_of_the_five_schedulers_names_a_test():

@@ -671,3 +671,18 @@ def test_a_risky_version_of_rqlite_is_named(cli, monkeypatch, version, warnings)
 
     assert len(findings) == warnings
     assert findings.mentioning(version) == findings
+
+
+def test_doctor_reads_all_pages_only_once(cli, monkeypatch):
+    cli("job", "create", "backup", "--every", "1h", "--", "true")
+    statements = []
+
+    def trace(db):
+        if db.filename:
+            db.trace_v2(apsw.SQLITE_TRACE_STMT, lambda event: statements.append(event["sql"]))
+
+    monkeypatch.setattr(apsw, "connection_hooks", [trace])
+
+    cli("doctor")
+
+    assert sum("quick_check" in statement for statement in statements) == 1
