@@ -27,6 +27,7 @@ def connect(
     reads: bool = False,
     changes: bool = False,
     by_node: bool = False,
+    checks: bool = False,
     timeout: float | None = None,
 ) -> Api:
     """Return the API for a command; it is closed when the command ends.
@@ -38,13 +39,20 @@ def connect(
       is faster than opening the database.
     - ``changes`` allows upgrading the database of an older version.
     - ``by_node`` lets a running node of this version make the changes, which is faster.
+    - ``checks`` reads all pages of an SQLite file, even if it was closed properly.
 
     Following a run ends after ``timeout`` seconds. Raises ConfigError, UsageError.
     """
     from everbell.cli.api import open_api  # loads client and settings, which --help can do without
 
     api = open_api(
-        at, create=create, reads=reads, changes=changes, by_node=by_node, timeout=timeout
+        at,
+        create=create,
+        reads=reads,
+        changes=changes,
+        by_node=by_node,
+        checks=checks,
+        timeout=timeout,
     )
     context = click.get_current_context()
     # A script that was started on a terminal has it as stdin too, but usually reads the output.

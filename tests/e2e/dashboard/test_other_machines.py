@@ -82,7 +82,7 @@ def test_output_appears_while_the_command_is_running(front, page, run_now, tmp_p
     # The open page gets the next line before the command ends.
     (tmp_path / "go").touch()
     expect(lines).to_have_text(["one", "two"])
-    assert states_of(front, "talks") == ["running"]
+    until(lambda: states_of(front, "talks") == ["running"], 20, "the start is recorded")
 
     # It gets the last line and the result too.
     (tmp_path / "end").touch()

@@ -211,7 +211,9 @@ def test_root_uses_the_service_from_any_directory(machine, node):
     # A job reads the clock's state as the node does ("True"), and finds the command `everbell`.
     ntp = "import ctypes; print(ctypes.CDLL(None).adjtimex(ctypes.c_buffer(512)) >= 0)"
     as_root(machine, f"job create ntp -- sh -c '/usr/bin/python3 -c \"{ntp}\"; everbell --version'")
-    assert "True\neverbell " in as_root(machine, "job run ntp --wait")
+    printed = as_root(machine, "job run ntp --wait")
+    assert "\nTrue\n" in printed
+    assert "\neverbell " in printed
 
     # Unlike a backup, a restore works only if root names the service's configuration.
     as_root(machine, "backup /tmp/copy.db", PROGRAM)

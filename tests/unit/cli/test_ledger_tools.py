@@ -5,9 +5,12 @@ They use a real store and the real clock, and no node is up. The job `nightly` i
 """
 
 import json
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
+import apsw
 import pytest
 
 from everbell.cli.messages import EXIT_FAILED, EXIT_NOT_FOUND, EXIT_USAGE
@@ -156,6 +159,18 @@ def test_verify_finds_nothing_wrong_with_a_new_job(cli, nightly):
 
     report = data(cli, "verify", "--job", "nightly", "--from", "2d ago")
     assert report["jobs"] == 1
+
+
+def test_verify_reports_a_damaged_page_that_it_does_not_need(cli, nightly):
+    with closing(apsw.Connection("everbell.db")) as db:
+        page = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'output'").get
+        size = db.pragma("page_size")
+    with Path("everbell.db").open("r+b") as file:
+        file.seek((page - 1) * size)
+        file.write(b"\xff" * size)
+
+    assert cli("verify") != 0
+    assert "is damaged" in cli.err
 
 
 def test_verify_reads_a_named_file_only_if_it_is_a_database(cli, nightly):

@@ -27,7 +27,7 @@ from everbell.config.secrets import (
 from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.cluster.programs import start_like
 from everbell.domain.database.restore_relation import COPY_HINT, COPY_PROBLEM
-from everbell.domain.errors import DatabaseOutdated, EverbellError
+from everbell.domain.errors import DatabaseOutdated, EverbellError, StoreError
 from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.machines.machines import labels_of, matches
 from everbell.domain.secrets.secrets import key_check
@@ -110,6 +110,8 @@ async def check_before_upgrade(loaded: Loaded) -> list[Finding]:
     except DatabaseOutdated:
         text = "the jobs can't be checked, because their tables are older than those of 1.13"
         return [Finding(WARN, "upgrade", text, "read the changelog's steps")]
+    except StoreError as error:
+        return [Finding(WARN, "upgrade", f"the jobs can't be checked: {error.message}", error.hint)]
 
 
 def _key(loaded: Loaded, check: str) -> Iterable[Finding]:

@@ -81,7 +81,7 @@ def verify(
     """
     if from_ and to and datetime.fromisoformat(to) < datetime.fromisoformat(from_):
         raise UsageError("--to is before --from", hint="give the earlier time as --from")
-    api = connect(state()) if database is None else _open_file(database)
+    api = connect(state(), checks=True) if database is None else _open_file(database)
     query: dict[str, object] = {"project": project, "from": from_, "to": to}
     if job_key:
         query["job"] = get_job(api, job_key, project)["id"]

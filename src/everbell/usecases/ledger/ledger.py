@@ -142,8 +142,9 @@ async def search(
         to_us = min(to_us, before.slot_us)
     history_start_us = now_us - int(services.settings.engine.history_days * DAY_US)
     # An index finds the runs of one job, and unfinished runs. The time to divide is then empty, so
-    # the first query is also the last, and covers the whole filter.
-    has_index = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))
+    # the first query is also the last, and covers the whole filter. No index finds a text.
+    is_narrow = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))
+    has_index = is_narrow and not where.may_have_printed
     oldest_us = max(where.from_us or 0, history_start_us)
     from_us = to_us if has_index else min(to_us, oldest_us)
 

@@ -4,6 +4,7 @@ One request searches only a limited number of jobs or runs, and returns a cursor
 results can be short or empty although more follow. The clock starts at 2026-02-02 02:40:00 UTC.
 """
 
+from functools import partial
 from urllib.parse import quote
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk
 from everbell.usecases.jobs import text_search
+from everbell.usecases.ledger import ledger
 
 SEC = 1_000_000
 
@@ -67,6 +69,17 @@ async def test_a_search_in_parts_finds_each_run_once(
     found = [names_by_id[run_id] for page in pages for run_id in page]
     assert found == ["after binary data", "color codes inside", "upper case, with Ü split in two"]
     assert len(pages) >= len(list(filter(None, outputs.values()))) / runs_per_request
+
+
+async def test_a_search_in_the_output_of_one_job_stops_when_its_time_is_up(world, monkeypatch):
+    job = await world.job(name="report")
+    await run_printing(world, job, b"fine\n")
+    monkeypatch.setattr(ledger, "search", partial(ledger.search, within_s=-1))
+    monkeypatch.setattr(text_search, "MOST_S", -1)
+
+    answer = await world.local.get(f"/runs?job={job['id']}&grep=absent")
+
+    assert answer.json()["page"]["next"]
 
 
 @pytest.fixture
