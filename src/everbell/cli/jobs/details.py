@@ -34,6 +34,7 @@ from everbell.cli.output import (
     with_short_times,
 )
 from everbell.domain.jobs.field_table import JOB_FIELDS
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.times import duration_text
 
 if TYPE_CHECKING:
@@ -144,6 +145,10 @@ def _settings_in_words(job: JobJson) -> dict[str, Any]:
         words["delivery"] = None
     if job["on_failure"] == {"park_after": 0}:
         words["on_failure"] = None
+    misfire = job["misfire"]
+    if misfire["policy"] != "skip" and misfire["window"] != Misfire().window_s:
+        late = f"up to {duration_text(misfire['window'])} late"
+        words["misfire"] = {"policy": f"{misfire['policy']}, {late}"}
     words["report"] = ping_command(job)
     words["check"] = job["check"] and _action(job["check"])
 

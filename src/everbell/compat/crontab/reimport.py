@@ -20,6 +20,7 @@ from everbell.compat.crontab.gone_lines import awaits_line, is_kept
 from everbell.compat.crontab.moved import MAX_PAIRS, command_words
 from everbell.compat.crontab.names import Line
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
+from everbell.domain.jobs.storing_pipes import with_kept_pipefail
 from everbell.domain.jobs.tags import AT_BOOT, tag_facts, without_tag
 
 Body = Mapping[str, Any]
@@ -192,6 +193,8 @@ def merged(line: Body, job: Body, *, has_delivery: bool) -> dict[str, Any]:
         body["action"] |= {
             name: value for name, value in job["action"].items() if name in _SET_ONCE
         }
+
+    body["action"] = with_kept_pipefail(body["action"], job["action"])
 
     # Likewise, such a job takes the line's delivery, unless it has retries, which need
     # at_least_once. That is the default, so `job` doesn't list it.

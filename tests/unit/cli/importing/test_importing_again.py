@@ -4,6 +4,7 @@ import io
 import json
 import re
 import shlex
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -158,6 +159,27 @@ def test_an_edited_line_keeps_its_job_beside_a_disabled_one_with_its_command(cli
     run_import(cli, "0 14 * * * dump\n")
 
     assert running(cli) == ["dump-2"]
+
+
+@pytest.mark.parametrize("program", ["false", "false --again"])
+def test_a_job_keeps_the_pipefail_that_its_import_advised(cli, program):
+    line = f"0 1 * * * %s | gzip > {Path.cwd()}/dump.gz\n"
+    [advice] = re.findall(r"`everbell (job edit .*?)`", run_import(cli, line % "false"))
+    assert cli(*shlex.split(advice)) == 0
+
+    run_import(cli, line % program)
+
+    [job] = jobs(cli).values()
+    assert job["action"]["argv"][-1].startswith(f"{program} |")
+    assert subprocess.run(job["action"]["argv"], check=False).returncode == 1
+
+
+def test_the_details_of_a_job_say_that_its_line_does_not_catch_up(cli):
+    run_import(cli, DUMP)
+
+    assert cli("job", "get", "dump", "-o", "table") == 0
+
+    assert re.search(r"MISFIRE +latest, up to 1 ?m\w* late", cli.out), cli.out
 
 
 # --- another path ---------------------------------------------------------------------------------
