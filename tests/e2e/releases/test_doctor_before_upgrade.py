@@ -17,12 +17,18 @@ ACTIONS = {
     "plain": {"kind": "command", "argv": ["true"]},
     "periods": {"kind": "http", "url": PERIOD_URL, "template": True},
     "watchdog": {"kind": "command", "argv": ["sh", "-c", "sleep 600 & work"]},
+    "callback": {"kind": "http", "url": "https://example.com/sync"},
+    "rotate": {"kind": "command", "argv": ["sh", "/srv/rotate.sh"], "user": "nobody"},
+    "agent": {"kind": "command", "argv": ["sh", "-c", "eval $(ssh-agent); sync"]},
     "python": {"kind": "command", "argv": ["python3", "/srv/sync.py"]},
     "dump": {"kind": "command", "argv": ["sh", "-c", "pg_dump shop | gzip > /srv/shop.gz"]},
 }
 EFFECTS = {
     "periods": "catch up every missed run",
     "watchdog": "keep idle background programs",
+    "callback": "status 429",
+    "rotate": "empty working directory",
+    "agent": "keep idle background programs",
     "python": "without its output buffer",
     "dump": "pipe",
 }

@@ -8,13 +8,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from everbell.domain.jobs.actions import ContainerAction, HttpAction, NotifyAction
+from everbell.domain.attempts.refusals import waits_if_refused
+from everbell.domain.jobs.actions import (
+    CommandAction,
+    ContainerAction,
+    HttpAction,
+    NotifyAction,
+    ScriptAction,
+)
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.programs import program_of, runs_python_unbuffered
 from everbell.domain.runs.owed import as_planned
 from everbell.domain.secrets.shell_text import secrets_in_shell_text
 
-_DETACHING = frozenset({"nohup", "setsid"})
+_DETACHING = frozenset({"nohup", "setsid", "ssh-agent", "gpg-agent"})
 
 
 class Difference(NamedTuple):
@@ -46,6 +53,14 @@ def _leaves_programs(job: Definition) -> bool:
 
 def _has_secret_in_shell(job: Definition) -> bool:
     return bool(secrets_in_shell_text(getattr(job.action, "argv", ())))
+
+
+def _cannot_list_directory(job: Definition) -> bool:
+    """Return whether a job names a user other than root, and no directory."""
+    action = job.action
+    if not isinstance(action, CommandAction | ScriptAction):
+        return False
+    return not action.cwd and action.user not in {None, "", "root"}
 
 
 def _repeats_refused_call(job: Definition) -> bool:
@@ -89,6 +104,16 @@ DIFFERENCES = (
         _has_secret_in_shell,
         "will fail before the start if the shell would interpret the value of a secret",
         'put the secret into a variable of the job, and write `"$NAME"` in the command',
+    ),
+    Difference(
+        waits_if_refused,
+        "will repeat a call that gets the status 429 for up to an hour, before it counts as failed",
+        "if the receiver works before it refuses: `everbell job edit NAME --delivery at-most-once`",
+    ),
+    Difference(
+        _cannot_list_directory,
+        "will fail if a program lists or opens the empty working directory",
+        "to give the job a directory: `everbell job edit NAME --cwd /`",
     ),
     Difference(
         _repeats_refused_call,
