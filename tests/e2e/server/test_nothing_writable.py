@@ -70,5 +70,5 @@ def test_an_agent_with_a_volume_fails_only_the_jobs_that_need_a_directory(new_no
         agent.start(inside=CONTAINER)
 
         reader = ended_run(node, "reader", READS_ITS_DATA, data=["apples"], run_on="host=web1")
-        assert reader["state"] == "succeeded"
+        assert reader["state"] == "succeeded", reader["error"]
         assert CAUSE in ended_run(node, "script", SCRIPT, run_on="host=web1")["error"]

@@ -7,7 +7,7 @@ import ctypes
 import os
 from collections.abc import Iterator
 
-_LIBC = ctypes.CDLL(None)
+_LIBC = ctypes.CDLL(None, use_errno=True)
 _PR_SET_CHILD_SUBREAPER = 36
 _PR_CAP_AMBIENT = 47
 _IS_SET = 1
@@ -15,6 +15,7 @@ _RAISE = 2
 _LOWER = 3
 _CLEAR_ALL = 4
 _CAPABILITIES = range(64)
+_MFD_CLOEXEC = 1
 
 
 def _prctl(*arguments: int) -> int:
@@ -61,3 +62,13 @@ def reading_as(uid: int, gid: int) -> Iterator[None]:
     finally:
         _LIBC.setfsuid(os.geteuid())
         _LIBC.setfsgid(os.getegid())
+
+
+def create_memory_file() -> int:
+    """Return the descriptor of a file that is on no disk. Raises OSError."""
+    # Portable builds of Python lack `os.memfd_create`.
+    descriptor: int = _LIBC.memfd_create(b"everbell", _MFD_CLOEXEC)
+    if descriptor < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return descriptor
