@@ -12,13 +12,9 @@ depends on it.
 """
 
 from collections.abc import Generator, Mapping
-from typing import Any, Generic, Literal, NotRequired, Protocol, TypeVar, overload
+from typing import Any, Literal, NotRequired, Protocol, ReadOnly, TypedDict, overload
 
-from typing_extensions import ReadOnly, TypedDict
-
-Data = TypeVar("Data")
-
-class Response(TypedDict, Generic[Data], closed=True):
+class Response[Data](TypedDict, closed=True):
     """The envelope of every response."""
 
     data: Data

@@ -146,6 +146,8 @@ class Automaton:
             return self._possessive(*value, flags)
         if kind is op.ATOMIC_GROUP:
             return self._atomic(value, flags)
+        if kind is op.FAILURE:
+            return Fragment(empty=())
         if kind is op.AT:
             return Fragment(self._anchor(value, flags))
         if kind in {op.ASSERT, op.ASSERT_NOT}:

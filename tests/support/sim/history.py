@@ -6,6 +6,7 @@ import hashlib
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job, JobVersion
@@ -149,5 +150,7 @@ class History(msgspec.Struct, kw_only=True):
 
     def digest(self) -> str:
         """Return a hash of everything that happened: equal for equal seeds."""
-        text = "\n".join(repr(item) for item in (*self.events, *self.rows, *self.jobs))
+        # One store returns a reason as the member of an enum, and another as an equal string.
+        rows = [replace(row, reason=str(row.reason)) for row in self.rows]
+        text = "\n".join(repr(item) for item in (*self.events, *rows, *self.jobs))
         return hashlib.blake2b(text.encode(), digest_size=16).hexdigest()

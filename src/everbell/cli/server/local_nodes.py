@@ -34,9 +34,7 @@ from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
 from everbell.domain.machines.machines import directory_label, has_directory
 
 if TYPE_CHECKING:
-    from typing import NotRequired, ReadOnly
-
-    from typing_extensions import TypedDict
+    from typing import NotRequired, ReadOnly, TypedDict
 
     class NodeFacts(TypedDict):
         """The fields of the API's node that we use. A lock file shows only some of them."""

@@ -100,6 +100,7 @@ class ShortRuns:
         """Return the seconds that the last ``count`` successes of each job took."""
         if not job_ids:
             return {}
-        where = RunFilter(states=("succeeded",), future=False, now_us=now_us)
+        # With ``to_us``, the search needn't pass over the job's future runs.
+        where = RunFilter(states=("succeeded",), future=False, now_us=now_us, to_us=now_us)
         runs_by_job = await recent_results_of_jobs(self._store, job_ids, where, count)
         return {job_id: _durations_s(runs) for job_id, runs in runs_by_job.items()}

@@ -46,8 +46,7 @@ root = record.ROOT = environment.ROOT = pathlib.Path(sys.argv[1])
 files.ETC = root / "etc"
 units.SYSTEM = (root / "etc",)
 import_systemd.DEFAULT = root / "etc/systemd/system"
-from everbell.cli.importing.moving import cron_minute
-cron_minute.wait_for_quiet = lambda: None
+originals.wait_for_quiet = lambda: None
 import_machine._runner = lambda *_: {"roles": ["worker"]}
 main(sys.argv[2:])
 """

@@ -409,7 +409,7 @@ def test_a_slot_that_its_timer_may_have_started_is_not_run_again(running):
 def test_a_move_waits_until_the_clock_is_between_seconds_5_and_50(monkeypatch, second, waits):
     slept = []
     monkeypatch.setattr(SystemClock, "now_us", lambda _: (600 + second) * 1_000_000)
-    monkeypatch.setattr(originals.time, "sleep", slept.append)
+    monkeypatch.setattr(cron_minute.time, "sleep", slept.append)
 
     cron_minute.wait_for_quiet()
 
