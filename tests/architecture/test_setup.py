@@ -9,6 +9,7 @@ PYTHON = """#!/bin/sh
 # Behaves like Debian's Python, whose `venv` needs a package.
 case "$2" in
 venv) mkdir -p "$VENV/bin"; cp "$0" "$VENV/bin/python"; [ -e package ] && touch "$VENV/pip" ;;
+*realpath*) echo "$0" ;;
 pip) [ -e "$VENV/pip" ] ;;
 esac
 """

@@ -250,8 +250,8 @@ def assert_page_warns(page, notes):
     shown = warnings_on(page)
     unexpected = set(shown)
     for note in notes:
-        # A page has its own words for a hint that names a command.
-        statement = note.partition("; ")[0] if "`everbell " in note else note
+        # A page has its own words for a hint that names a command or an option.
+        statement = note.partition("; ")[0] if re.search("`everbell |--[a-z]", note) else note
         matching = {warning for warning in shown if squeezed(statement) in warning}
         assert matching, (note, shown)
         unexpected -= matching

@@ -9,6 +9,7 @@ case in ``GOOD``, or a reason in ``LACKING``.
 """
 
 import json
+import re
 import shlex
 from pathlib import Path
 from typing import NamedTuple, get_args
@@ -478,7 +479,8 @@ def test_jobs_and_warnings_are_the_same(interfaces, cli, case):
         page = create_by_form(interfaces, case)
         assert "j" in interfaces.jobs("form"), page.text
         assert stored(interfaces, "form") == api_job
-        assert warnings_in(page) == list(map(plain, api_notes))
+        without_options = [re.sub(r" \(--[^)]*\)", "", plain(note)) for note in api_notes]
+        assert warnings_in(page) == without_options
 
         # An unrelated edit of that job repeats the notes.
         assert cli("job", "edit", "j", "--project", "form", "--tag", "t", "--json") == EXIT_OK
@@ -490,6 +492,8 @@ def assert_shows_problem(text, problem, *, project):
     # The command line shows a position with a caret.
     message, _, _ = problem["message"].partition(" (at position")
     hint = problem["hint"].replace("--project api", f"--project {project}")
+    if project == "form":  # a page has a link in place of a command
+        hint = hint.partition(": everbell ")[0]
     assert plain(message) in plain(text)
     assert plain(hint) in plain(text)
 
