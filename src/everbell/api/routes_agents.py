@@ -9,7 +9,7 @@ from everbell.api.paging import PAGED, Paging
 from everbell.domain.agents.agents import agent_of
 from everbell.shapes.agents import AgentIn, AgentOut
 from everbell.shapes.times import iso
-from everbell.usecases import agents
+lazy from everbell.usecases import agents
 
 
 def _shown(status: agents.AgentStatus, token: str | None = None) -> AgentOut:

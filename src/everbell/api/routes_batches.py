@@ -12,10 +12,10 @@ from everbell.domain.holds import Hold
 from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.shapes.records import HoldOut
-from everbell.usecases import hold_views
-from everbell.usecases.jobs import batches, finished
-from everbell.usecases.ledger import hold_warnings
-from everbell.usecases.runs import run_views
+lazy from everbell.usecases import hold_views
+lazy from everbell.usecases.jobs import batches, finished
+lazy from everbell.usecases.ledger import hold_warnings
+lazy from everbell.usecases.runs import run_views
 
 _RESULTS = list[BatchResultOut]
 

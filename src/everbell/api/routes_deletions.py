@@ -12,8 +12,8 @@ from everbell.domain.jobs.deleted import KEPT_DAYS, KEPT_US, KeptJob
 from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import KeptJobOut
 from everbell.shapes.times import iso
-from everbell.usecases.jobs import jobs, undelete
-from everbell.usecases.projects.projects import by_ids
+lazy from everbell.usecases.jobs import jobs, undelete
+lazy from everbell.usecases.projects.projects import by_ids
 
 _KEEP = Param(
     "keep",

@@ -6,7 +6,7 @@ from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, answer
 from everbell.shapes.records import HostsIn, HostsOut
-from everbell.usecases.projects import private_hosts, projects
+lazy from everbell.usecases.projects import private_hosts, projects
 
 
 @Endpoint("GET /projects/{id}/hosts", "projects_hosts", "admin", answer=HostsOut)

@@ -22,8 +22,8 @@ from everbell.domain.projects.project import Limit
 from everbell.ports.job_filter import WHOLE
 from everbell.shapes.forms import In, Out
 from everbell.usecases.context import Services
-from everbell.usecases.projects import limits
-from everbell.usecases.projects.projects import by_ids
+lazy from everbell.usecases.projects import limits
+lazy from everbell.usecases.projects.projects import by_ids
 
 
 class LimitIn(In, frozen=True, kw_only=True):

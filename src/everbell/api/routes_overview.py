@@ -40,15 +40,15 @@ from everbell.shapes.overview import (
 )
 from everbell.shapes.report import ReportOut
 from everbell.shapes.times import iso
-from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import as_key
-from everbell.usecases.health import overview, status
-from everbell.usecases.jobs import jobs
-from everbell.usecases.jobs.changes import Changes
 from everbell.usecases.ledger import report, timeline, totals
-from everbell.usecases.projects import projects
-from everbell.usecases.rights.credentials import check_still_valid
-from everbell.usecases.schedule import next_runs, outlook
+lazy from everbell.usecases import holds, planned_holds
+lazy from everbell.usecases.health import overview, status
+lazy from everbell.usecases.jobs import jobs
+lazy from everbell.usecases.jobs.changes import Changes
+lazy from everbell.usecases.projects import projects
+lazy from everbell.usecases.rights.credentials import check_still_valid
+lazy from everbell.usecases.schedule import next_runs, outlook
 
 MAX_STEPS = 500
 DEFAULT_STEPS = 100

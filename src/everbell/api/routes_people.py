@@ -10,7 +10,7 @@ from everbell.domain.rights.creators import MADE_KEYS_CHOICES
 from everbell.domain.rights.credentials import PersonCredential
 from everbell.shapes.sessions import PersonIn, PersonOut, PersonPatch, SignInLinkOut
 from everbell.shapes.times import iso
-from everbell.usecases.rights import people, removal
+lazy from everbell.usecases.rights import people, removal
 
 _KEY = Param("id", "Id or name of the person.")
 MADE_KEYS = Param(

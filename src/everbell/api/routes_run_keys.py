@@ -9,8 +9,8 @@ from everbell.api.call import PROJECT, Call, Endpoint, answer
 from everbell.domain.job import Job
 from everbell.shapes.records import RunOut
 from everbell.shapes.run_keys import CancelKeyIn, CancelledKeysOut, CancelPrefixIn
-from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import keyed_runs, run_views
+lazy from everbell.usecases.jobs import jobs
+lazy from everbell.usecases.runs import keyed_runs, run_views
 
 
 @Endpoint(

@@ -10,7 +10,7 @@ from everbell.domain.times import US
 from everbell.shapes.forms import show
 from everbell.shapes.sessions import SessionOut, SignInLinkOut
 from everbell.shapes.times import iso
-from everbell.usecases.rights import sessions
+lazy from everbell.usecases.rights import sessions
 
 
 @Endpoint("POST /sign-in-links", "sessions_link", "read", answer=SignInLinkOut, status=201)

@@ -7,10 +7,10 @@ from starlette.responses import Response
 from everbell.api.call import PROJECT, Call, Endpoint, answer
 from everbell.domain.jobs.kinds import kind_of
 from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
-from everbell.usecases.alerts import deliveries
-from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import run_views
-from everbell.usecases.server import settings
+lazy from everbell.usecases.alerts import deliveries
+lazy from everbell.usecases.jobs import jobs
+lazy from everbell.usecases.runs import run_views
+lazy from everbell.usecases.server import settings
 
 
 @Endpoint(

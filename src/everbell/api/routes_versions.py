@@ -11,8 +11,8 @@ from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import RestoreIn, VersionOut
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import iso
-from everbell.usecases.history import earlier_actions, versions
-from everbell.usecases.jobs import jobs
+lazy from everbell.usecases.history import earlier_actions, versions
+lazy from everbell.usecases.jobs import jobs
 
 _ACTIONS = Param("actions", "Add changes of the action, and authors.", {"type": "boolean"})
 _CURSOR = Param(

@@ -27,9 +27,9 @@ from everbell.api.table import ENDPOINTS as OWN
 from everbell.compat.scheduler0 import jobs, records, requests
 from everbell.domain.digits import whole_number
 from everbell.domain.jobs.policies import MAX_RETRIES
-from everbell.usecases import idempotency
-from everbell.usecases.idempotency import KeyedRequest
-from everbell.usecases.runs import runs
+lazy from everbell.usecases import idempotency
+lazy from everbell.usecases.idempotency import KeyedRequest
+lazy from everbell.usecases.runs import runs
 
 NOT_SUPPORTED = requests.NOT_SUPPORTED
 _HEADER = "x-account-id"

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Sequence
 from importlib import import_module
+from types import LazyImportType, ModuleType
 from typing import TYPE_CHECKING
 
 from everbell import __version__
@@ -137,3 +139,18 @@ def _load_before_upgrade() -> None:
     """Load what requests need later, when an upgrade may have replaced the node's files."""
     for name in ("everbell.usecases.health.doctor", "everbell.usecases.importing.crontabs"):
         import_module(name)
+    # A command imports use cases lazily, because it needs few. Those can have lazy imports too.
+    while waiting := _lazy_imports():
+        for module, name in waiting:
+            getattr(module, name)
+
+
+def _lazy_imports() -> list[tuple[ModuleType, str]]:
+    """Return the names that the API and the use cases have imported lazily, and not yet used."""
+    return [
+        (module, name)
+        for module_name, module in sys.modules.copy().items()
+        if module_name.startswith(("everbell.api.", "everbell.usecases."))
+        for name, value in vars(module).copy().items()
+        if type(value) is LazyImportType
+    ]

@@ -37,12 +37,12 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.database.restored_copy import is_copy
-from everbell.usecases.database.upgrade import (
+from everbell.usecases.projects.projects import make_default
+lazy from everbell.usecases.database.upgrade import (
     convert_first_jobs,
     correct_phrases,
     require_compatible_nodes,
 )
-from everbell.usecases.projects.projects import make_default
 
 if TYPE_CHECKING:
     from everbell.ports.store import DefinitionStore, Store

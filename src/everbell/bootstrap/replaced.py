@@ -16,7 +16,7 @@ from everbell.stores.sqlite.connection import APPLICATION_ID
 from everbell.system import SystemClock
 from everbell.usecases.database import restored_copy, revocations
 from everbell.usecases.database.revocations import Access
-from everbell.usecases.health.doctor import is_alive
+lazy from everbell.usecases.health.doctor import is_alive
 
 if TYPE_CHECKING:
     from everbell.stores.postgres import PostgresStore

@@ -80,6 +80,9 @@ def needs_come_first(history: History) -> Iterator[Violation]:
             upcoming = [row.key.slot_us for row in rows[count : count + 1]]
             delayed = [at_us for at_us in upcoming if at_us - jitter_us[ids[name]] <= slot_us]
             slots = [needed_us, *delayed]
+            if delayed:
+                later = rows[count + 1 :]
+                slots += _in_place_of(rows[count], later, catches_up=ids[name] in catches_up)
             if latest is not None:
                 slots += _in_place_of(latest, rows[count:], catches_up=ids[name] in catches_up)
                 if latest.key.slot_us < slot_us and slot_us > history.end_wall_us:

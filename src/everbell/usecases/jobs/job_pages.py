@@ -11,12 +11,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.core.health.health import Examiner
 from everbell.domain.job import Job
 from everbell.domain.jobs.order import SortKey, sort_key
 from everbell.ports.job_filter import JobFilter, Page
 from everbell.ports.store import PAGE_BYTES
 from everbell.usecases.context import Actor, Services
+lazy from everbell.core.health.health import Examiner
 
 UNCOUNTED = "more jobs may match than page.total says; the pages in the order of ids have all"
 FINISHED_COUNTED = 2000

@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from everbell import compat
-from everbell.core.last_runs import LastRuns, last_runs_of
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.status import JobStatus, start_us
@@ -18,10 +17,11 @@ from everbell.shapes.job_forms import JobOut
 from everbell.shapes.job_status import JobStatusOut
 from everbell.shapes.times import iso
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.projects.projects import by_ids
-from everbell.usecases.rights import control
-from everbell.usecases.runs.expired import known_days
-from everbell.usecases.urls.job_urls import url_of
+lazy from everbell.core.last_runs import LastRuns, last_runs_of
+lazy from everbell.usecases.projects.projects import by_ids
+lazy from everbell.usecases.rights import control
+lazy from everbell.usecases.runs.expired import known_days
+lazy from everbell.usecases.urls.job_urls import url_of
 
 
 async def jobs(

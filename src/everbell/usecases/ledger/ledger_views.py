@@ -30,13 +30,13 @@ from everbell.shapes.records import (
     StallOut,
 )
 from everbell.shapes.times import iso, iso_in, zone_or_utc
-from everbell.usecases.jobs.job_views import job_status
-from everbell.usecases.ledger.backfill import Filled
-from everbell.usecases.ledger.backfill_passes import Cancelled
-from everbell.usecases.ledger.explain_run import SlotOutcome, Why
-from everbell.usecases.ledger.simulate import JobResult, Simulated
-from everbell.usecases.ledger.verify import Verified
-from everbell.usecases.runs.run_views import run
+lazy from everbell.usecases.jobs.job_views import job_status
+lazy from everbell.usecases.ledger.backfill import Filled
+lazy from everbell.usecases.ledger.backfill_passes import Cancelled
+lazy from everbell.usecases.ledger.explain_run import SlotOutcome, Why
+lazy from everbell.usecases.ledger.simulate import JobResult, Simulated
+lazy from everbell.usecases.ledger.verify import Verified
+lazy from everbell.usecases.runs.run_views import run
 
 
 def filled(results: Sequence[Filled]) -> BackfillOut:

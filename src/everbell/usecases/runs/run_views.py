@@ -29,7 +29,7 @@ from everbell.shapes.records import (
 )
 from everbell.shapes.times import iso
 from everbell.usecases.context import Services
-from everbell.usecases.runs.skipping import Skipped
+lazy from everbell.usecases.runs.skipping import Skipped
 
 
 async def runs(services: Services, stored: Sequence[Run]) -> list[RunOut]:
