@@ -9,7 +9,7 @@ from support.life import tables
 
 NOT_SHOWN = {
     "the row START URL has the URL that results from it": "start_url_number",
-    "the row MISFIRE has only the policy": "misfire.window misfire.max_catch_up",
+    "the row MISFIRE has only the policy and its window": "misfire.max_catch_up",
     "`job next` shows its effect on the slots": "anchor_at week_start dst.gap dst.overlap",
     "a known gap: the row ACTION omits the value 0": "queue.data queue.max_length",
     "a known gap: it has no row": "max_running",
@@ -85,4 +85,4 @@ def test_job_get_shows_each_field_unless_it_is_listed_with_a_reason(cli):
         if rows[json.dumps(job_with(field))] == rows[json.dumps(job_without(field))]
     }
     listed = {field for fields in NOT_SHOWN.values() for field in fields.split()}
-    assert omitted == listed, "add the field to DETAILS in cli/jobs/job.py, or to NOT_SHOWN"
+    assert omitted == listed, "add the field to DETAILS in cli/jobs/details.py, or to NOT_SHOWN"
