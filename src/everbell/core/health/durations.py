@@ -7,7 +7,7 @@ rule.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from everbell.core.results import recent_results, recent_results_of_jobs
@@ -38,6 +38,18 @@ async def of_successes(store: Store, run: Run) -> list[float]:
         now_us=run.started_us or run.key.slot_us,
     )
     return _durations_s(await recent_results(store, where, HISTORY))
+
+
+async def durations_of_jobs(
+    store: Store, job_ids: Collection[int], now_us: int, *, count: int = HISTORY
+) -> dict[int, list[float]]:
+    """Return the seconds that each job's last successes took, with the queries of one job."""
+    if not job_ids:
+        return {}
+    # With ``to_us``, the search needn't pass over a job's future runs.
+    where = RunFilter(states=("succeeded",), future=False, now_us=now_us, to_us=now_us)
+    runs_by_job = await recent_results_of_jobs(store, job_ids, where, count)
+    return {job_id: _durations_s(runs) for job_id, runs in runs_by_job.items()}
 
 
 def _durations_s(successes: Sequence[Run]) -> list[float]:
@@ -73,14 +85,15 @@ class ShortRuns:
 
         # Most jobs are quick, and their latest success is enough to show that.
         slow_job_ids = []
-        latest_s = await self._read([success.job.id for success in candidates], 1, now_us)
+        job_ids = [success.job.id for success in candidates]
+        latest_s = await durations_of_jobs(self._store, job_ids, now_us, count=1)
         for job_id, durations_s in latest_s.items():
             if durations_s and durations_s[0] < SHORTEST_S:
                 self._quick_job_ids.add(job_id)
             elif durations_s:
                 slow_job_ids.append(job_id)
 
-        history_s = await self._read(slow_job_ids, HISTORY, now_us)
+        history_s = await durations_of_jobs(self._store, slow_job_ids, now_us)
         short_keys = set()
         for run, job, at_us in candidates:
             took_us = (run.finished_us or at_us) - (run.started_us or 0)
@@ -95,12 +108,3 @@ class ShortRuns:
         # A job that runs elsewhere only reports to us, with a ping. An unexpected ping makes an
         # unplanned run that ends as soon as it begins, which would always look short.
         return run.trigger in PLANNED or not kind_of(job.definition.action).runs_elsewhere
-
-    async def _read(self, job_ids: list[int], count: int, now_us: int) -> dict[int, list[float]]:
-        """Return the seconds that the last ``count`` successes of each job took."""
-        if not job_ids:
-            return {}
-        # With ``to_us``, the search needn't pass over the job's future runs.
-        where = RunFilter(states=("succeeded",), future=False, now_us=now_us, to_us=now_us)
-        runs_by_job = await recent_results_of_jobs(self._store, job_ids, where, count)
-        return {job_id: _durations_s(runs) for job_id, runs in runs_by_job.items()}
