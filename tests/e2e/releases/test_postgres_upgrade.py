@@ -104,8 +104,15 @@ def replace_the_node(old, new, admin_url):
     return new
 
 
+def prepare_by_activation(old, url):
+    """Raise the token, hold all jobs and let nodes start, as if the upgraded database was lost."""
+    words = from_guide(RESTORE, "everbell restore --after-pg-restore")
+    without_replaced = words[: words.index("--replaces")]
+    run_in_release(old, [*without_replaced, "--activate", "--yes"])
+
+
 def prepare_by_restore(old, url):
-    """Raise the token and hold all jobs with one command."""
+    """Raise the token and hold all jobs with one command, as releases before 2.0 do."""
     run_in_release(old, [*from_guide(GO_BACK, "everbell restore --after-pg-restore"), "--yes"])
 
 
@@ -118,7 +125,7 @@ def prepare_by_psql(old, url):
 @pytest.mark.parametrize(
     ("release", "upgrade", "raise_token_and_hold"),
     [
-        pytest.param(PREVIOUS, keep_the_node, prepare_by_restore, id="previous"),
+        pytest.param(PREVIOUS, keep_the_node, prepare_by_activation, id="previous"),
         pytest.param(RELEASE_1_8, replace_the_node, prepare_by_restore, id="1.8"),
         pytest.param(RELEASE_1_4, replace_the_node, prepare_by_restore, id="1.4"),
         pytest.param(

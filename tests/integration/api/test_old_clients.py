@@ -8,7 +8,7 @@ HOOK = {"kind": "http", "url": "http://example.com/hook"}
 WITHOUT_TEMPLATE = {"name": "sync", "action": HOOK}
 """The job as a client sends it back that has dropped a field."""
 
-pytestmark = pytest.mark.parametrize("user_agent", ["everbell-python", "everbell-cli/1.12.0"])
+pytestmark = pytest.mark.parametrize("user_agent", ["everbell-python", "everbell-cli/1.13.0"])
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ async def test_it_cannot_replace_a_job(world, old_client):
     refused = await old_client.put("/jobs/sync", WITHOUT_TEMPLATE)
 
     assert refused.status == 409
-    assert "upgrade it to Everbell 1.13" in refused.text
+    assert "upgrade it to Everbell 2.0" in refused.text
     assert (await stored_action(world))["template"] is True
 
 

@@ -1,12 +1,8 @@
-"""The dates that a Python function receives, and those that an older agent would lack."""
+"""The dates that a Python function receives."""
 
 from datetime import UTC, date, datetime
 
 from everbell import Everbell, context
-from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, new_for_agent
-from everbell.domain.jobs.actions import CommandAction
-from everbell.domain.jobs.date_variables import with_date_variables
-from everbell.domain.jobs.definition import Definition
 from everbell.testing.kit import freeze
 
 
@@ -26,10 +22,3 @@ def test_a_function_gets_the_local_dates_of_its_slot():
     assert run.date == date(2026, 1, 2)
     assert run.day_before == date(2026, 1, 1)
     assert run.previous_slot == datetime(2025, 12, 31, 17, tzinfo=UTC)
-
-
-def test_an_agent_of_the_previous_release_gets_no_job_that_names_a_date():
-    action = CommandAction(argv=("printenv", "EVERBELL_DATE"))
-    job = with_date_variables(Definition(name="export", action=action), None)
-
-    assert new_for_agent(job, OLDEST_NODE_FORMAT) == "the variable `EVERBELL_DATE`"
