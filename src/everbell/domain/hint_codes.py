@@ -29,7 +29,6 @@ class HintCode(Enum):
     CHOOSE_MACHINE = auto()  # job
     RUN_HELD_SLOTS = auto()
     PAUSE_RETRIES = auto()
-    CHOOSE_FOR_OLDER_NODE = auto()
     CHOOSE_AT_RELEASE = auto()  # cause
     LIST_MISSED_RUNS = auto()
     LIST_NEXT_RUNS = auto()

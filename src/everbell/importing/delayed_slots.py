@@ -48,7 +48,7 @@ class Stop(Record, frozen=True):
 
 
 def _file() -> Path:
-    # Release 1.13 refuses a record with unknown fields, so these facts have their own file.
+    # The previous release refuses a record with unknown fields, so these have their own file.
     return record.directory() / "stops.json"
 
 

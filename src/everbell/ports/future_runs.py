@@ -18,7 +18,7 @@ class KeyedRun(NamedTuple):
 
 
 class FutureBound(NamedTuple):
-    """A project has at most ``amount`` future runs, apart from those that 1.13 has queued.
+    """A project has at most ``amount`` future runs, once they have been counted.
 
     It is the exact count at ``counted_us`` (0 = never), plus the future runs that were queued
     since, minus those that were cancelled.

@@ -11,7 +11,7 @@ import pytest
 
 from support.processes.agents import AgentProcess, as_admin
 from support.processes.nodes import NodeProcess, until
-from support.versions.releases import PREVIOUS, ReleasedNode
+from support.versions.releases import PREVIOUS, RELEASE_1_13, ReleasedNode
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
 
@@ -61,33 +61,9 @@ def test_a_follower_on_an_agent_gets_the_date_of_the_first_run(tmp_path):
         assert until(lambda: lines(log), 20, "it has run")[0] == [str(day)]
 
 
-def test_the_previous_release_leaves_a_job_with_dates_waiting(tmp_path):
-    log = tmp_path / "log"
-    with closing(ReleasedNode(PREVIOUS, tmp_path / "node")) as old, closing(old.sibling()) as new:
-        create(new, "export", f"echo {DATES} >> {log}", "--every", "1s")
-        create(new, "plain", "true", "--every", "1s")
-
-        # After going back, only the other job runs.
-        old.start()
-        until(lambda: len(old.runs("&job=plain&state=succeeded")) >= 3, 20, "`plain` runs")
-        assert lines(log) == []
-
-        # Beside that node, no further job can get a date.
-        with pytest.raises(AssertionError, match="EVERBELL_DATE"):
-            create(new, "other", "echo $EVERBELL_DATE")
-        assert old.stop() == 0
-
-        # This version catches up every slot.
-        new.start()
-        until(lambda: len(lines(log)) >= 5, 30, "it catches up")
-        first_slot = min(run["slot"] for run in new.runs("&job=plain"))
-        rows = lines(log)[:5]
-        assert rows[0][0] <= first_slot
-        assert [row[3] for row in rows[1:]] == [row[0] for row in rows[:-1]]
-
-
 def test_a_stored_job_keeps_its_own_variable(tmp_path):
-    with closing(ReleasedNode(PREVIOUS, tmp_path / "node")) as old, closing(old.sibling()) as new:
+    old = ReleasedNode(RELEASE_1_13, tmp_path / "node")
+    with closing(old), closing(old.sibling()) as new:
         old.commands("job create own --env EVERBELL_DATE=mine -- printenv EVERBELL_DATE")
         new.start()
 

@@ -13,7 +13,6 @@ from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger import hold_warnings
 from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.ledger.verify import VerifyRequest, verify
 from support.callers.backfills import backfill
@@ -134,7 +133,9 @@ async def test_the_hold_of_a_restore_needs_a_choice(small):
     assert await small.store.list_holds() == [hold]
 
 
-async def with_older_node(small, monkeypatch):
+@on_small_cluster()
+async def test_a_release_needs_no_choice_beside_a_node_of_the_previous_release(small, monkeypatch):
+    hold = await holds.add(small.services, LOCAL, "all")
     nodes = [replace(node, format=node.format - 1) for node in await small.store.current_nodes()]
 
     async def current_nodes():
@@ -142,26 +143,9 @@ async def with_older_node(small, monkeypatch):
 
     monkeypatch.setattr(small.store, "current_nodes", current_nodes)
 
+    await holds.release(small.services, LOCAL, hold.id)
 
-@on_small_cluster()
-async def test_a_release_needs_a_choice_beside_an_older_node(small, monkeypatch):
-    hold = await holds.add(small.services, LOCAL, "all")
-    await with_older_node(small, monkeypatch)
-
-    with pytest.raises(ValidationError):
-        await holds.release(small.services, LOCAL, hold.id)
-
-    assert await small.store.list_holds() == [hold]
-
-
-@on_small_cluster()
-async def test_a_hold_with_an_end_warns_of_an_older_node(small, monkeypatch):
-    await with_older_node(small, monkeypatch)
-    hold = await holds.add(small.services, LOCAL, "all", end=holds.End(at(25)))
-
-    [warning] = await hold_warnings.of_new_holds(small.services, LOCAL, [hold])
-
-    assert "older version" in warning
+    assert await small.store.list_holds() == []
 
 
 @pytest.mark.parametrize("choice", ["auto", "once", "each", "skip"])

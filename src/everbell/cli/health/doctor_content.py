@@ -24,10 +24,9 @@ from everbell.config.secrets import (
     load_secrets,
     wrong_key,
 )
-from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.cluster.programs import start_like
 from everbell.domain.database.restore_relation import COPY_HINT, COPY_PROBLEM
-from everbell.domain.errors import DatabaseOutdated, EverbellError, StoreError
+from everbell.domain.errors import EverbellError
 from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.machines.machines import labels_of, matches
 from everbell.domain.secrets.secrets import key_check
@@ -49,7 +48,6 @@ from everbell.usecases.health.doctor import (
     is_alive,
     with_password_names,
 )
-from everbell.usecases.health.upgrade_findings import check_upgrade
 
 if TYPE_CHECKING:
     from everbell.config.loader import Loaded
@@ -87,31 +85,13 @@ def check_content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Fin
     # For people, nodes with the same result share a line. Programs expect one finding per node.
     yield from processes(loaded.settings, alive, named_users, joins_nodes=not wants_document())
     yield from _credentials(checkup)
-    has_older_node = bool(older_nodes(checkup.nodes, now_us))
-    yield from asyncio.run(_work(loaded, now_us, is_upgrading=has_older_node))
+    yield from asyncio.run(_work(loaded, now_us))
     yield from asyncio.run(alert_libraries(loaded))
     yield from asyncio.run(_keys_of_values(loaded))
     yield from asyncio.run(password_hashing(loaded))
     labels = labels_of(state().host(), loaded.settings.node.labels)
     used_here = {used.name for used in checkup.interpreters if matches(used.run_on, labels)}
     yield from interpreters(loaded.settings, sorted(used_here))
-
-
-async def check_before_upgrade(loaded: Loaded) -> list[Finding]:
-    """Find the jobs of an older database that will behave differently. It changes nothing."""
-    from everbell.bootstrap.reading import reading_services
-    from everbell.bootstrap.storage import open_read_only
-
-    try:
-        async with open_read_only(loaded, checks_pages=False) as store:
-            services = reading_services(store, SystemClock(), loaded.settings)
-            findings = await check_upgrade(store) + await check_commands(services)
-            return await with_password_names(store, findings)
-    except DatabaseOutdated:
-        text = "the jobs can't be checked, because their tables are older than those of 1.13"
-        return [Finding(WARN, "upgrade", text, "read the changelog's steps")]
-    except StoreError as error:
-        return [Finding(WARN, "upgrade", f"the jobs can't be checked: {error.message}", error.hint)]
 
 
 def _key(loaded: Loaded, check: str) -> Iterable[Finding]:
@@ -219,7 +199,7 @@ async def _named_users(loaded: Loaded) -> set[str]:
     return users
 
 
-async def _work(loaded: Loaded, now_us: int, *, is_upgrading: bool) -> list[Finding]:
+async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
     from everbell.bootstrap.reading import reading_services
     from everbell.bootstrap.storage import open_read_only
 
@@ -230,8 +210,6 @@ async def _work(loaded: Loaded, now_us: int, *, is_upgrading: bool) -> list[Find
         services = reading_services(store, SystemClock(), settings)
         work += await check_undone_slots(services, LOCAL)
         work += await check_commands(services)
-        if is_upgrading:
-            work += await check_upgrade(store)
         keys = await check_keys(store, LOCAL, now_us)
         publications = await check_publications(store)
         alerts = await check_alerts(store, settings)

@@ -8,8 +8,8 @@ from typing import Any
 import click
 
 from everbell.cli.messages import can_ask, say, show_notes
-from everbell.client.errors import BadRequest, Conflict
-from everbell.domain.errors import MadeKeysRemain, UsageError
+from everbell.client.errors import Conflict
+from everbell.domain.errors import MadeKeysRemain
 from everbell.domain.rights.creators import MADE_KEYS_CHOICES
 
 made_keys_option = click.option(
@@ -38,14 +38,6 @@ def remove_and_decide(
             raise
         choice = _ask(error.message, command)
         answer = remove({"made_keys": choice})
-    except BadRequest as error:
-        if error.code != "unknown_parameter":
-            raise
-        # A server with release 1.13 has no such choice. The removal must not wait for an upgrade.
-        show_notes(remove({}))
-        message = f"{done}, but the server is too old for --made-keys, so no other key was changed"
-        hint = "see their creators in `everbell credential list`, and revoke each by its id"
-        raise UsageError(message, hint=hint) from None
     say(done)
     show_notes(answer)
 

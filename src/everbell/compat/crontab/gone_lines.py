@@ -1,7 +1,7 @@
 """What happens to a job whose crontab line is gone: an import disables it, or keeps it running.
 
-A tag records which of the two happened, because release 1.13 can't read a job with a new field.
-Only this module reads and writes these tags. Jobs are dicts as in the API.
+A tag records which of the two happened. Only this module reads and writes these tags.
+Jobs are dicts as in the API.
 """
 
 from __future__ import annotations

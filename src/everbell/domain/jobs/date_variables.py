@@ -1,9 +1,7 @@
 """The variables that give a command its date, such as ``EVERBELL_DATE``. Pure.
 
 Every program receives them. A job that names one does the work of one day or period, so it must
-run each slot. A node of release 1.13 doesn't set them, and would run ``rm -r /data/$EVERBELL_DATE``
-with an empty variable. So saving a job records the names in ``Definition.date_variables``. That
-release can't read the field, and leaves the job waiting.
+run each slot. Saving a job records the names in ``Definition.date_variables``.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ MACHINES = Rule(
 
 
 PERIOD_START = "start of period"
-"""The name of one kind of pin. Unlike a new field, it leaves a job readable for release 1.13."""
+"""The name of one kind of pin."""
 
 
 class Pin(Record, frozen=True):

@@ -28,7 +28,7 @@ def still_running(until_us: int, if_lost: str) -> ConflictError:
 def audit_reason(given: str, grace_s: float) -> str:
     """Return the reason of a rotation for the audit log: the ``given`` one, and the grace.
 
-    The entry's ``what`` is the same for each grace, because a restore by 1.13 looks for it.
+    The entry's ``what`` is the same for each grace, because a restore looks for it.
     """
     fate = f"stays valid for {duration_text(grace_s)}" if grace_s else "expired at once"
     return "; ".join(filter(None, (given, f"the old secret {fate}")))

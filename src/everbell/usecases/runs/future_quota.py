@@ -5,11 +5,8 @@ Counting a million runs takes most of a second, so a request reads a stored uppe
 
 from __future__ import annotations
 
-from everbell.domain.times import HOUR_US
 from everbell.usecases.context import Services
 
-BOUND_LASTS_US = HOUR_US
-"""The bound lacks the requests that a node of 1.13 has served, so it is renewed after this time."""
 PAUSE_PER_RUN_US = 20
 """At the limit, the pause between two counts is this long for each allowed run: 2 s for 100,000.
 
@@ -24,12 +21,14 @@ async def has_room(services: Services, project_id: int) -> bool:
     max_runs = services.settings.api.max_future_runs
     bound = await store.future_bound(project_id)
 
+    has_been_counted = bound.counted_us != 0
+    if has_been_counted and bound.amount < max_runs:
+        return True
+
     # The count may come from a machine whose clock is ahead.
     age_us = abs(now_us - bound.counted_us)
-    is_below = bound.amount < max_runs
-    lasts_us = BOUND_LASTS_US if is_below else min(max_runs * PAUSE_PER_RUN_US, BOUND_LASTS_US)
-    if age_us < lasts_us:
-        return is_below
+    if age_us < max_runs * PAUSE_PER_RUN_US:
+        return False
 
     count, correction = await store.measure_future_bound(project_id, now_us)
     await store.correct_future_bound(project_id, correction, now_us)

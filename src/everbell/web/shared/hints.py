@@ -48,9 +48,6 @@ WORDINGS = {
     HintCode.PAUSE_RETRIES: _Wording(
         "to prevent that, release it, and hold again with “Also pause retries”"
     ),
-    HintCode.CHOOSE_FOR_OLDER_NODE: _Wording(
-        "upgrade it before the hold ends, or release the hold yourself", "Show the nodes", "nodes"
-    ),
     HintCode.CHOOSE_AT_RELEASE: _Wording("run the latest, run every one or skip them, because {0}"),
     HintCode.LIST_MISSED_RUNS: _Wording("", "Show the missed runs", "runs?show=missed"),
     HintCode.LIST_NEXT_RUNS: _Wording("", "Show the next runs", "next"),

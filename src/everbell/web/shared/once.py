@@ -36,7 +36,7 @@ class _Outcome(msgspec.Struct, frozen=True):
 
 async def handle(visit: Visit, handler: Handler) -> Response:
     """Return the handler's response to a form, unless the same form has already acted."""
-    if not visit.form.get("page_id"):  # a node of 1.13 has drawn the page
+    if not visit.form.get("page_id"):  # without it, a new request would look like a repetition
         return await handler(visit)
     digest = await visit.page_work.run(_digest, visit)
     # A request that has changed nothing passes the turn to the next key.
