@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300), pytest.mark.xdist_group
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):
-    """A virtual environment with Everbell, as `pipx install .` creates it from a clone."""
+    """A virtual environment with Everbell, as pipx creates it from a clone."""
     directory = tmp_path_factory.mktemp("installed")
     clone = directory / "clone"
     wheels = directory / "wheels"

@@ -54,7 +54,8 @@ def _uv_tool_hint(extra: str, receipt: Path) -> str:
     """Repeat all that a tool was installed with, because uv removes whatever isn't named."""
     # uv's receipt lists the tool first, and then the packages added with `--with`. Everbell (`own`)
     # is either the tool itself or one of those.
-    tool, *others = tomllib.loads(receipt.read_text("utf-8"))["tool"]["requirements"]
+    installation = tomllib.loads(receipt.read_text("utf-8"))["tool"]
+    tool, *others = installation["requirements"]
     own = next((entry for entry in others if entry["name"] == "everbell"), tool)
     own["extras"] = list(dict.fromkeys([*own.get("extras", ()), extra]))
     source = _local_source(own)
@@ -64,6 +65,8 @@ def _uv_tool_hint(extra: str, receipt: Path) -> str:
         place = " in a clone of Everbell"
 
     words = ["uv", "tool", "install"]
+    if "python" in installation:
+        words += ["--python", installation["python"]]
     if "editable" in tool:
         words.append("--editable")
     words.append(_uv_argument(tool))

@@ -55,3 +55,17 @@ def test_a_tool_of_uv_is_installed_again_with_all_that_it_has(tmp_path, monkeypa
         *("--with", "six>=1", "--with-editable", "/srv/shop"),
     ]
     assert ("in a clone" in hint) != has_clone
+
+
+def test_a_tool_of_uv_keeps_the_python_that_was_chosen_for_it(tmp_path, monkeypatch):
+    """uv doesn't find a Python outside the PATH again, and the system's may be too old."""
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    (tmp_path / "uv-receipt.toml").write_text(f"""
+        [tool]
+        requirements = [{{ name = "everbell", directory = "{tmp_path}" }}]
+        python = "/opt/python/bin/python3.15"
+    """)
+
+    hint = extras.extra_hint("chat")
+
+    assert f"uv tool install --python /opt/python/bin/python3.15 '{tmp_path}[chat]'" in hint
