@@ -24,6 +24,8 @@ import msgspec
 
 from everbell.bootstrap.system_programs import run_program
 from everbell.compat.crontab import files
+from everbell.compat.crontab.model import Source
+from everbell.compat.crontab.parse import parse_crontab
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError
@@ -98,7 +100,11 @@ def is_owed_by_cron(crontab: Original, line: str, slot_us: int) -> bool | None:
     """Return whether cron's log lacks a start of this line since a slot; None = it can't say."""
     if crontab.cron != "cronie":
         return False  # other crons have no random delay
-    user, command = _user_and_command(Path(crontab.path), line)
+    path = Path(crontab.path)
+    source = Source(name=crontab.path, system=not files.is_spool(path.parent))
+    [entry] = parse_crontab(line, source).entries
+    user = entry.user or path.name
+    command = entry.command.strip()
     # cronie doesn't log a line that begins with `-`, and escapes unusual characters.
     if line.lstrip().startswith("-") or not (command.isascii() and command.isprintable()):
         return None
@@ -110,15 +116,6 @@ def is_owed_by_cron(crontab: Original, line: str, slot_us: int) -> bool | None:
         int(at_s) * US >= slot_us and (logged_user, logged.strip()) == (user, command)
         for at_s, logged_user, logged in starts
     )
-
-
-def _user_and_command(path: Path, line: str) -> tuple[str, str]:
-    """Return a line's user, and its command as cron passes it to the shell."""
-    is_system = not files.is_spool(path.parent)
-    time_fields = 1 if line.lstrip().startswith("@") else 5
-    fields = line.split(maxsplit=time_fields + 1 if is_system else time_fields)
-    before_input = re.split(r"(?<!\\)%", fields[-1])[0]
-    return fields[-2] if is_system else path.name, before_input.replace("\\%", "%").strip()
 
 
 def _cron_log(since_us: int) -> str:

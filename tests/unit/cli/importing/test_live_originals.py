@@ -380,3 +380,19 @@ def test_a_job_runs_a_delayed_slot_if_the_log_of_cron_lacks_it(
 
     assert starts_of_slot(machine) == starts
     assert ("it is unknown" in output) == (not logged)
+
+
+@pytest.mark.parametrize(
+    ("crontab", "user_column"), [("etc/cron.d/shop", "root "), ("var/spool/cron/root", "")]
+)
+def test_a_slot_that_cronie_has_logged_without_its_flag_is_not_repeated(
+    machine, systemd, slot, job_delay, crontab, user_column
+):
+    machine.install("cronie")
+    line = f"{slot:%M %H} * * * {user_column}-n echo done\n"
+    machine.write(crontab, f"CRON_TZ=UTC\nRANDOM_DELAY=120\n{line}")
+    systemd.cron_log = f"{slot.timestamp() + 60:.6f} web1 CROND[7]: (root) CMD (echo done)\n"
+
+    machine(*MOVE)
+
+    assert starts_of_slot(machine) == 0
