@@ -13,6 +13,8 @@ VIEWERS = {
     "Discord": {"user-agent": "Mozilla/5.0 (compatible; Discordbot/2.0; +https://discordapp.com)"},
     "Teams": {"user-agent": "Mozilla/5.0 (Windows NT 6.1; WOW64) SkypeUriPreview Preview/0.5"},
     "Matrix": {"user-agent": "Synapse (bot; +https://github.com/matrix-org/synapse)"},
+    "Jira": {"user-agent": "Iframely/1.3.1 (+https://iframely.com/docs/about) Atlassian"},
+    "Nextcloud": {"user-agent": "Nextcloud Server Crawler"},
 }
 SCRIPTS = {
     "Windows PowerShell": "Mozilla/5.0 (Windows NT; Windows NT 10.0; en-US) WindowsPowerShell/5.1",
