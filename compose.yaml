@@ -26,11 +26,13 @@ services:
   three: {<<: *node, hostname: three}
 
   postgres:
-    image: postgres:17
+    image: postgres:18
     environment:
       POSTGRES_USER: everbell
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-everbell}
-    volumes: ["postgres:/var/lib/postgresql/data"]
+    # The image refuses to start if this volume has the data of an earlier major version. A new
+    # name would give the nodes an empty database instead. See docs/how-to/upgrade.md.
+    volumes: ["postgres:/var/lib/postgresql"]
     healthcheck:
       test: ["CMD", "pg_isready", "-U", "everbell", "-h", "127.0.0.1"]
       interval: 1s
