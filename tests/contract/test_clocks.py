@@ -9,6 +9,7 @@ from pathlib import Path
 
 import asyncpg
 
+from everbell.tls import client_context
 from support.servers.certificates import make_certificates
 from support.servers.postgres_server import PostgresServer
 from support.servers.redis_server import RedisServer
@@ -29,7 +30,8 @@ async def test_all_clocks_are_shifted_alike(
     assert abs(await con.fetchval("SELECT extract(epoch FROM now())::float8") - now_s) < NEAR_S
     await con.close()
     assert abs(int(redis_server.command("TIME").split()[2]) - now_s) < NEAR_S
-    trust = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    trust = client_context(trusts_system=False)
+    trust.load_verify_locations(tmp_path / "ca.pem")
     [ca] = trust.get_ca_certs()
     assert abs(ssl.cert_time_to_seconds(str(ca["notBefore"])) - now_s) < NEAR_S
     assert ssl.cert_time_to_seconds(str(ca["notAfter"])) > now_s + DAY_S

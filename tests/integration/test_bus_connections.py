@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import socket
-import ssl
 
 import pytest
 
@@ -13,6 +12,7 @@ from everbell.config.schema import Bus, Server, ServerTls, Settings
 from everbell.domain.errors import ConfigError
 from everbell.serving.server import listen
 from everbell.serving.tls import certificate_of
+from everbell.tls import client_context
 from support.servers.certificates import make_certificates
 
 
@@ -125,7 +125,8 @@ async def test_tls_and_handshakes_that_never_end(lines, tmp_path, monkeypatch):
     monkeypatch.setattr(connections, "MAX_CONNECTIONS", 2)
     make_certificates(tmp_path)
     server = Server(tls=ServerTls(cert="server.pem", key="server.key"))
-    context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    context = client_context(trusts_system=False)
+    context.load_verify_locations(tmp_path / "ca.pem")
     async with served(lines, certificate_of(server, str(tmp_path))) as port:
         silent = [socket.create_connection(("127.0.0.1", port)) for _ in range(4)]
         reader, writer = await asyncio.open_connection("localhost", port, ssl=context)

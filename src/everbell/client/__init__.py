@@ -1,7 +1,7 @@
 """Everbell from another program, over HTTP: ``Client`` and ``AsyncClient``.
 
-Imports nothing else of Everbell. Names are loaded on first use, so that a program only loads the
-client that it uses.
+Of the rest of Everbell, it imports only ``everbell.tls``. Names are loaded on first use, so that a
+program only loads the client that it uses.
 """
 
 from __future__ import annotations

@@ -8,31 +8,32 @@ Only the extras ``chat`` and ``otel`` install requests, so import this module wh
 
 from __future__ import annotations
 
+import ssl
 from typing import Any
 
 import requests
 from requests.adapters import HTTPAdapter
-from urllib3.util.ssl_ import create_urllib3_context
+
+from everbell.tls import client_context
 
 
-class SystemTrustSession(requests.Session):  # type: ignore[misc]
-    """A session that trusts the system's authorities, in addition to the usual ones."""
+class TlsSession(requests.Session):  # type: ignore[misc]
+    """A session with our TLS context. ``trusts_system`` adds the system's authorities."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, trusts_system: bool = True) -> None:
         super().__init__()
-        self.mount("https://", _SystemTrustAdapter())
+        self.mount("https://", _ContextAdapter(client_context(trusts_system=trusts_system)))
 
 
-class _SystemTrustAdapter(HTTPAdapter):  # type: ignore[misc]
-    """Gives its connections a context that has the system's authorities.
+class _ContextAdapter(HTTPAdapter):  # type: ignore[misc]
+    """Gives its connections a TLS context.
 
     For each connection, requests adds those of certifi or ``REQUESTS_CA_BUNDLE`` to that context.
     So public servers stay trusted, even if ``SSL_CERT_FILE`` has only a private authority.
     """
 
-    def __init__(self) -> None:
-        self._context = create_urllib3_context()
-        self._context.load_default_certs()
+    def __init__(self, context: ssl.SSLContext) -> None:
+        self._context = context
         super().__init__()
 
     def init_poolmanager(self, *args: Any, **options: Any) -> None:

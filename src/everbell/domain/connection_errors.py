@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import errno
 
-from everbell.domain.certificates import strict_check_hint
-
 UNKNOWN_AUTHORITY = frozenset({2, 18, 19, 20, 21})
 """OpenSSL's codes for a certificate that is self-signed, or whose issuer isn't trusted."""
 TRUST_ADVICE = "to trust a private authority, set SSL_CERT_FILE on the node"
@@ -31,8 +29,7 @@ def refused_certificate(error: BaseException, owner: str) -> str:
             continue
         text = f"the certificate of {owner} is refused: {reason}"
         is_unknown = getattr(cause, "verify_code", None) in UNKNOWN_AUTHORITY
-        advice = TRUST_ADVICE if is_unknown else strict_check_hint(cause)
-        return f"{text}; {advice}" if advice else text
+        return f"{text}; {TRUST_ADVICE}" if is_unknown else text
     return ""
 
 

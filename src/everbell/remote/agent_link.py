@@ -24,7 +24,6 @@ import msgspec
 from everbell.config.passwords import without_password
 from everbell.domain.agents.agents import PROTOCOL, is_loopback
 from everbell.domain.basic_login import basic_login
-from everbell.domain.certificates import strict_check_hint
 from everbell.domain.errors import AuthenticationError, ConfigError, ConflictError, StoreUnavailable
 from everbell.domain.machines.containers import ContainerList
 from everbell.ports.agents import (
@@ -38,6 +37,7 @@ from everbell.ports.agents import (
     Refused,
     Sync,
 )
+from everbell.tls import client_context
 
 log = logging.getLogger(__name__)
 
@@ -113,7 +113,7 @@ class HttpLink:
         """Open no connection yet. Raises ConfigError if the proxy can't be used."""
         self._url = url.rstrip("/")
         self._parts = urlsplit(self._url)
-        self._tls = ssl.create_default_context() if self._parts.scheme == "https" else None
+        self._tls = client_context() if self._parts.scheme == "https" else None
         self._proxy = None if self._tls is None else _proxy_for(self._parts.hostname or "")
         self._headers = {"x-api-key": key, "x-secret-key": secret, "user-agent": user_agent}
         self._idle: list[HTTPConnection] = []
@@ -211,7 +211,7 @@ class HttpLink:
         except ssl.SSLCertVerificationError as error:
             problem = f"the certificate of {self._url} is not trusted: {error.verify_message}"
             hint = "for a private authority, set SSL_CERT_FILE to its certificate"
-            raise StoreUnavailable(problem, hint=strict_check_hint(error) or hint) from None
+            raise StoreUnavailable(problem, hint=hint) from None
         except (OSError, HTTPException, ValueError) as error:
             await self.aclose()  # the other connections are probably broken too
             problem = getattr(error, "strerror", None) or str(error) or "timed out"

@@ -24,6 +24,7 @@ from everbell.domain.rights.claims import Identity, identity_of
 from everbell.domain.times import US
 from everbell.ports.clock import Clock
 from everbell.ports.identity import Flow, ProviderUnavailable
+from everbell.tls import shared_https_context
 
 T = TypeVar("T")
 TIMEOUT_S = 10.0
@@ -264,7 +265,12 @@ class OidcProvider:
             async with (
                 untraced(aiohttp.ClientSession(timeout=timeout)) as session,
                 session.request(
-                    method, url, headers=headers, data=form, allow_redirects=False
+                    method,
+                    url,
+                    headers=headers,
+                    data=form,
+                    allow_redirects=False,
+                    ssl=shared_https_context(),
                 ) as answer,
             ):
                 if answer.status not in readable_statuses:

@@ -24,13 +24,13 @@ NS = 1000
 CLOSE_S = 5.0
 """How long a shutdown waits for the collector; the service manager may kill a slower node."""
 _GOOD = frozenset({"succeeded", "skipped"})
-_OWN_TRUST = (
-    "OTEL_EXPORTER_OTLP_CERTIFICATE",
-    "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE",
+_OWN_AUTHORITY = ("OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE")
+"""With these variables, a user gives the exporter the only authority to trust."""
+_OWN_SESSION = (
     "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER",
     "OTEL_PYTHON_EXPORTER_OTLP_HTTP_TRACES_CREDENTIAL_PROVIDER",
 )
-"""With these variables, a user gives the exporter the only authority to trust, or a session."""
+"""With these variables, a user gives the exporter a session."""
 
 
 class Traces:
@@ -128,13 +128,15 @@ def _otlp(settings: Telemetry) -> SpanExporter:
     except ImportError as error:
         raise _missing(error) from error
     endpoint = settings.traces_endpoint or None
-    has_own_trust = any(os.environ.get(name) for name in _OWN_TRUST)
+    has_own_session = any(os.environ.get(name) for name in _OWN_SESSION)
     # requests is the exporter's dependency, not ours, and a later version may do without it.
-    if has_own_trust or importlib.util.find_spec("requests") is None:
+    if has_own_session or importlib.util.find_spec("requests") is None:
         return OTLPSpanExporter(endpoint=endpoint)
-    from everbell.core.requests_trust import SystemTrustSession
+    from everbell.core.requests_trust import TlsSession
 
-    return OTLPSpanExporter(endpoint=endpoint, session=SystemTrustSession())
+    has_own_authority = any(os.environ.get(name) for name in _OWN_AUTHORITY)
+    session = TlsSession(trusts_system=not has_own_authority)
+    return OTLPSpanExporter(endpoint=endpoint, session=session)
 
 
 def _missing(error: ImportError) -> ConfigError:

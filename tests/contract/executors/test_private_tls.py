@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from aiohttp import connector, web
+from aiohttp import web
 from cryptography.hazmat.primitives import serialization
 from msgspec.structs import replace
 
@@ -23,6 +23,7 @@ from everbell.domain.jobs.actions import HttpAction, Tls
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import action_problems
 from everbell.domain.secrets.references import escaped, fill
+from everbell.executors.http import exchange
 from everbell.executors.http import tls as contexts
 from everbell.executors.http.executor import HttpExecutor
 from support.contracts.executor_contract import ListSink, assignment
@@ -40,7 +41,8 @@ def pem(tmp_path):
 
 
 def server_context(directory):
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=directory / "ca.pem")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_verify_locations(directory / "ca.pem")
     context.load_cert_chain(directory / "server.pem", directory / "server.key")
     context.verify_mode = ssl.CERT_OPTIONAL
     return context
@@ -164,7 +166,7 @@ async def test_a_jobs_tls_applies_to_the_receiver_and_not_to_the_proxy(
     clock, receiver, proxy, pem, three_identities, monkeypatch
 ):
     system_trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    monkeypatch.setattr(connector, "_SSL_CONTEXT_VERIFIED", system_trust)
+    monkeypatch.setattr(exchange, "shared_https_context", lambda: system_trust)
     http = HttpExecutor(Callbacks(proxy=proxy.url, no_proxy=()), clock, "test")
 
     # The job trusts the proxy's authority, but the system doesn't.

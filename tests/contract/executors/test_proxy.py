@@ -26,6 +26,7 @@ from everbell.domain.errors import ConfigError, RefusedError
 from everbell.domain.jobs.actions import HttpAction
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.http.proxy import proxy_for
+from everbell.tls import client_context
 from support.contracts.executor_contract import ListSink, assignment
 from support.eventually import eventually
 from support.processes.free_ports import free_port
@@ -95,7 +96,8 @@ def server_context(directory):
 
 def trust_the_server(directory, monkeypatch):
     """Let callbacks trust the certificate of ``server_context``."""
-    trusting = ssl.create_default_context(cafile=directory / "ca.pem")
+    trusting = client_context(trusts_system=False)
+    trusting.load_verify_locations(directory / "ca.pem")
     monkeypatch.setattr(
         connector.TCPConnector,
         "_get_ssl_context",

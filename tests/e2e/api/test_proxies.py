@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import re
-import ssl
 import subprocess
 import urllib.error
 import urllib.request
@@ -19,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from everbell.tls import client_context
 from support.processes.agents import as_admin
 from support.processes.free_ports import free_port
 from support.processes.nodes import STEADY_NODE, NodeProcess, until
@@ -69,7 +69,8 @@ class ForgingClient:
 
     def __init__(self, node: NodeProcess, port: int, ca: Path) -> None:
         self.url = f"https://localhost:{port}"
-        self.context = ssl.create_default_context(cafile=str(ca))
+        self.context = client_context(trusts_system=False)
+        self.context.load_verify_locations(str(ca))
         self.headers = {
             **node.headers,
             "x-forwarded-for": FORGED_ADDRESS,

@@ -84,7 +84,6 @@ def test_all_clients_speak_to_the_node_and_verify_it(
     with Client(url) as client:
         assert next(iter(client.nodes.list())).address.startswith("https://")
 
-    # In a separate process: aiohttp reads SSL_CERT_FILE when it is imported.
     done = subprocess.run(
         [sys.executable, "-c", ASYNC_PROGRAM, url], capture_output=True, text=True, check=False
     )

@@ -12,6 +12,7 @@ from everbell.config.schema import Server as ServerSettings
 from everbell.config.schema import ServerTls, Settings
 from everbell.serving.server import Server, listen, serve_until, server_config
 from everbell.serving.tls import certificate_of
+from everbell.tls import client_context
 from support.servers.certificates import make_certificates
 
 
@@ -45,7 +46,8 @@ async def served(directory, certificate=None, **more):
 
 async def get(port, directory):
     """Return what the server answers to a new client."""
-    context = ssl.create_default_context(cafile=directory / "ca.pem")
+    context = client_context(trusts_system=False)
+    context.load_verify_locations(directory / "ca.pem")
     reader, writer = await asyncio.open_connection("localhost", port, ssl=context)
     writer.write(b"GET / HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n")
     answer = await reader.read()

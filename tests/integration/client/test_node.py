@@ -589,7 +589,7 @@ def test_a_key_of_the_caller_never_gets_the_secret_of_the_environment(credential
 
 
 @pytest.mark.parametrize("name", ["Client", "AsyncClient"])
-def test_the_client_imports_nothing_else_of_everbell(name):
+def test_the_client_imports_none_of_the_server(name):
     program = (
         f"import sys; from everbell.client import {name}\n"
         "print([m for m in sys.modules if m.startswith('everbell.') and 'client' not in m])\n"
@@ -599,7 +599,7 @@ def test_the_client_imports_nothing_else_of_everbell(name):
         [sys.executable, "-c", program], capture_output=True, text=True, env={**os.environ}
     )
 
-    assert done.stdout == "[]\n", done.stderr
+    assert done.stdout == "['everbell.tls']\n", done.stderr
 
 
 def test_an_unknown_action_is_kept(node):

@@ -11,19 +11,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-_SIGNS_CERTIFICATES = x509.KeyUsage(
-    digital_signature=True,
-    content_commitment=False,
-    key_encipherment=False,
-    data_encipherment=False,
-    key_agreement=False,
-    key_cert_sign=True,
-    crl_sign=True,
-    encipher_only=False,
-    decipher_only=False,
-)
-"""Since version 3.13, Python refuses an authority that doesn't state this."""
-
 
 def make_certificates(
     directory: Path, *, user: str = "node", hosts: Sequence[str] = ("localhost",)
@@ -48,9 +35,10 @@ class _Subject:
         self.key = ec.generate_private_key(ec.SECP256R1())  # RSA takes a hundred times as long
 
     def write_as_authority(self, stem: Path) -> None:
+        # Like one from a plain `openssl req -x509`, it has no key usage. Python's default context
+        # refuses such an authority, so a test fails if a client doesn't use `everbell.tls`.
         builder = x509.CertificateBuilder()
         builder = builder.add_extension(x509.BasicConstraints(True, None), critical=True)
-        builder = builder.add_extension(_SIGNS_CERTIFICATES, critical=True)
         self._write(stem, builder, issuer=self)
 
     def write_for_host(self, stem: Path, hosts: Sequence[str], issuer: _Subject) -> None:

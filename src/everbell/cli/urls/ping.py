@@ -103,13 +103,16 @@ def _send_by_proxy(url: str, text: bytes) -> str | None:
     from http.client import HTTPException
     from urllib import request
 
+    from everbell.tls import https_context
+
     parts = urlsplit(url)
     is_direct = parts.hostname in LOCAL or request.proxy_bypass(parts.netloc)
     if is_direct or parts.scheme not in request.getproxies():
         return ""
     opener = request.OpenerDirector()  # without redirects, which would turn the POST into a GET
-    for handler in (request.ProxyHandler, request.HTTPHandler, request.HTTPSHandler):
-        opener.add_handler(handler())
+    opener.add_handler(request.ProxyHandler())
+    opener.add_handler(request.HTTPHandler())
+    opener.add_handler(request.HTTPSHandler(context=https_context()))
     opener.add_handler(request.UnknownHandler())
     try:
         with opener.open(url, text, TIMEOUT_S) as reply:

@@ -15,6 +15,7 @@ from yarl import URL
 
 from everbell.client.errors import AnswerLost, ClientError
 from everbell.client.wire import STREAM_SILENCE_S, Reply, Request, lost_answer_hint, never_sent
+from everbell.tls import https_context
 
 CONNECT_S = 10.0
 _NEVER_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
@@ -26,7 +27,7 @@ class AsyncTransport:
 
     def __init__(self, timeout_s: float, tls: ssl.SSLContext | None) -> None:
         self._timeout_s = timeout_s
-        self._tls: ssl.SSLContext | bool = True if tls is None else tls
+        self._tls = tls
         self._session: aiohttp.ClientSession | None = None
 
     async def send(self, request: Request) -> Reply:
@@ -51,13 +52,16 @@ class AsyncTransport:
             self._session = aiohttp.ClientSession(
                 cookie_jar=aiohttp.DummyCookieJar(), trace_configs=[_without_repetition()]
             )
+        url = URL(request.url, encoded=True)
+        if url.scheme == "https":
+            self._tls = self._tls or https_context()
         return self._session.request(
             request.method,
-            URL(request.url, encoded=True),
+            url,
             data=request.body,
             headers=request.headers,
             allow_redirects=False,
-            ssl=self._tls,
+            ssl=self._tls or True,
             timeout=limit,
         )
 

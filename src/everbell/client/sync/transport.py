@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 from everbell.client.errors import AnswerLost
 from everbell.client.wire import STREAM_SILENCE_S, Reply, Request, lost_answer_hint, never_sent
+from everbell.tls import https_context
 
 CONNECT_S = 10.0
 
@@ -74,6 +75,7 @@ class Transport:
         limit_s = min(CONNECT_S, timeout_s)
         assert url.hostname is not None, "checked when the client was made"
         if url.scheme == "https":
+            self._tls = self._tls or https_context()
             connection = HTTPSConnection(url.hostname, url.port, timeout=limit_s, context=self._tls)
         else:
             connection = HTTPConnection(url.hostname, url.port, timeout=limit_s)

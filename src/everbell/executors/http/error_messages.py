@@ -11,7 +11,6 @@ from http import HTTPStatus
 import aiohttp
 from yarl import URL
 
-from everbell.domain.certificates import strict_check_hint
 from everbell.domain.connection_errors import TRUST_ADVICE, UNKNOWN_AUTHORITY, descriptor_shortage
 from everbell.domain.jobs.actions import Tls
 
@@ -88,7 +87,8 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
             return f"the DNS lookup of {target.raw_host} failed: no usable answer"
         return f"no address found for host {target.raw_host}"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
-        reason = _certificate_problem(error.certificate_error)
+        verify_message = getattr(error.certificate_error, "verify_message", "")
+        reason = verify_message or "it does not match the name"
         return f"the certificate of {place} is refused: {reason}"
     if alert := _tls_alert(error):
         return f"{place} refused the TLS connection: {alert}"
@@ -104,12 +104,6 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     if number in _REASONS:
         return _REASONS[number].format(place)
     return f"no connection to {place}"
-
-
-def _certificate_problem(error: Exception) -> str:
-    reason = getattr(error, "verify_message", "") or "it does not match the name"
-    hint = strict_check_hint(error)
-    return f"{reason}; {hint}" if hint else reason
 
 
 def is_unknown_authority(error: Exception) -> bool:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import requests
 
-from everbell.core.requests_trust import SystemTrustSession
+from everbell.core.requests_trust import TlsSession
 from everbell.domain.connection_errors import descriptor_shortage, refused_certificate
 
 
@@ -25,7 +25,7 @@ def own_sessions() -> Iterator[list[str]]:
     """
     causes: list[str] = []
 
-    class Session(SystemTrustSession):
+    class Session(TlsSession):
         def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
             try:
                 return super().send(request, **options)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import ssl
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
 from redis.asyncio.connection import (
@@ -28,6 +28,7 @@ from redis.exceptions import (
 from everbell.config.addresses import redis_address
 from everbell.config.schema import Redis
 from everbell.domain.errors import ConfigError, StoreError, StoreUnavailable, StoreUnknownOutcome
+from everbell.tls import client_context
 
 Word = str | bytes | int
 LOST = (RedisError, OSError)
@@ -192,13 +193,25 @@ def connector(redis: Redis, path: Callable[[str], str]) -> Callable[[], Abstract
         return lambda: Connection(**options)
     files = {name: path(value) if value else None for name, value in _files(redis)}
     _check_files(files)
-    options |= {
-        "ssl_ca_certs": files["ca"],
-        "ssl_certfile": files["cert"],
-        "ssl_keyfile": files["key"],
-        "ssl_check_hostname": True,  # by default, version 5 of the driver accepts any name
-    }
-    return lambda: SSLConnection(**options)
+    return lambda: _TlsConnection(files, **options)
+
+
+class _TlsConnection(SSLConnection):
+    """Connects with our TLS context. The driver has no option for that."""
+
+    def __init__(self, files: dict[str, str | None], **options: Any) -> None:
+        super().__init__(**options)
+        self._files = files
+
+    def _connection_arguments(self) -> Mapping[str, Any]:
+        # The files are read for each connection, because certificates are renewed while nodes run.
+        context = client_context()
+        if self._files["ca"]:
+            context.load_verify_locations(self._files["ca"])
+        if self._files["cert"]:
+            context.load_cert_chain(self._files["cert"], self._files["key"])
+        self.ssl_context.context = context
+        return super()._connection_arguments()
 
 
 def shown(redis: Redis) -> str:
@@ -225,7 +238,7 @@ def _check_files(files: dict[str, str | None]) -> None:
         except OSError as error:
             message = f"redis.tls.{name} can't be read: {file} ({error.strerror})"
             raise ConfigError(message, hint="check the path and its permissions") from None
-    context = ssl.create_default_context()
+    context = client_context(trusts_system=False)
     try:
         if files["ca"]:
             context.load_verify_locations(files["ca"])
