@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from everbell import presence
 from everbell.bootstrap.storage import database_file, rqlite_client
 from everbell.config.loader import Loaded
 from everbell.stores.sqlite import backup
@@ -33,7 +34,7 @@ class RestoreTarget:
 
     def exists(self) -> bool:
         """Return whether there is a database that will be replaced."""
-        return self.path.exists()
+        return presence.exists(self.path)
 
     def release(self) -> backup.UsedIds | None:
         """Check that no process has the file open, and merge SQLite's log into it.

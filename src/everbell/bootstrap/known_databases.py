@@ -12,6 +12,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from everbell import presence
 from everbell.bootstrap import left_behind
 from everbell.bootstrap.storage import (
     POSTGRES_SCHEMES,
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
 def database_exists(loaded: Loaded) -> bool:
     """Return whether the database of the settings exists, without creating it.
 
-    Raises ConfigError, StoreError if the server is unavailable.
+    Raises ConfigError, StoreError if the server is unavailable, OSError if a file is hidden.
     """
     url = loaded.settings.database.url
     if is_new_cluster(loaded):
@@ -55,7 +56,7 @@ def database_exists(loaded: Loaded) -> bool:
     if url == "memory:":
         return False
     path = database_file(loaded)
-    return path.exists() and path.stat().st_size > 0
+    return presence.exists(path) and path.stat().st_size > 0
 
 
 async def open_checked(
@@ -166,4 +167,4 @@ def never_had_database(loaded: Loaded) -> bool:
 def is_new_cluster(loaded: Loaded) -> bool:
     """Return whether this node belongs to a cluster, but has never started."""
     cluster = loaded.settings.cluster
-    return bool(cluster.members) and not (Path(loaded.directory) / cluster.directory).exists()
+    return bool(cluster.members) and not presence.exists(Path(loaded.directory, cluster.directory))

@@ -7,6 +7,7 @@ import logging
 import os
 from pathlib import Path
 
+from everbell import presence
 from everbell.bootstrap.storage import open_store
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import (
@@ -33,7 +34,7 @@ def load_or_create_secrets(loaded: Loaded) -> Secrets:
     """Return the secrets of a node inside another program; create them for a new database.
 
     If several processes do so at the same time, all get the secrets of the first. Raises
-    ConfigError if the database exists without its secrets.
+    ConfigError if the database exists without its secrets, OSError if its file is hidden from us.
     """
     new_secrets = Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
     if loaded.settings.database.url == "memory:":
@@ -43,7 +44,7 @@ def load_or_create_secrets(loaded: Loaded) -> Secrets:
 
     # Another process may be creating both right now, the secrets first. If we looked in that order
     # too, we could miss the secrets, then see the database, and report the secrets as lost.
-    has_database = sqlite_file is not None and sqlite_file.exists()
+    has_database = sqlite_file is not None and presence.exists(sqlite_file)
     secrets = load_secrets(home, os.environ)
     if secrets is not None:
         return secrets
@@ -52,7 +53,7 @@ def load_or_create_secrets(loaded: Loaded) -> Secrets:
 
     # If the file's volume isn't mounted, this start is going to fail. Save nothing, so that the
     # next start is a first one again, and can put a copy of the secrets on the volume.
-    if sqlite_file is not None and not sqlite_file.parent.is_dir():
+    if sqlite_file is not None and not presence.is_dir(sqlite_file.parent):
         return new_secrets
 
     # Read the secrets back, because another process may have saved its own first.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from everbell import presence
 from everbell.bootstrap.storage import database_file, open_read_only
 from everbell.config.loader import Loaded, without_password
 from everbell.domain.cluster.node import Node
@@ -124,7 +125,7 @@ async def _location(loaded: Loaded) -> object:
     if url.startswith(_POSTGRES):
         async with open_read_only(loaded) as store:
             return await cast("PostgresStore", store).location()
-    if url.startswith("sqlite:") and database_file(loaded).exists():
+    if url.startswith("sqlite:") and presence.exists(database_file(loaded)):
         status = database_file(loaded).stat()
         return status.st_dev, status.st_ino
     return url

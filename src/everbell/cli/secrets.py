@@ -16,6 +16,7 @@ from everbell.cli.connection import connect
 from everbell.cli.input_files import SECRET
 from everbell.cli.messages import can_ask, confirm, note, say, warn
 from everbell.cli.output import Column, count, print_answer, print_record
+from everbell.cli.values import ExistingFile
 from everbell.client.errors import Conflict
 from everbell.config.addresses import is_shared
 from everbell.config.limited_files import reading
@@ -45,9 +46,7 @@ SECRETS: list[Column] = [
     ("UPDATED", "updated_at"),
     ("KEY", "key_id"),
 ]
-_file = click.option(
-    "-f", "--file", type=click.Path(exists=True, dir_okay=False), help="Read the value from a file."
-)
+_file = click.option("-f", "--file", type=ExistingFile(), help="Read the value from a file.")
 
 
 @click.group(cls=LazyGroup)

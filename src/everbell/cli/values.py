@@ -12,6 +12,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import click
 from msgspec import Struct
 
+from everbell import presence
 from everbell.cli.input_files import PART_OF_JOB, parsing, read_text
 from everbell.cli.messages import note
 from everbell.config.key_lines import json_lines
@@ -94,6 +95,22 @@ class _Number(click.FloatRange):
         if math.isnan(number):
             self.fail(f"{value!r} is not a valid number.", param, ctx)
         return number
+
+
+class ExistingFile(click.Path):
+    """The path of a file that exists."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(exists=True, dir_okay=False, **options)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the path. For any error, click itself would say that the file doesn't exist."""
+        try:
+            if value != "-":
+                presence.exists(value)
+        except OSError as error:
+            self.fail(f"can't read {value}: {error.strerror}", param, ctx)
+        return super().convert(value, param, ctx)
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1

@@ -18,10 +18,12 @@ from pathlib import Path
 from shlex import quote
 from typing import Any
 
+from everbell import presence
 from everbell.compat.djinn import Word
 from everbell.config.fields import Collector, all_fields
 from everbell.config.file_facts import is_unused
 from everbell.config.passwords import without_password
+from everbell.domain.errors import ConfigError
 from everbell.domain.times import parse_duration
 
 FIRST_SCHEMA = 7
@@ -90,9 +92,13 @@ def keep_database(into: Collector, directory: Path, replicas_at: str) -> None:
     cluster = into.values.get("cluster.directory", fields["cluster.directory"].default)
     scheme, _, name = url.partition(":///")
     is_server = scheme != "sqlite" or into.values.get("database.addr")
-    has_database = is_server or (directory / name).exists()
-    if not has_database or (directory / cluster).exists():
-        return
+    try:
+        has_database = is_server or presence.exists(directory / name)
+        if not has_database or presence.exists(directory / cluster):
+            return
+    except OSError as error:
+        message = f"can't read {error.filename}: {error.strerror}"
+        raise ConfigError(message, hint="check the permissions of its directory") from error
 
     # Someone who follows Scheduler0's setup creates an API key before writing `config.yml`, which
     # leaves the default SQLite file with only that key. Such a file doesn't prevent the cluster,

@@ -18,6 +18,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Literal
 
+from everbell import presence
 from everbell.config import toml
 from everbell.config.fields import Field, all_fields, expectation, section_docs
 from everbell.config.files import find_file
@@ -110,7 +111,7 @@ def write_config(
     """
     if name is not None:
         path = directory / name
-        existing = path if path.exists() else None
+        existing = path if presence.exists(path) else None
     else:
         path = directory / ("everbell.yml" if form == "yaml" else "everbell.toml")
         existing = find_file(directory)
@@ -118,7 +119,7 @@ def write_config(
         return existing, False
     text = short_config_text() if form == "short" else config_text(form)
     try:
-        if path.exists():
+        if presence.exists(path):
             write_private(_free_backup(path), path.read_bytes(), replace=False)
         write_private(path, text.encode(), replace=force)
     except OSError as error:
@@ -143,7 +144,7 @@ def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
 
     Raises ConfigError if the file has another format or already has addresses, OSError.
     """
-    old_text = _read(path) if path.exists() else short_config_text()
+    old_text = _read(path) if presence.exists(path) else short_config_text()
     section = f"[cluster]\nmembers = {toml.value(members)}\naddress = {toml.value(address)}"
     new_text, replacements = re.subn(r"(?m)^\[cluster\]", lambda _: section, old_text)
     if not replacements:

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from django.db import Error, connection, connections, router
 from django.utils.crypto import get_random_string
 
+from everbell import presence
 from everbell.django import conf, under_test
 from everbell.domain import meta_keys
 from everbell.domain.errors import ConfigError, StoreUnavailable
@@ -145,16 +146,16 @@ def _own_id(*, create: bool) -> str:
 
     alias = router.db_for_write(Identity)
     database = connections[alias]
-    if database.vendor == "sqlite" and not Path(database.settings_dict["NAME"]).exists():
-        return ""  # connecting would create the file
     try:
+        if database.vendor == "sqlite" and not presence.exists(database.settings_dict["NAME"]):
+            return ""  # connecting would create the file
         if not has_table(Identity):
             return ""
         table = Identity.objects.using(alias)
         if create:
             table.get_or_create(id=1, defaults={"project_id": get_random_string(32)})
         return "".join(table.filter(id=1).values_list("project_id", flat=True))
-    except Error as error:
+    except (Error, OSError) as error:
         raise StoreUnavailable(f"the id of this Django project can't be read: {error}") from error
     finally:
         connections.close_all()

@@ -14,6 +14,7 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from everbell import presence
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import moved
 from everbell.compat.crontab.occurrences import LineLocation
@@ -86,7 +87,9 @@ def unblock(original: Original) -> None:
 
 def is_blocked(original: Original) -> bool:
     """Return whether a move keeps a timer from starting."""
-    return bool(original.timer) and not _is_orphan(original) and _drop_in(original).is_file()
+    return (
+        bool(original.timer) and not _is_orphan(original) and presence.is_file(_drop_in(original))
+    )
 
 
 def is_active(original: Original) -> bool:
@@ -104,7 +107,7 @@ def has_unit(original: Original) -> bool:
         file = Directories(_units_folder(original), read_unit).file(original.timer)
     except NotImported:
         return False
-    return file is not None and file.is_file()
+    return file is not None and presence.is_file(file)
 
 
 def jobs_off(original: Original) -> list[MovedJob]:
@@ -211,7 +214,7 @@ def _is_orphan(original: Original) -> bool:
 def content(original: Original) -> bytes:
     """Return a crontab as it is now; nothing if it is gone."""
     path = Path(original.path)
-    return CRONTAB.read_bytes(path) if path.is_file() else b""
+    return CRONTAB.read_bytes(path) if presence.is_file(path) else b""
 
 
 def _replace(link: Path, data: bytes) -> None:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 import msgspec
 
+from everbell import presence
 from everbell.bootstrap import left_behind
 from everbell.cli.advice import WITH_APP
 from everbell.cli.api import sudo_user
@@ -292,7 +293,7 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
 
 
 def _require_directory(path: Path) -> None:
-    if not path.is_dir():
+    if not presence.is_dir(path):
         raise UsageError(f"{path} doesn't exist", hint="create the directory first")
 
 
@@ -302,7 +303,7 @@ def _install_secrets(loaded: Loaded, backup: Path, secrets: Secrets, now_us: int
 
     path = secrets_path(loaded.secrets_home)
     data = _secrets_of(backup).read_bytes()
-    if path.exists() and path.read_bytes() != data:
+    if presence.exists(path) and path.read_bytes() != data:
         # Not a rename: the new file gets the owner of the one that it replaces.
         database_copies.link_file(path, _free_name(path, now_us))
     # An SQLite file may have its own copy of the secrets beside it, which must change too. This
@@ -404,7 +405,7 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool
         if overriding_key and check == key_check(overriding_key.encode()):
             secrets = msgspec.structs.replace(secrets, secret_key=overriding_key)
     else:
-        if load_secrets(loaded.secrets_home, os.environ) is None and secrets_copy.exists():
+        if load_secrets(loaded.secrets_home, os.environ) is None and presence.exists(secrets_copy):
             hint = "add --with-secrets: they are next to the backup"
             raise ConfigError(f"no secrets in {loaded.directory}", hint=hint)
         if loaded.path is None:
@@ -416,7 +417,7 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool
 
     if check and check != key_check(secrets.key):
         hint = "restore the .everbell that belongs to it"
-        if secrets_copy.exists() and not with_secrets:
+        if presence.exists(secrets_copy) and not with_secrets:
             hint = f"add --with-secrets to use {secrets_copy}"
         raise ConfigError(f"{backup} was made with another secret key", hint=hint)
     return secrets

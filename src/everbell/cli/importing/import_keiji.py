@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from everbell import presence
 from everbell.cli.base import Command, project_option, state
 from everbell.cli.connection import connect
 from everbell.cli.files.apply import send
@@ -31,7 +32,9 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
     from everbell.compat import keiji as importer
 
     file = Path.home() / importer.SETTINGS
-    settings = importer.read_settings(read_text(str(file), CONFIGURATION)) if file.exists() else {}
+    settings = (
+        importer.read_settings(read_text(str(file), CONFIGURATION)) if presence.exists(file) else {}
+    )
     tasks = read_rows(importer.database_url(database, settings, Path.home()), importer.TASKS)
     if not tasks:
         raise UsageError("keiji has no tasks", hint="`keiji task --get` lists them")

@@ -19,12 +19,12 @@ from everbell.cli.messages import show_notes
 from everbell.cli.output import (
     print_answer,
 )
-from everbell.cli.values import read_json
+from everbell.cli.values import ExistingFile, read_json
 from everbell.domain.errors import UsageError
 
 
 @click.command("import", cls=Command)
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.argument("file", type=ExistingFile(allow_dash=True))
 @project_option
 def import_(file: str, project: str | None) -> None:
     """Create jobs from a JSON file (- = stdin) with an object or a list."""

@@ -28,6 +28,7 @@ from everbell.cli.progress import progress
 from everbell.cli.values import (
     PERIOD_END,
     PERIOD_START,
+    ExistingFile,
 )
 from everbell.domain.errors import UsageError
 
@@ -62,7 +63,7 @@ FINDINGS_MAX = 10_000
 @click.option(
     "--database",
     metavar="FILE",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=ExistingFile(path_type=Path),
     help="Check a backup or another database; it is not changed.",
 )
 @click.option("--explained", is_flag=True, help="Also list findings that have an explanation.")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 import click
 from msgspec.structs import replace
 
+from everbell import presence
 from everbell.bootstrap import left_behind
 from everbell.cli.base import Command, State, state
 from everbell.cli.messages import note, say
@@ -78,14 +79,14 @@ def init(directory: str | None, *, new: bool) -> None:
 def old_config(home: Path) -> Path | None:
     """Return a directory's ``everbell.conf`` if it has no other settings; a new file hides it."""
     path = home / first_settings.CONFIG_FILE
-    return path if path.is_file() and find_file(home) is None else None
+    return path if presence.has_file(home, path.name) and find_file(home) is None else None
 
 
 def _write_missing_config(home: Path, wanted: Path) -> tuple[Path, bool]:
     """Return a directory's configuration, and whether it is new. A new node gets ``wanted``."""
     suffix = wanted.suffix.lower()
     # Beside an existing node, the name is probably mistyped, and defaults must not take its place.
-    has_node = find_file(home) is not None or (home / ".everbell").exists()
+    has_node = find_file(home) is not None or presence.has_file(home, ".everbell")
     if has_node or wanted.parent != home or suffix not in {".toml", ".yml", ".yaml"}:
         return write_config(home, "short", force=False)
     form: Literal["short", "yaml"] = "short" if suffix == ".toml" else "yaml"
@@ -102,14 +103,14 @@ class _ConfigFile(NamedTuple):
 def _set_up_config(cli_state: State, home: Path) -> _ConfigFile:
     """Return the configuration file, and write it if it is missing. Raises ConfigError."""
     path = Path(cli_state.config).expanduser() if cli_state.config else home
-    if not path.is_file() and (old_file := old_config(home)):
+    if not presence.is_file(path) and (old_file := old_config(home)):
         # Let the loader find this file, as it does at a start. If we named the file, a stale one
         # could replace the database that is in use.
         say(f"kept {old_file}")
         return _ConfigFile(None, is_new=False)
     is_written = False
     try:
-        if not path.is_file():
+        if not presence.is_file(path):
             path, is_written = _write_missing_config(home, path)
     except ConfigError as error:
         if cli_state.config:  # defaults must not take the place of a file that was named

@@ -19,6 +19,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from everbell import presence
 from everbell.compat.both_days import NotImported
 from everbell.compat.systemd import syntax
 from everbell.compat.systemd.accounts import account_of
@@ -225,7 +226,11 @@ class Service:
         setting = self._setting("WorkingDirectory")
         is_required = not setting.startswith("-")
         path = setting.removeprefix("-")
-        if path != "~" and path and (is_required or Path(path).is_dir()):
+        if (
+            path != "~"
+            and path
+            and (is_required or Path(path).is_dir() or presence.is_unknown(path))
+        ):
             return path
         if path != "~" and not self._manager.units.account:
             return "/"

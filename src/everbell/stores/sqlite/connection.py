@@ -22,6 +22,7 @@ from typing import Any
 
 import apsw
 
+from everbell import presence
 from everbell.config.service import keep_owner
 from everbell.domain.database.upgrade import (
     READ_OLDEST_FORMAT,
@@ -99,7 +100,7 @@ def open_writer(
     DatabaseOutdated, ConflictError (an older node must stop first).
     """
     _check_directory(path)
-    if not create and not Path(path).exists():
+    if not create and not presence.exists(path):
         raise _missing(path)
     _keep_private(path, create=create)
     busy_timeout_ms = int(busy_timeout_s * 1000)
@@ -198,7 +199,9 @@ def open_read_only_file(path: str, *, checks_pages: bool = True) -> Connection:
     An older schema is updated in a temporary copy. ``checks_pages`` False: the caller has just read
     the whole file. Raises StoreUnavailable and StoreCorrupt.
     """
-    if not Path(path).is_file():
+    with _reaching(path):
+        is_file = presence.is_file(path)
+    if not is_file:
         message = f"no file {path}"
         raise StoreUnavailable(message, hint="name an Everbell database, or a backup of one")
     # Without a log file, no process is writing. With one, it is part of the database.
@@ -234,16 +237,23 @@ def _newer_copy(old: apsw.Connection) -> Connection:
     return new
 
 
+@contextlib.contextmanager
+def _reaching(path: str) -> Iterator[None]:
+    """Raise StoreUnavailable if the block can't find out whether a database exists."""
+    try:
+        yield
+    except OSError as error:
+        message = f"the database {path} can't be reached: {error.strerror}"
+        raise StoreUnavailable(message, hint="check the permissions of its directory") from error
+
+
 def _check_directory(path: str) -> None:
     if path == ":memory:":
         return
     parent = Path(path).absolute().parent
-    try:
-        exists = parent.is_dir()
-        is_file = not Path(path).is_dir()
-    except OSError as error:
-        message = f"the database {path} can't be reached: {error.strerror}"
-        raise StoreUnavailable(message, hint="check the permissions of its directory") from error
+    with _reaching(path):
+        exists = presence.is_dir(parent)
+        is_file = not presence.is_dir(path)
     if not exists:
         message = f"the directory of the database does not exist: {parent}"
         hint = f"mount its disk, or create it: mkdir -p {parent}"

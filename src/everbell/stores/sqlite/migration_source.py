@@ -16,6 +16,7 @@ from typing import Any
 import apsw
 from msgspec.structs import replace
 
+from everbell import presence
 from everbell.domain.database.migration import PARTS, Move, decode_move
 from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.ports.migration import Source
@@ -77,7 +78,7 @@ def inspect(path: Path, now_us: int) -> Source:
 
 
 def _connected(path: Path) -> apsw.Connection:
-    if not path.is_file():
+    if not presence.is_file(path):
         hint = "name the database of the installation to be moved: sqlite:///everbell.db"
         raise NotFoundError(f"no database {path}", hint=hint)
     with translated(str(path)):

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import apsw
 
+from everbell import presence
 from everbell.config.service import keep_owner
 from everbell.domain.database.migration import Move, compare
 from everbell.domain.errors import ConflictError, NotFoundError
@@ -43,9 +44,9 @@ class SqliteMigrationTarget:
         """Describe what the target's path contains already, without changing it."""
         path = self._path
         newest = migrations()[-1][0]
-        if not path.parent.is_dir():
+        if not presence.is_dir(path.parent):
             raise NotFoundError(f"{path.parent} doesn't exist", hint="create the directory first")
-        if path.is_dir():
+        if presence.is_dir(path):
             raise ConflictError(f"{path} is a directory", hint="name a new file in it")
         if path.exists():
             inspection = inspect(path, now_us)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import PurePath
 from typing import Any
 
+from everbell import presence
 from everbell.compat.crontab import Owner
 from everbell.compat.crontab.reimport import line_of, match_lines
 from everbell.domain.budget import check_budget
@@ -23,6 +24,10 @@ def owners_of_same_name(jobs: Iterable[Body], owner: Owner) -> set[str]:
         return set()
     owners = {text: Owner.parse(text) for text in {job["owner"] for job in jobs}}
     return {text for text, other in owners.items() if other and other.path == owner.path}
+
+
+def _is_gone(path: str) -> bool:
+    return not os.path.lexists(path) and not presence.is_unknown(path)
 
 
 def owners_to_take_over(
@@ -50,7 +55,7 @@ def owners_to_take_over(
             former.add(text)
         elif not path.is_relative_to(other.path):  # a directory also has the jobs of other files
             same_count = sum(line_of(job) in wanted for job in its_jobs)
-            is_gone = is_here and other.path.startswith("/") and not os.path.lexists(other.path)
+            is_gone = is_here and other.path.startswith("/") and _is_gone(other.path)
             if same_count or is_gone:
                 likeness[text] = (len(match_lines(new_lines, its_jobs)), same_count)
 
