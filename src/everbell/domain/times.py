@@ -15,6 +15,10 @@ DAY_US = 24 * HOUR_US
 MAX_LENGTH = 60
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _US = timedelta(microseconds=1)
+_FIRST_US = (datetime.min.replace(tzinfo=UTC) - _EPOCH) // _US
+_LAST_US = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _US
+"""Only times in the years 1 to 9999 can be shown."""
+_TOO_FAR = "is too far from now"
 _UNITS_S = {
     **dict.fromkeys(("ms", "millisecond", "milliseconds"), 0.001),
     **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
@@ -136,8 +140,21 @@ def parse_time(
         ValueError: the reason, to be put after the text or the name of its field.
     """
     text = text.strip()
-    if is_end and is_whole_day(text):
-        return _day_end_us(text, now_us, zone, past=past)
+    try:
+        if is_end and is_whole_day(text):
+            at_us = _day_end_us(text, now_us, zone, past=past)
+        else:
+            at_us = _moment_us(text, now_us, zone, past=past)
+    except OverflowError:  # such as `friday`, counted from the calendar's last day
+        raise ValueError(_TOO_FAR) from None
+    # People write 9999-12-31 for "never" and 0001-01-01 for "always". Their zone can move such a
+    # time some hours past the calendar's ends.
+    if not _FIRST_US - DAY_US < at_us < _LAST_US + DAY_US:
+        raise ValueError(_TOO_FAR)
+    return min(max(at_us, _FIRST_US), _LAST_US)
+
+
+def _moment_us(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool) -> int:
     # With a zone, the example has none: a time in UTC can be on another day there.
     examples = "2026-03-29T01:00:00Z" if zone is None else "2026-03-29, 2026-03-29T09:00"
     if now_us is not None:
@@ -186,8 +203,7 @@ def _day_end_us(text: str, now_us: int | None, zone: tzinfo | None, *, past: boo
         day = (_EPOCH + timedelta(microseconds=at_us)).astimezone(zone).date()
     # Where the clocks go back at midnight, the day ends with its repeated hour.
     end = datetime.combine(day, time.max.replace(fold=1), zone or UTC)
-    # People write 9999-12-31 for "never", and west of Greenwich it ends in the year 10000.
-    return min(end - _EPOCH, datetime.max.replace(tzinfo=UTC) - _EPOCH) // _US
+    return (end - _EPOCH) // _US
 
 
 def parse_past_end(text: str, now_us: int, zone: tzinfo | None) -> int:

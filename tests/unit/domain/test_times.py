@@ -7,6 +7,7 @@ import pytest
 
 from everbell.domain.times import (
     duration_text,
+    iso,
     parse_duration,
     parse_job_end,
     parse_period_end,
@@ -150,3 +151,27 @@ def test_a_day_as_the_end_of_a_job_is_included(text, end):
     end_us = parse_job_end(text, friday_noon_us, ZoneInfo("Europe/Berlin"))
 
     assert end_us == int(datetime.fromisoformat(end).timestamp()) * 1_000_000
+
+
+@pytest.mark.parametrize("text", ["99999999999999d ago", "in 99999999999999d", "now + 9999999w"])
+def test_a_time_outside_the_calendar_is_refused(text):
+    with pytest.raises(ValueError, match="is too far from now"):
+        parse_time(text, 0)
+
+
+def test_a_day_after_the_calendar_s_last_one_is_refused():
+    last_day_us = parse_time("9999-12-31", None)
+
+    with pytest.raises(ValueError, match="is too far from now"):
+        parse_time("tomorrow", last_day_us, UTC)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("0001-01-01T00:00+14:00", "0001-01-01T00:00:00Z"),
+        ("9999-12-31T23:59-12:00", "9999-12-31T23:59:59.999999Z"),
+    ],
+)
+def test_a_zone_does_not_move_a_time_out_of_the_calendar(text, expected):
+    assert iso(parse_time(text, None)) == expected
