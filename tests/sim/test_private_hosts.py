@@ -303,6 +303,52 @@ async def test_the_team_cannot_redirect_an_alert_through_its_secret(world):
     assert called_paths(world) == ["first"]
 
 
+async def administrator_s_alert(world):
+    """Create an alert that takes its address from the secret HOOK. Saving now looks up names."""
+
+    async def look_up(_):
+        return [ipaddress.ip_address("127.0.0.1")]
+
+    world.services = dataclasses.replace(world.services, look_up=look_up)
+    await secrets.put(world.services, LOCAL, "HOOK", call(path="first").url, project="shop")
+    return await create(world, LOCAL, NotifyAction(to=("${secret.HOOK}",)), data="hi")
+
+
+@pytest.mark.parametrize("replace_secret", [secrets.put, secrets.rotate])
+@with_receivers()
+async def test_the_team_s_new_token_does_not_silence_an_alert(world, replace_secret):
+    team = await team_of(world)
+    alert = await administrator_s_alert(world)
+
+    with pytest.raises(ForbiddenError, match="calls a private host") as refusal:
+        await replace_secret(world.services, team, "HOOK", call(path="second").url)
+    await run(world, alert)
+
+    assert "everbell project allow shop HOST" in refusal.value.hint
+    assert called_paths(world) == ["first"]
+
+
+@with_receivers()
+async def test_the_team_can_replace_the_address_of_an_alert_on_an_allowed_host(world):
+    team = await team_of(world, APP)
+    alert = await administrator_s_alert(world)
+
+    await secrets.put(world.services, team, "HOOK", call(path="second").url)
+    await run(world, alert)
+
+    assert called_paths(world) == ["second"]
+
+
+@with_receivers()
+async def test_the_team_can_move_an_alert_from_a_private_host_to_a_public_one(world):
+    team = await team_of(world)
+    await administrator_s_alert(world)
+
+    stored = await secrets.put(world.services, team, "HOOK", "http://8.8.8.8/hook")
+
+    assert stored.name == "HOOK"
+
+
 @with_receivers()
 async def test_the_team_can_replace_a_token_of_an_administrator_s_job(world):
     team = await team_of(world)

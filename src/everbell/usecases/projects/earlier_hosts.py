@@ -8,7 +8,7 @@ all names are listed.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Mapping
 
 from everbell.core.lookup import all_jobs
 from everbell.domain.address_policy import Kind, kind_of
@@ -69,10 +69,18 @@ async def called_hosts(services: Services, project_id: int) -> set[str]:
 
 
 async def hosts_of(
-    services: Services, project_id: int, urls: Collection[str], secret_names: set[str]
+    services: Services,
+    project_id: int,
+    urls: Collection[str],
+    secret_names: set[str],
+    new_values: Mapping[str, str] | None = None,
 ) -> set[str]:
-    """Return the hosts of URLs, except public IP addresses. These secrets decide some of them."""
+    """Return the hosts of URLs, except public IP addresses. These secrets decide some of them.
+
+    ``new_values`` take the place of stored secrets.
+    """
     values = await _secret_values(services, project_id, secret_names) if secret_names else {}
+    values.update(new_values or {})
     hosts = {host_of_url(with_secrets(url, values)) for url in urls}
     return {host for host in hosts if host and not _is_plainly_public(host)}
 
