@@ -7,6 +7,7 @@ from everbell.domain.jobs.policies import Retry
 from everbell.domain.runs.waiting import Wait
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.run_state import explain_state
 from support.virtual.rate_limits import Bucket, Window
 from support.virtual.receivers import HEALTHY, SICK, call, with_receivers
@@ -92,17 +93,28 @@ async def test_an_at_most_once_job_does_not_wait(world):
     assert len(world.arrived["limited"]) == 1
 
 
-@pytest.mark.parametrize("retries", [0, 2])
+async def hold(world, job):
+    await holds.add(world.services, LOCAL, "job", job.id)
+
+
+async def disable(world, job):
+    await jobs.set_enabled(world.services, LOCAL, job.id, enabled=False)
+
+
+@pytest.mark.parametrize("pause", [hold, disable])
+@pytest.mark.parametrize(("retries", "more_calls"), [(0, 1), (3, 4)])
 @with_receivers()
-async def test_a_hold_ends_the_wait(world, retries):
-    job = await refused_job(world, retry=Retry(max=retries))
-    await world.clock.sleep(30)
+async def test_each_refusal_of_a_paused_job_uses_one_retry(world, pause, retries, more_calls):
+    world.limit = Window(0, 1)
+    retry = Retry(max=retries)
+    job = await world.job("tick", call(SICK, "limited"), schedule="@every 1h", retry=retry)
+    await world.clock.sleep(HOUR_S + 30)
     refusals = len(world.arrived["limited"])
 
-    await holds.add(world.services, LOCAL, "job", job.id)
-    await world.clock.sleep(200)
+    await pause(world, job)
+    await world.clock.sleep(600)
 
-    assert len(world.arrived["limited"]) == refusals + 1
+    assert len(world.arrived["limited"]) == refusals + more_calls
     assert [run.state for run in await world.ledger(job)] == ["failed"]
 
 
