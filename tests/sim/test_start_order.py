@@ -9,20 +9,23 @@ from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import is_late
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.jobs.actions import CommandAction
-from everbell.domain.jobs.policies import Needs
+from everbell.domain.jobs.policies import Misfire, Needs
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
+from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.runs import runs
+from support.callers.backfills import backfill
 from support.contracts.making import NOW, add_job, decision, unclaimed
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
 HOUR_S = 3600
+DAY_S = 24 * HOUR_S
 
 
 async def dump_and_copy(small, dump_s):
@@ -200,6 +203,179 @@ async def test_a_long_wait_is_named_and_is_neither_late_nor_stalled(small):
     assert (await explain_state(small.services, run, copy)).wait is Wait.START_ORDER
     assert not is_late(run, copy, now_us)
     assert await Examiner(small.store, now_us).problems(await small.store.get_job(copy.id)) == []
+
+
+async def delay_by_hold(small, job, seconds):
+    hold = await holds.add(small.services, LOCAL, "job", job.id)
+    await passes(seconds)
+    await holds.release(small.services, LOCAL, hold.id, "once")
+
+
+async def backfill_days(small, job, days):
+    now_us = small.clock.now_us()
+    await backfill(small.services, LOCAL, job, BackfillRequest(now_us - days * DAY_S * US, now_us))
+
+
+def started_names(small):
+    return [name for name, _ in small.begun]
+
+
+@on_small_cluster()
+async def test_a_backfill_does_not_wait_for_another(small):
+    small.script["reindex", "work"] = [(600, DONE)]
+    reindex = await small.job("reindex", schedule="0 2 * * *")
+    invoices = await small.job("invoices", schedule="0 6 * * *")
+
+    await backfill_days(small, reindex, 20)
+    await backfill_days(small, invoices, 1)
+    await passes(10)
+
+    assert "invoices" in started_names(small)
+
+
+@on_small_cluster()
+async def test_a_late_command_does_not_wait_for_a_backfill(small):
+    small.script["reindex", "work"] = [(10, DONE)]
+    reindex = await small.job("reindex", schedule="0 2 * * *")
+    invoices = await small.job("invoices", schedule="1 8 * * *")
+    await backfill_days(small, reindex, 20)
+
+    await delay_by_hold(small, invoices, 74)
+    await passes(5)
+
+    assert "invoices" in started_names(small)
+
+
+@on_small_cluster()
+async def test_a_late_command_does_not_wait_for_the_runs_of_an_earlier_outage(small):
+    small.script["export", "work"] = [(20, DONE)]
+    await small.job("export", schedule="30 * * * *", misfire=Misfire(policy="all"))
+    await outage(small, DAY_S)
+    await passes(5)
+    invoices = await small.job("invoices", schedule="1 8 * * *")
+
+    await delay_by_hold(small, invoices, 100)
+    await passes(5)
+
+    assert "invoices" in started_names(small)
+
+
+@pytest.mark.parametrize("schedule", ["* * * * *", "1 * * * *"])
+@on_small_cluster()
+async def test_a_late_command_does_not_wait_for_a_worker_that_never_ends(small, schedule):
+    small.script["worker", "work"] = [(10 * DAY_S, DONE)]
+    await small.job("worker", schedule=schedule)
+    await small.job("backup", schedule="10 9 * * *")
+    await passes(HOUR_S + 9 * 60)
+
+    await outage(small, 120)
+    await passes(30)
+
+    assert "backup" in started_names(small)
+
+
+@on_small_cluster()
+async def test_a_wait_ends_with_the_misfire_window(small):
+    small.script["dump", "work"] = [(HOUR_S, DONE)]
+    await small.job("dump", schedule="0 9 * * *")
+    await small.job("reboot", schedule="0 10 * * *", misfire=Misfire(window_s=600))
+
+    await outage(small, 2 * HOUR_S + 120)
+    await passes(600)
+
+    assert 470 < started_after_s(small, "reboot", "dump") < 485
+
+
+@on_small_cluster()
+async def test_a_manual_retry_does_not_wait_for_a_run_that_catches_up(small):
+    small.script["old", "work"] = [(HOUR_S, DONE)]
+    small.script["a", "work"] = [(0, FAILED), (0, DONE)]
+    small.script["b", "work"] = [(0, FAILED), (0, DONE)]
+    old = await small.job("old", schedule="1 8 * * *")
+    await small.job("a", schedule="20 8 * * *")
+    await small.job("b", schedule="21 8 * * *")
+    await delay_by_hold(small, old, 22 * 60)
+    await passes(5)
+
+    await small.retry_failed()
+    await passes(10)
+
+    assert started_names(small) == ["a", "b", "old", "a", "b"]
+
+
+async def hourly_jobs(small, count, **fields):
+    """Create jobs for different minutes, which catch up all their slots."""
+    for minute in range(1, count + 1):
+        name = f"job{minute}"
+        small.script[name, "work"] = [(0.1, DONE)]
+        every_slot = Misfire(policy="all")
+        await small.job(name, schedule=f"{minute} * * * *", misfire=every_slot, **fields)
+
+
+def started_slots_us(small):
+    return [work.run.key.slot_us for work in small.given]
+
+
+@pytest.mark.parametrize("overlap", ["skip", "allow"])
+@on_small_cluster()
+async def test_the_many_late_runs_of_several_jobs_start_oldest_first(small, overlap):
+    await hourly_jobs(small, 3, overlap=overlap)
+
+    await outage(small, 10 * HOUR_S)
+    await passes(50)
+
+    assert len(small.given) == 30
+    assert started_slots_us(small) == sorted(started_slots_us(small))
+
+
+@pytest.mark.slow
+@on_small_cluster()
+async def test_thousands_of_late_runs_start_oldest_first(small):
+    await hourly_jobs(small, 25)
+
+    await outage(small, 4 * DAY_S + 26 * 60)
+    await passes(900)
+
+    assert len(small.given) == 25 * 97
+    assert started_slots_us(small) == sorted(started_slots_us(small))
+
+
+@on_small_cluster()
+async def test_a_job_that_allows_overlap_catches_up_side_by_side_after_its_wait(small):
+    small.script["dump", "work"] = [(100, DONE)]
+    small.script["export", "work"] = [(100, DONE)]
+    await small.job("dump", schedule="10 8 * * *")
+    await small.job("export", schedule="30 * * * *", overlap="allow", misfire=Misfire(policy="all"))
+
+    await outage(small, 20 * HOUR_S)
+    await passes(105)
+
+    assert small.at_work == 20
+
+
+async def runs_read_per_start(small, count):
+    """Let this many jobs catch up one slot each, and return how many rows a start has read."""
+    for second in range(count):
+        schedule = f"{second % 60} {second // 60} 9 * * *"
+        await small.job(f"job{second}", schedule=schedule)
+    read_runs = []
+    command_line = small.store.command_line
+
+    async def counted(*arguments):
+        line = await command_line(*arguments)
+        read_runs.extend(line)
+        return line
+
+    small.store.command_line = counted
+    await outage(small, 2 * HOUR_S)
+    await passes(60)
+    assert len(small.begun) == count
+    return len(read_runs) / count
+
+
+@on_small_cluster()
+async def test_a_start_does_not_read_the_whole_line(small):
+    assert await runs_read_per_start(small, 300) < 20
 
 
 async def late_run(site, name, hours_ago, run_on="host=a0", **fields):

@@ -9,7 +9,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
 
 from everbell.domain.run import Run, RunKey
@@ -69,12 +69,17 @@ class WaitingStore(Protocol):
         """
         ...
 
-    async def command_line(self, now_us: int, limit: int) -> list[Run]:
-        """Return unfinished runs of slots up to now, of the jobs that need a worker, sorted by key.
+    async def command_line(self, now_us: int, job_ids: Collection[int] | None) -> list[Run]:
+        """Return unfinished runs of slots up to now, and their manual retries, sorted by key.
 
-        That includes manual retries and backfills. A queued run of a slot that was planned on time
-        is left out until it has had an attempt.
+        ``job_ids`` None = of all jobs that need a worker. Of a job's queued first attempts, there
+        are at most two: the oldest that catches up, and the oldest other one that is a manual retry
+        or has the cause ``start_order``.
         """
+        ...
+
+    async def queued_late_runs(self, now_us: int, job_ids: Collection[int]) -> list[Run]:
+        """Return these jobs' queued first attempts that catch up or retry a slot, in any order."""
         ...
 
     async def set_turns(self, due_times: Sequence[tuple[Run, int]]) -> None:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from everbell.domain.jobs.actions import CommandAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import Capacity
+from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, ANY_PROJECT, Lane, lane_of
 from everbell.domain.runs.waiting import BlockedLane, Lingering, Wait
 from everbell.ports.store import Finish, Verdict
@@ -54,6 +55,17 @@ def capacity_with_ration(*jobs, ration):
 def lingering(run, job, **values):
     """Return the lingering work of a run's first attempt."""
     return Lingering(run.key, attempt=1, project_id=1, job_name=job.name, started_us=NOW, **values)
+
+
+async def with_late_runs(store, name):
+    """Add a command with two catch-ups, a backfill, two retries of a slot and one of a request."""
+    job = await add_job(store, name, cursor=NOW - 2, action=CommandAction(argv=("x",)))
+    slots = [replace(unclaimed(NOW - age, "queued"), trigger="catch_up") for age in (2, 1)]
+    await store.decide("n1", [decision(job, next_us=NOW + 1, unclaimed_slots=tuple(slots))], NOW)
+    await store.enqueue(new_run(job, "backfill1", trigger="backfill"), NOW)
+    for trigger_id in ("r0m", "r1", "r2"):
+        await store.enqueue(new_run(job, trigger_id, trigger="retry"), NOW)
+    return job
 
 
 class WaitingContract:
@@ -200,10 +212,43 @@ class WaitingContract:
         await store.enqueue(new_run(on_time, "m1"), NOW)
         await store.enqueue(new_run(on_time, "r1", trigger="retry"), NOW)
 
-        line = await store.command_line(NOW, 10)
+        line = await store.command_line(NOW, None)
 
         expected = [(late.id, ""), (on_time.id, "r1"), (active.id, "")]
         assert [(run.key.job_id, run.key.trigger_id) for run in line] == expected
+
+    async def test_the_line_has_only_a_jobs_oldest_catch_up_and_oldest_retry(self, store):
+        job = await with_late_runs(store, "a")
+
+        line = await store.command_line(NOW, None)
+
+        assert [run.key for run in line] == [RunKey(NOW - 2, job.id), RunKey(NOW, job.id, "r1")]
+
+    async def test_the_line_can_be_read_for_some_jobs(self, store):
+        chosen = await with_late_runs(store, "a")
+        await with_late_runs(store, "b")
+        await store.take_queued("n1", NOW, 1, [RunKey(NOW - 2, chosen.id)])
+
+        line = await store.command_line(NOW, [chosen.id])
+
+        assert [run.key for run in line] == [
+            RunKey(NOW - 2, chosen.id),
+            RunKey(NOW - 1, chosen.id),
+            RunKey(NOW, chosen.id, "r1"),
+        ]
+
+    async def test_a_jobs_queued_late_runs_are_its_catch_ups_and_retries_of_slots(self, store):
+        chosen = await with_late_runs(store, "a")
+        await with_late_runs(store, "b")
+
+        runs = await store.queued_late_runs(NOW, [chosen.id])
+
+        assert sorted(run.key for run in runs) == [
+            RunKey(NOW - 2, chosen.id),
+            RunKey(NOW - 1, chosen.id),
+            RunKey(NOW, chosen.id, "r1"),
+            RunKey(NOW, chosen.id, "r2"),
+        ]
 
     async def test_a_run_is_claimed_when_its_turn_comes(self, store):
         job = await add_job(store)

@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.runs.keys import is_backfill, is_retry
 from everbell.domain.runs.run_rules import holding
+from everbell.domain.runs.start_order import got_place, is_late_slot
 from everbell.domain.runs.states import ACTIVE
 from everbell.domain.runs.waiting import Lingering, Wait
 from support.memory_store.audit import noted
@@ -47,14 +47,32 @@ class MemoryWaiting:
         self._data.put(replace(run, state="claimed", node="", token=token, claimed_us=now_us))
         return True
 
-    async def command_line(self, now_us, limit):
-        def has_place(run):
-            is_on_time = run.state == "queued" and run.trigger == "schedule" and run.attempt == 1
-            is_of_slot = is_retry(run.key) or is_backfill(run.key) or not run.key.trigger_id
-            kind = kind_of(self._data.jobs[run.key.job_id].definition.action)
-            return is_of_slot and not is_on_time and run.key.slot_us <= now_us and kind.needs_worker
+    async def command_line(self, now_us, job_ids):
+        line = []
+        with_oldest = set()
+        for run in sorted(self._data.unfinished(), key=lambda run: run.key):
+            key = run.key
+            kind = kind_of(self._data.jobs[key.job_id].definition.action)
+            is_chosen = kind.needs_worker if job_ids is None else key.job_id in job_ids
+            if not is_chosen or key.slot_us > now_us:
+                continue
+            if run.state != "queued" or run.attempt > 1:
+                if key.is_planned or is_late_slot(run):
+                    line.append(run)
+            elif is_late_slot(run) or (got_place(run) and not key.is_planned):
+                if (key.job_id, key.is_planned) not in with_oldest:
+                    line.append(run)
+                with_oldest.add((key.job_id, key.is_planned))
+        return line
 
-        return sorted(filter(has_place, self._data.unfinished()), key=lambda run: run.key)[:limit]
+    async def queued_late_runs(self, now_us, job_ids):
+        return [
+            run
+            for job_id in job_ids
+            for run in self._data.unfinished_of(job_id)
+            if run.state == "queued" and run.attempt == 1
+            if is_late_slot(run) and run.key.slot_us <= now_us
+        ]
 
     async def set_turns(self, due_times):
         for run, due_us in due_times:

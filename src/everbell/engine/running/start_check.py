@@ -10,7 +10,6 @@ from enum import Enum, auto
 
 from everbell.domain.database.stored import is_readable
 from everbell.domain.job import Job
-from everbell.domain.runs.start_order import needs_turn
 from everbell.engine.base.service import until_available
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.job_cache.planned_holds import PlannedHolds
@@ -58,7 +57,7 @@ class StartCheck:
         must_wait = False
         if job is not None and (run.attempt > 1 or self._other_machines.exist):
             must_wait = await self._must_wait(attempt, job)
-        if run.trigger != "schedule" and not must_wait and needs_turn(run):
+        if run.trigger != "schedule" and not must_wait:
             postpone = until_available(self._clock, run, self._start_order.postpone)
             must_wait = bool(await postpone([run]))
 
