@@ -281,6 +281,32 @@ async def test_a_run_that_is_too_old_for_a_partition_is_treated_like_others(
     assert await con.fetchval("SELECT count(*) FROM output") == 0
 
 
+async def test_a_years_backfill_adds_partitions_for_only_a_week(
+    store: PostgresStore, con: Any, today: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.undo()  # the folder's fixture lets much older days have partitions
+    job = await add_job(store)
+
+    for day in range(today - 365, today, 5):
+        key = RunKey(start_of(day), job.id, "backfill1")
+        await store.enqueue(replace(new_run(job), key=key), NOW)
+
+    assert await past_partition_days(con, today) == [today - 5]
+
+
+async def test_a_late_result_in_the_shared_partition_keeps_no_expired_day(
+    store: PostgresStore, con: Any, today: int
+) -> None:
+    job = await add_job(store)
+    late_run = await add_ended_run(store, job, start_of(100))
+    await create_partitions(con, 200)
+
+    await store.purge(start_of(300), limit=9)
+
+    assert 200 not in await partition_days(con)
+    assert await output_of(store, late_run) == [b"said"]
+
+
 async def test_a_run_that_is_requested_again_while_it_moves_to_ended_runs_exists_once(
     url: str, store: PostgresStore
 ) -> None:

@@ -63,6 +63,8 @@ _FIRST_SLOT_TO_KEEP = f"""
     WHERE slot_us < $1 AND {expiry.KEPT_FROM} >= $1
     -- `drop_day_2` leaves out the day of such a range, which needn't keep the later days.
     AND until_us IS NULL
+    -- A run in the shared partition, such as last year's backfill, isn't dropped with any day.
+    AND EXISTS (SELECT FROM partitions p WHERE slot_us >= p.from_us AND slot_us < p.to_us)
 """
 """The slot before which whole days may be dropped."""
 # Deletes up to $2 runs that expired before $1, with their output and attempts. `a` has their keys.
