@@ -8,11 +8,11 @@ import asyncpg
 import pytest
 
 from everbell.config.schema import Callbacks, Execution
-from everbell.domain.jobs.actions import CommandAction, HttpAction
+from everbell.domain.jobs.actions import CommandAction, HttpAction, ScriptAction
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.process.commands import CommandExecutor
 from everbell.stores.postgres.errors import translate_refusal
-from support.contracts.executor_contract import ListSink, assignment
+from support.contracts.executor_contract import ListSink, assignment, leased
 
 CAUSE = "this process has no free file descriptors (too many open files)"
 
@@ -47,6 +47,26 @@ async def test_a_command_names_the_shortage():
     error = await error_of(CommandExecutor(Execution()), CommandAction(argv=("true",), cwd="/"))
 
     assert error == f"true can't be started: {CAUSE}"
+
+
+@pytest.mark.parametrize(
+    "action",
+    [CommandAction(argv=("echo", "ran"), cwd="/"), ScriptAction(text="echo ran", cwd="/")],
+    ids=["command", "script"],
+)
+async def test_a_program_waits_until_a_descriptor_is_free(action):
+    executor = CommandExecutor(Execution())
+    sink = ListSink()
+
+    with no_free_descriptors():
+        attempt = asyncio.create_task(leased(executor, assignment(action), asyncio.Event(), sink))
+        await asyncio.sleep(0.1)
+    outcome = await attempt
+    await executor.close()
+
+    assert outcome.state == "succeeded"
+    assert sink.text("out") == "ran\n"
+    assert sink.text("err").startswith("everbell: waiting: ")
 
 
 async def test_a_connection_to_postgresql_names_the_shortage():

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.attempts.sequence import Worker, with_lease
+from everbell.core.attempts.sequence import Worker, call_when_possible
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.jobs.actions import Action
 from everbell.domain.run import Outcome, Run, RunKey
@@ -231,7 +231,7 @@ async def leased(executor, work, cancel, sink):
     def call(work, sink):
         return executor.run(work, cancel, sink)
 
-    return await with_lease(Worker(call, sink, None, SystemClock(), cancel), work, sink)
+    return await call_when_possible(Worker(call, sink, None, SystemClock(), cancel), work, sink)
 
 
 async def settled(condition: Callable[[], bool], within_s: float = 30.0) -> None:
