@@ -125,6 +125,17 @@ def test_a_job_is_run_and_its_output_appears(visit):
     page.locator("#everbell-facts").filter(has_text="Succeeded").wait_for()
 
 
+def test_a_job_is_disabled_and_enabled_with_the_actions_of_the_list(visit):
+    page = visit()
+
+    for action in ("Disable", "Enable"):
+        page.get_by_role("row").filter(has_text="send_orders").get_by_role("checkbox").check()
+        page.locator("select[name=action]").select_option(label=f"{action} selected jobs")
+        page.locator("button[name=index]").click()
+
+        assert f"{action}d: send_orders" in page.locator(".messagelist").first.inner_text()
+
+
 def test_all_jobs_are_held_and_released_without_javascript(visit):
     page = visit(java_script_enabled=False)
     page.get_by_role("link", name="Hold all jobs").click()
