@@ -13,9 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-LOCKED = "6.0"
-"""The version of all other tests. django-celery-beat, which they need, allows no later one."""
-OTHERS = ("5.2", "6.1")
+LOCKED = "6.1"
+"""The version of all other tests."""
+OTHERS = ("5.2", "6.0")
 # The schedulers that the importers read don't support all of these versions.
 IMPORTERS = ("--ignore-glob=*/test_importing.py", "--ignore-glob=*/test_celery_*.py")
 TESTS = ("tests/unit/django", "tests/integration/django", *IMPORTERS)

@@ -25,7 +25,7 @@ from support.servers.rqlite_cluster import RqliteCluster
 
 # pytest only shows the values of a failed assertion in files of tests, unless it is told of others.
 pytest.register_assert_rewrite("support.contracts")
-pytest_plugins = ["support.suites"]
+pytest_plugins = ["support.environments", "support.suites"]
 
 gc.set_threshold(50_000)  # with the default, the collector takes a tenth of the time
 closing_tls.install()

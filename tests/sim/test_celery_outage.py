@@ -12,6 +12,8 @@ from support.eventually import eventually
 from support.processes.free_ports import free_port
 from support.virtual.receivers import HEALTHY, THREAD, call, with_receivers
 
+pytestmark = pytest.mark.environment("celery")
+
 
 async def add_entry(world, app):
     """Give the node the entry's job and function, and an alert."""

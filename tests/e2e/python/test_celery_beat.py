@@ -28,7 +28,7 @@ from support.offline.loopback_only import python_path
 from support.processes.nodes import until
 from support.servers.redis_server import RedisServer
 
-pytestmark = pytest.mark.requires("redis-server")
+pytestmark = [pytest.mark.environment("celery"), pytest.mark.requires("redis-server")]
 
 APP = "support.applications.celery_shop"
 ENTRIES = 19

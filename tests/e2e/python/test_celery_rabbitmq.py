@@ -16,7 +16,11 @@ from everbell.domain.times import US
 from everbell.integrations.celery import sending
 from support.servers.rabbitmq_server import RabbitServer
 
-pytestmark = [pytest.mark.deep, pytest.mark.requires("rabbitmq-server")]
+pytestmark = [
+    pytest.mark.deep,
+    pytest.mark.requires("rabbitmq-server"),
+    pytest.mark.environment("celery"),
+]
 ENTRY = {"task": "shop.add", "schedule": 86400}
 
 

@@ -32,6 +32,7 @@ from everbell.usecases.runs import runs
 from support.shop import shop_in
 
 pytestmark = [
+    pytest.mark.environment("django-celery-beat"),
     pytest.mark.slow,
     pytest.mark.timeout(120),
     # Celery deprecates a queue in the decorator, but still obeys it.

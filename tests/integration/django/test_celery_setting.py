@@ -24,7 +24,7 @@ from support.offline.loopback_only import python_path
 from support.processes.nodes import until
 from support.shop import shop_in
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.environment("celery")
 
 HOURLY = {"task": "shop.add", "schedule": 3600}
 EACH_MINUTE = {"task": "shop.add", "schedule": 60}
@@ -257,6 +257,7 @@ def advised_commands(warning, start):
     return re.findall(f"`python manage.py ({start} [^`]+)`", warning)
 
 
+@pytest.mark.environment("django-celery-beat")
 @pytest.mark.parametrize("row", ["sums", "Ann's sums"], ids=["name of the entry", "another name"])
 def test_the_advice_replaces_an_imported_job_and_keeps_its_runs(celery, manage, monkeypatch, row):
     monkeypatch.setattr(_state, "default_app", celery)  # as Celery does under Django
@@ -287,6 +288,7 @@ def test_the_advice_replaces_an_imported_job_and_keeps_its_runs(celery, manage, 
     assert "succeeded" in manage(f"everbell run list --job {imported.id}")
 
 
+@pytest.mark.environment("django-celery-beat")
 def test_rows_without_a_job_get_a_warning_until_they_are_imported(celery, manage):
     celery.conf.beat_schedule["sums"] = {**HOURLY, "args": [1]}  # so `extra` isn't a copy of it
     celery.conf.beat_scheduler = "django_celery_beat.schedulers:DatabaseScheduler"

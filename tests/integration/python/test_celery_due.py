@@ -12,6 +12,8 @@ from everbell.core.attempts.functions import instant
 from everbell.testing.kit import freeze
 from everbell.usecases.runs import runs
 
+pytestmark = pytest.mark.environment("celery")
+
 START = "2026-03-01T00:00:30Z"
 
 

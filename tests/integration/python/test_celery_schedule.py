@@ -18,6 +18,8 @@ from everbell.testing.kit import freeze
 from support.processes import program
 from support.processes.nodes import NodeProcess, until
 
+pytestmark = pytest.mark.environment("celery")
+
 START = "2026-03-01T00:00:00Z"
 DAILY = {"task": "shop.add", "schedule": timedelta(days=1)}
 

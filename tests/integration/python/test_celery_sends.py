@@ -29,7 +29,7 @@ from everbell.services.jobs import set_enabled
 from everbell.testing.kit import freeze
 from support.eventually import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.environment("celery")
 DAILY = {"task": "shop.add", "schedule": timedelta(days=1)}
 SECRET = "s3cr3tW0rd4f9a8c1e77"
 

@@ -15,6 +15,8 @@ from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.times import US
 from support.effort import EFFORT
 
+pytestmark = pytest.mark.environment("celery")
+
 BERLIN = ZoneInfo("Europe/Berlin")
 SPRING = datetime(2027, 3, 28, 1, 10, tzinfo=BERLIN)
 AUTUMN = datetime(2027, 10, 31, 1, 10, tzinfo=BERLIN)
