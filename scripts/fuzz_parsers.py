@@ -1,26 +1,29 @@
-"""Fuzzes our own parsers with atheris: ``make fuzz``.
+"""Fuzzes our own parsers with Hypothesis, which edits examples of their input: ``make fuzz``.
 
 A target fails if it raises anything but its parser's declared errors, or if an input needs too much
-time or memory. That input is saved in ``.fuzz/``, beside the corpus that the next run continues
-with. To repeat it: ``python scripts/fuzz_parsers.py TARGET --replay FILE``.
+time or memory. That input is saved in ``.fuzz/``. To repeat it:
+``python scripts/fuzz_parsers.py TARGET --replay FILE``.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-import gc
+import faulthandler
+import re
+import resource
 import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-from types import FunctionType
 from typing import NamedTuple, get_args
 from unittest import mock
 from zoneinfo import ZoneInfo
 
 import msgspec
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from everbell.cli.files.job_file.body import read_job_file
 from everbell.compat import container_labels, crontab
@@ -43,13 +46,13 @@ from everbell.domain.schedule.explain import explain
 from everbell.domain.secrets import references, shell_text
 from everbell.domain.shell.words import split_words
 from everbell.shapes.job import to_draft
+from everbell.system import SystemClock
 
 WORK = Path(__file__).resolve().parents[1] / ".fuzz"
 NOW_US = 1_798_761_600_000_000  # 2027-01-01: fixed, so that a saved input fails again
 ZONE = "Europe/Berlin"
 MAX_INPUT_BYTES = 4096
-# Instrumented code is about ten times slower, and the machine may be busy.
-MAX_INPUT_S = 10
+MAX_INPUT_S = 10  # the machine may be busy
 MAX_MEMORY_MB = 1024
 
 
@@ -255,34 +258,61 @@ TARGETS = {
 }
 
 
+@st.composite
+def edited(draw: st.DrawFn, seeds: list[bytes]) -> bytes:
+    """Draw a seed in which a few short ranges are replaced. Random bytes would rarely parse."""
+    words = sorted({word for seed in seeds for word in re.findall(rb"\w+|\W", seed)})
+    piece = st.one_of(
+        st.sampled_from(words),
+        st.integers(min_value=0).map(lambda number: b"%d" % number),
+        st.text(max_size=3).map(str.encode),
+        st.binary(max_size=3),
+    )
+    data = draw(st.sampled_from(seeds))
+    for _ in range(draw(st.integers(1, 6))):
+        start = draw(st.integers(0, len(data)))
+        end = start + draw(st.integers(0, 12))
+        inserted = b"".join(draw(st.lists(piece, max_size=3)))
+        # Long repetitions find deep recursion and slow patterns.
+        repeats = draw(st.sampled_from((1, 1, 1, 1, 2, 1000)))
+        data = data[:start] + inserted * repeats + data[end:]
+    return data[:MAX_INPUT_BYTES]
+
+
 def fuzz(name: str, seconds: int) -> None:
-    """Fuzz one target. libFuzzer ends the process, with an exit code of 0 if nothing failed."""
-    import atheris
+    """Fuzz one target. Raises what that raises; an input that hangs ends the process."""
+    target = TARGETS[name]
+    WORK.mkdir(exist_ok=True)
+    latest_input = WORK / name
+    memory = MAX_MEMORY_MB << 20
+    resource.setrlimit(resource.RLIMIT_DATA, (memory, memory))
+    count = 0
 
-    corpus = WORK / name
-    corpus.mkdir(parents=True, exist_ok=True)
-    for number, seed in enumerate(TARGETS[name].seeds):
-        (corpus / f"seed-{number}").write_text(seed)
-        TARGETS[name].read(seed.encode())  # imports the modules that are loaded on first use
-    _instrument(atheris.instrument_func)
-    options = [
-        f"-max_total_time={seconds}",
-        f"-max_len={MAX_INPUT_BYTES}",
-        f"-timeout={MAX_INPUT_S}",
-        f"-rss_limit_mb={MAX_MEMORY_MB}",
-        f"-artifact_prefix={corpus}-",
-        "-verbosity=0",
-        "-print_final_stats=1",
-    ]
-    atheris.Setup([sys.argv[0], *options, str(corpus)], TARGETS[name].read)
-    atheris.Fuzz()
+    @settings(
+        max_examples=500,
+        deadline=None,
+        database=None,
+        report_multiple_bugs=False,
+        suppress_health_check=list(HealthCheck),
+    )
+    @given(edited([seed.encode() for seed in target.seeds]))
+    def read_batch(data: bytes) -> None:
+        nonlocal count
+        count += 1
+        # Hypothesis ends with the smallest input that fails, so that one stays in the file.
+        latest_input.write_bytes(data)
+        faulthandler.dump_traceback_later(MAX_INPUT_S, exit=True)
+        try:
+            target.read(data)
+        finally:
+            faulthandler.cancel_dump_traceback_later()
 
-
-def _instrument(instrument: Callable[[FunctionType], object]) -> None:
-    """Measure the coverage of our own functions only: all libraries would take minutes."""
-    for function in gc.get_objects():
-        if type(function) is FunctionType and str(function.__module__).startswith("everbell."):
-            instrument(function)
+    clock = SystemClock()
+    end_s = clock.monotonic() + seconds
+    while clock.monotonic() < end_s:
+        read_batch()
+    latest_input.unlink(missing_ok=True)
+    print(f"{count} inputs passed")
 
 
 def main() -> int:
