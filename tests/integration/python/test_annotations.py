@@ -1,9 +1,11 @@
-"""Annotations that can't be evaluated don't keep a function from being a job."""
+"""A job's annotations aren't evaluated, except to find the parameter for its Context."""
 
 import subprocess
 import sys
 
 import pytest
+
+from everbell.core.attempts.functions import describe
 
 pytestmark = pytest.mark.slow
 
@@ -67,3 +69,73 @@ def test_each_kind_of_function_runs_and_gets_its_context(tmp_path):
 
     assert done.returncode == 0, done.stderr
     assert done.stdout.split() == ["plain", "child", "dotted", "wrapped", "partial", "object"]
+
+
+LAZY_PROGRAM = """
+import functools
+from everbell import Context, Everbell
+lazy import stubs
+
+app = Everbell("shop", settings={"engine.poll": 0.1})
+
+def report(client: stubs.Client = None, run: Context = None, size: int = 0) -> stubs.Report:
+    return run.job
+
+@functools.wraps(report)
+def wrapper(*args, **kwargs):
+    return report(*args, **kwargs)
+
+class Reporter:
+    def __call__(self, run: Context, client: stubs.Client = None):
+        return run.job
+
+jobs = [
+    app.add(report, name="plain"),
+    app.add(wrapper, name="wrapped"),
+    app.add(functools.partial(wrapper, size=1), name="partial"),
+    app.add(Reporter(), name="object"),
+    app.add(Reporter().__call__, name="method"),
+]
+app.start_background()
+app.wait_background()
+app.call(jobs[0].schedules.set(1, "0 3 * * *", size=2))
+for job in jobs:
+    print(app.call(job.run_now_sync().result(60)))
+"""
+
+
+@pytest.mark.parametrize("stubs", ["raise ImportError", "print('imported')"])
+def test_a_lazy_import_for_annotations_never_runs(tmp_path, stubs):
+    (tmp_path / "shop.py").write_text(LAZY_PROGRAM)
+    (tmp_path / "stubs.py").write_text(stubs)
+
+    done = subprocess.run(
+        [sys.executable, "shop.py"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.split() == ["plain", "wrapped", "partial", "object", "method"]
+
+
+@pytest.mark.parametrize("first_line", ["", "from __future__ import annotations"])
+@pytest.mark.parametrize(
+    ("imports", "annotation", "parameter"),
+    [
+        ("", "Context", "run"),  # as under `if TYPE_CHECKING:`
+        ("", "everbell.Context", "run"),
+        ("lazy from everbell import Context", "Context", "run"),
+        ("from everbell import Context as Run", "Run", "run"),
+        ("from everbell import Context as Run", "'Run'", "run"),
+        ("import typing; from everbell import Context", "typing.Annotated[Context, 1]", "run"),
+        ("from decimal import Context", "Context", ""),
+        ("lazy import decimal", "decimal.Context", ""),
+        ("", "list[Context]", ""),
+        ("", "'any words at all'", ""),
+    ],
+)
+def test_the_parameter_for_the_context(first_line, imports, annotation, parameter):
+    module = {}
+    source = f"{first_line}\n{imports}\ndef job(run: {annotation} = None): ..."
+    exec(source, module)
+
+    assert describe("shop:job", module["job"]).wants_context == parameter
