@@ -67,7 +67,8 @@ def this_process(*, force: bool) -> Process:
     if uwsgi is not None:
         is_forked = uwsgi.worker_id() or uwsgi.mule_id()  # a mule is uWSGI's background process
         return Process("worker") if is_forked else Process("master", in_workers=_after_uwsgi_fork)
-    if multiprocessing.parent_process() is not None or "multiprocessing.spawn" in callers:
+    is_starting = "multiprocessing.spawn" in callers or "multiprocessing.forkserver" in callers
+    if multiprocessing.parent_process() is not None or is_starting:
         packages = {name.partition(".")[0] for name in callers}
         if packages & _SPAWNING_SERVERS:
             return Process("worker")
