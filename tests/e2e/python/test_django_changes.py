@@ -58,7 +58,7 @@ def subscribe_in_child():
     subscribe("late")
 """
 BEFORE_CODE = """
-import os, threading
+import os, threading, time
 import django
 django.setup()
 from django.db import connection, transaction
@@ -211,6 +211,52 @@ def test_only_the_last_committed_request_of_a_key_runs(shop):
     assert shop.billed().count("moved") == 1
 
 
+SECOND_THOUGHTS = """
+    from datetime import timedelta
+    from everbell.django import keyed_run
+
+    def wait_for_a_later_run():
+        keyed_run("bill", "later").run_at(timedelta(), customer="later")
+        while not keyed_run("bill", "later").get().finished_us:
+            time.sleep(0.05)
+
+    def request_and_change(using="default"):
+        cancelled = keyed_run("bill", "a", using=using)
+        moved = keyed_run("bill", "b", using=using)
+        kept = keyed_run("bill", "c", using=using)
+        cancelled.run_at(timedelta(), customer="cancelled")
+        moved.run_at(timedelta(), customer="moved")
+        kept.run_at(timedelta(), customer="kept")
+        transaction.on_commit(wait_for_a_later_run, using=using)
+        with transaction.atomic(using):
+            cancelled.cancel()
+        moved.run_at(timedelta(days=1), customer="moved")
+        with transaction.atomic(using):
+            kept.cancel()
+            transaction.set_rollback(True, using)
+"""
+
+
+def customers_after(project, code):
+    """Run code beside a runner, and return whom that has billed, besides its schedules."""
+    with project.runner():
+        until(project.billed, 30, "the runner has started")
+        project.run(dedent(SECOND_THOUGHTS) + code)
+        until(lambda: "kept" in project.billed(), 30, "the remaining request runs")
+    return set(project.billed()) - {"ann", "bob", "later"}
+
+
+def test_a_request_never_runs_if_its_transaction_cancels_or_moves_it(shop):
+    assert customers_after(shop, "with transaction.atomic(): request_and_change()") == {"kept"}
+
+
+def test_nor_does_it_run_if_the_transaction_is_in_a_second_database(on_sqlite):
+    on_sqlite.configure(f"DATABASES['other'] = {sqlite('db.two')}")
+    code = "with transaction.atomic('other'): request_and_change('other')"
+
+    assert customers_after(on_sqlite, code) == {"kept"}
+
+
 def test_a_request_with_a_key_waits_for_the_runner_that_stores_its_job(tmp_path):
     project = Project(tmp_path, sqlite("db.one"))
     project.manage("migrate")
@@ -324,6 +370,79 @@ def test_a_transaction_that_has_only_read_changes_schedules_beside_a_writer(on_s
     """)
 
     assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "kim"}
+
+
+def test_a_change_outside_a_transaction_fails_no_transaction_that_has_read(on_sqlite):
+    on_sqlite.run("""
+        import sqlite3
+        other = sqlite3.connect("db.one", isolation_level=None)
+        other.execute("PRAGMA journal_mode = WAL")  # here, any write in between fails it
+        other.execute("BEGIN")
+        other.execute("SELECT * FROM django_migrations").fetchall()
+        subscribe("cat")
+        other.execute("DELETE FROM django_migrations WHERE app = ''")
+    """)
+
+    assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "cat"}
+
+
+WHILE_STORING = """
+    from everbell.django import schedule_changes
+
+    def before_next_store(function):
+        store = schedule_changes._store
+
+        def store_later(*args):
+            schedule_changes._store = store
+            function()
+            return store(*args)
+
+        schedule_changes._store = store_later
+"""
+
+
+def test_others_can_write_to_sqlite_while_a_change_is_stored(on_sqlite):
+    code = """
+    import sqlite3
+    other = sqlite3.connect("db.one", isolation_level=None, timeout=0)
+    before_next_store(lambda: other.execute("DELETE FROM django_migrations WHERE app = ''"))
+    with transaction.atomic():
+        subscribe("cat")
+    """
+
+    on_sqlite.run(WHILE_STORING + code)
+
+    assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "cat"}
+
+
+def test_a_change_that_is_stored_slowly_does_not_overwrite_a_later_one(shop):
+    code = """
+    removal = threading.Thread(target=bills.remove, args=["cat"])
+    before_next_store(lambda: (removal.start(), removal.join(1)))
+    with transaction.atomic():
+        subscribe("cat")
+    """
+
+    shop.run(WHILE_STORING + code)
+
+    assert shop.customers_of_a_runner() == {"ann", "bob"}
+
+
+def test_a_change_outside_a_transaction_is_kept_during_an_outage(on_sqlite):
+    code = """
+    from everbell.domain.errors import StoreUnavailable
+
+    def fail_always():
+        before_next_store(fail_always)
+        raise StoreUnavailable("down")
+
+    before_next_store(fail_always)
+    subscribe("cat")
+    """
+
+    on_sqlite.run(WHILE_STORING + code)
+
+    assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "cat"}
 
 
 def test_a_job_that_runs_tests_does_not_redirect_later_changes(on_sqlite):
