@@ -129,7 +129,7 @@ def agents_declared_dead(node):
 def test_an_outage_of_the_proxy_costs_no_work(close_later, tmp_path):
     node = close_later(as_admin(NodeProcess(tmp_path / "node", FAST_NODE + LEASE_OF_3_S)))
     node.start()
-    nginx = close_later(Nginx(tmp_path / "nginx", [node]))
+    nginx = close_later(Nginx(tmp_path / "nginx", [node], has_key_usage=True))
 
     # An agent of this version and one of the previous release run eight commands in all.
     jobs = []

@@ -91,11 +91,18 @@ class AgentProcess:
 class Nginx:
     """nginx with TLS, which passes requests to the nodes in turn. ``most``: their largest body."""
 
-    def __init__(self, directory: Path, nodes: Sequence[NodeProcess], most: str = "1m") -> None:
+    def __init__(
+        self,
+        directory: Path,
+        nodes: Sequence[NodeProcess],
+        most: str = "1m",
+        *,
+        has_key_usage: bool = False,
+    ) -> None:
         require("nginx")
         self._directory = directory
         directory.mkdir()
-        make_certificates(directory)
+        make_certificates(directory, has_key_usage=has_key_usage)
         self.port, self.ca = free_port(), directory / "ca.pem"
         kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         temporary = "".join(f"{it}_temp_path {directory}/{it};" for it in kinds)
