@@ -8,6 +8,7 @@ workers forever. So we make that server load ``fork_server`` first.
 from __future__ import annotations
 
 from multiprocessing import forkserver
+from typing import Any
 
 import django
 
@@ -21,7 +22,8 @@ def prepare_pools() -> None:
     if is_under_test():
         return  # the workers would use the real database of the settings, not that of the tests
     # The project may preload its own modules, and there is no public way to read that list.
-    preloaded = forkserver._forkserver._preload_modules  # type: ignore[attr-defined]  # noqa: SLF001
+    server: Any = forkserver._forkserver  # noqa: SLF001
+    preloaded = server._preload_modules  # noqa: SLF001
     if _SETUP_MODULE not in preloaded:
         forkserver.set_forkserver_preload([_SETUP_MODULE, *preloaded])
 

@@ -96,5 +96,5 @@ def _names_type(annotation: object, wanted: type, variables: dict[str, Any]) -> 
     # Other libraries have classes with the same name, so this one name has to be evaluated.
     try:
         return eval(path, variables) is wanted  # noqa: S307  (a dotted name in the user's code)
-    except Exception:  # noqa: BLE001  (a lazy import runs the user's code)
+    except NameError, AttributeError, ImportError:
         return True  # for example, it is only imported under `if TYPE_CHECKING:`
