@@ -1,14 +1,13 @@
-"""Importing this module sets up Django. It is for the fork server of a job's pools (``pools``)."""
+"""The fork server of a job's pools (``pools``) imports this, so that each worker sets up Django."""
 
 from __future__ import annotations
 
 import os
 
 import django
-from django.db import connections
 
-# The settings of a program that calls `settings.configure()` are unknown here. An error would end
-# the fork server, and so break even the pools that don't use Django.
+# The settings of a program that calls `settings.configure()` are unknown here.
 if "DJANGO_SETTINGS_MODULE" in os.environ:
-    django.setup()
-    connections.close_all()  # all workers would share a connection that an application has opened
+    # Not before the fork: the workers would share what modules create when they are imported, such
+    # as connections and the state of random generators.
+    os.register_at_fork(after_in_child=django.setup)

@@ -1,7 +1,7 @@
 """Lets the workers of a job's process pool import the project's models.
 
 ``multiprocessing`` forks its workers from a *fork server*, which is a new Python process. Unless
-Django is set up there, each worker dies when it imports a model, and a ``Pool`` replaces its dead
+Django is set up in them, each worker dies when it imports a model, and a ``Pool`` replaces its dead
 workers forever. So we make that server load ``fork_server`` first.
 """
 
@@ -18,7 +18,7 @@ _SETUP_MODULE = "everbell.django.fork_server"
 
 
 def prepare_pools() -> None:
-    """Have Django set up in this process's fork server, which starts with the first pool."""
+    """Have Django set up in the workers of this process's fork server, unless that has started."""
     if is_under_test():
         return  # the workers would use the real database of the settings, not that of the tests
     # The project may preload its own modules, and there is no public way to read that list.

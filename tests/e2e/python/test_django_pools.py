@@ -38,7 +38,7 @@ SCHEDULED_JOBS = {
 }
 """
 JOBS = """
-import asyncio, sys
+import asyncio, random, sys
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from django.contrib.contenttypes.models import ContentType
@@ -47,6 +47,19 @@ from everbell.django import scheduled
 
 def look():
     return f"{ContentType.objects.exists()} {'colorsys' in sys.modules}"
+
+generator = random.Random()
+
+def draw():
+    return generator.random()
+
+@scheduled()
+def codes():
+    drawn = set()
+    for _ in range(2):
+        with ProcessPoolExecutor(1) as pool:
+            drawn.add(pool.submit(draw).result())
+    Path("codes").write_text(str(len(drawn)))
 
 def report(name):
     with ProcessPoolExecutor(1) as pool:
@@ -130,3 +143,9 @@ def test_a_task_uses_a_pool(with_runner, task):
     with_runner.manage("shell", "-c", code)
 
     assert with_runner.report(task) == EXPECTED
+
+
+def test_workers_do_not_share_a_modules_random_generator(with_runner):
+    with_runner.manage("everbell", "job", "run", "codes", "--wait")
+
+    assert with_runner.report("codes") == "2"
