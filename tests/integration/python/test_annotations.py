@@ -2,9 +2,11 @@
 
 import subprocess
 import sys
+from typing import Annotated
 
 import pytest
 
+from everbell import Context
 from everbell.core.attempts.functions import describe
 
 pytestmark = pytest.mark.slow
@@ -127,6 +129,7 @@ def test_a_lazy_import_for_annotations_never_runs(tmp_path, stubs):
         ("from everbell import Context as Run", "Run", "run"),
         ("from everbell import Context as Run", "'Run'", "run"),
         ("import typing; from everbell import Context", "typing.Annotated[Context, 1]", "run"),
+        ("import typing, everbell; Run = typing.Annotated[everbell.Context, 1]", "Run", "run"),
         ("from decimal import Context", "Context", ""),
         ("lazy import decimal", "decimal.Context", ""),
         ("", "list[Context]", ""),
@@ -139,3 +142,19 @@ def test_the_parameter_for_the_context(first_line, imports, annotation, paramete
     exec(source, module)
 
     assert describe("shop:job", module["job"]).wants_context == parameter
+
+
+def test_an_annotation_without_a_form_as_text_does_not_hide_the_context():
+    limit = 1000
+
+    def job(run: Context, size: Annotated[int, f"at most {limit:,}"] = 0): ...
+
+    assert describe("job", job).wants_context == "run"
+
+
+def test_a_context_that_is_imported_inside_a_function_is_found():
+    from everbell import Context as Run
+
+    def job(run: Run): ...
+
+    assert describe("job", job).wants_context == "run"

@@ -11,9 +11,10 @@ import inspect
 import re
 from annotationlib import Format, call_annotate_function
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from types import FunctionType, MethodType
-from typing import Any
+from typing import Annotated, Any, get_args, get_origin
 
 _NAMED_TYPE = re.compile(r"""['"]?(?:[\w.]*Annotated\[['"]?)?([\w.]+)['"]?(?:,|$)""")
 """Finds ``a.B`` in ``a.B``, ``"a.B"`` and ``Annotated[a.B, ...]``."""
@@ -64,9 +65,21 @@ def _copy(function: FunctionType) -> FunctionType:
 
 def parameters_of_type(function: Callable[..., Any], wanted: type) -> set[str]:
     """Return the names that a function annotates with this class."""
-    variables = getattr(function, "__globals__", {})
+    variables = dict(getattr(function, "__globals__", {})) | _local_names(function)
     annotations = _annotations(function)
     return {name for name in annotations if _names_type(annotations[name], wanted, variables)}
+
+
+def _local_names(function: Callable[..., Any]) -> dict[str, Any]:
+    """Return the variables of an enclosing function that the annotations use."""
+    annotate = getattr(function, "__annotate__", None)
+    if not isinstance(annotate, FunctionType):
+        return {}
+    names = {}
+    for name, cell in zip(annotate.__code__.co_freevars, annotate.__closure__ or (), strict=True):
+        with suppress(ValueError):  # it has no value yet
+            names[name] = cell.cell_contents
+    return names
 
 
 def _annotations(function: Callable[..., Any]) -> dict[str, Any]:
@@ -78,12 +91,18 @@ def _annotations(function: Callable[..., Any]) -> dict[str, Any]:
         return call_annotate_function(_copy(annotate), Format.STRING)
     except NameError:  # a library's own `__annotate__` may need its global names
         return {}
+    except TypeError:  # it has no form as text, like an f-string with a format
+        return call_annotate_function(annotate, Format.FORWARDREF)
+
+
+def _is_type(value: object, wanted: type) -> bool:
+    return (get_args(value)[0] if get_origin(value) is Annotated else value) is wanted
 
 
 def _names_type(annotation: object, wanted: type, variables: dict[str, Any]) -> bool:
     """Return whether an annotation means a class, in a module with these global variables."""
     if not isinstance(annotation, str):
-        return annotation is wanted
+        return _is_type(annotation, wanted)
     match = _NAMED_TYPE.match(annotation)
     if match is None:
         return False
@@ -91,7 +110,7 @@ def _names_type(annotation: object, wanted: type, variables: dict[str, Any]) -> 
     path = match[1]
     if path.rpartition(".")[2] != wanted.__name__:
         # It may be an alias. Reading the dictionary doesn't run a lazy import.
-        return variables.get(path) is wanted
+        return _is_type(variables.get(path), wanted)
 
     # Other libraries have classes with the same name, so this one name has to be evaluated.
     try:
