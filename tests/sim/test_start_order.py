@@ -287,6 +287,33 @@ async def test_a_wait_ends_with_the_misfire_window(small):
 
 
 @on_small_cluster()
+async def test_held_slots_keep_their_order_beyond_the_misfire_window(small):
+    small.script["dump", "work"] = [(100, DONE)]
+    await small.job("copy", schedule="0 10 * * *", misfire=Misfire(window_s=60))
+    await small.job("dump", schedule="0 9 * * *")
+    hold = await holds.add(small.services, LOCAL, "all", None)
+    await outage(small, 3 * HOUR_S)
+
+    await holds.release(small.services, LOCAL, hold.id, "once")
+    await passes(120)
+
+    assert started_after_s(small, "copy", "dump") >= 100
+
+
+@on_small_cluster()
+async def test_a_dump_that_was_cut_off_keeps_its_place_through_a_long_outage(small):
+    small.script["dump", "work"] = [(100, DONE)]
+    await small.job("copy", schedule="15 * * * *")
+    await small.job("dump", schedule="5 * * * *")
+    await passes(310)
+
+    await outage(small, 2 * HOUR_S)
+    await passes(90)
+
+    assert started_names(small) == ["dump", "dump"]
+
+
+@on_small_cluster()
 async def test_a_manual_retry_does_not_wait_for_a_run_that_catches_up(small):
     small.script["old", "work"] = [(HOUR_S, DONE)]
     small.script["a", "work"] = [(0, FAILED), (0, DONE)]

@@ -19,7 +19,12 @@ from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.line import Group, Line, Place, group_of
 from everbell.domain.runs.run_rules import may_start
-from everbell.domain.runs.start_order import awaits_turn, is_in_own_period, is_late_slot, is_ordered
+from everbell.domain.runs.start_order import (
+    awaits_turn,
+    is_cut_off_in_period,
+    is_late_slot,
+    is_ordered,
+)
 from everbell.domain.times import US
 from everbell.engine.job_cache.catalog import Catalog, Entry
 from everbell.engine.job_cache.decided_jobs import DecidedJobs
@@ -143,8 +148,8 @@ class LineReader:
             if is_late_slot(run) or awaits_turn(run, now_us) or may_be_cut_off:
                 runs_by_job[run.key.job_id].append(run)
 
-        places_by_job = {}
-        examples = {}
+        places_by_job: dict[int, list[Place]] = {}
+        examples: dict[Group, Definition] = {}
         for number, job_ids in enumerate(batched(runs_by_job, JOBS_AT_ONCE, strict=False)):
             if number:
                 await self._clock.sleep(0)
@@ -193,8 +198,8 @@ class LineReader:
             return False
         if awaits_turn(run, now_us):
             return True  # whatever has become of its job, it must get that turn
-        # A run that was cut off, and outlasts its period, may be a program that never ends.
-        is_late = is_late_slot(run) or is_in_own_period(run, entry.schedule, now_us)
+        # A run that had outlasted its period when it was cut off may be a program that never ends.
+        is_late = is_late_slot(run) or is_cut_off_in_period(run, entry.schedule)
         return is_late and is_ordered(entry.job.definition, entry.schedule, now_us)
 
 
