@@ -1,8 +1,7 @@
 """Future runs with a Django project's own key, as part of its transactions.
 
 They travel like the changes of schedules (``schedule_changes``), which keeps the order for each
-key. The table of ``outbox`` would not do: it is read by time, and a runner of 1.13 would start its
-rows without their keys.
+key. The table of ``outbox`` would not do: it is read by time.
 """
 
 from __future__ import annotations
