@@ -10,7 +10,7 @@ from everbell.domain.run import RunKey
 from everbell.domain.times import DAY_US
 from everbell.ports.store import RunFilter
 from everbell.ports.work import WorkFilter
-from support.contracts.making import NOW, SEC, add_job, new_run
+from support.contracts.making import NOW, SEC, add_job, end, new_run
 from support.contracts.work import ended, retry
 
 
@@ -26,6 +26,12 @@ async def request(store, job, name, key="customer-7", at_us=NOW + DAY_US):
 
 async def queued_keys(store):
     return [run.key for run in await store.list_runs(RunFilter(states=("queued",)), 100)]
+
+
+async def fail_first_attempt(store, claim):
+    """Let a claimed run fail, and wait in the queue for its retry."""
+    [failed] = await store.finish([end(claim, state="failed", next_due_us=NOW + 60 * SEC)], NOW)
+    await store.hand_back([failed.run], NOW)
 
 
 async def purge_all(store, before_us):
@@ -79,6 +85,28 @@ class FutureRunsContract:
         await store.enqueue_keyed(later(job, "b"), "customer-7", NOW + 600 * SEC)
 
         assert await store.cancel_flags("n1") == [first.key]
+
+    async def test_a_run_that_waits_for_its_retry_is_not_replaced(self, store):
+        job = await add_job(store)
+        january = await request(store, job, "a", at_us=NOW)
+        [claim] = await store.take_queued("n1", NOW, 1)
+        await fail_first_attempt(store, claim)
+
+        february = await request(store, job, "b")
+
+        assert set(await queued_keys(store)) == {january.key, february.key}
+
+    async def test_a_withdrawal_ends_the_earlier_run_of_a_key_that_was_moved(self, store):
+        job = await add_job(store)
+        first = await request(store, job, "a", at_us=NOW)
+        [claim] = await store.take_queued("n1", NOW, 1)
+        moved = await request(store, job, "b")
+        await fail_first_attempt(store, claim)
+
+        _, [work] = await store.withdraw_keys(job.id, ["customer-7"], NOW + SEC)
+
+        assert await queued_keys(store) == []
+        assert {run.key for run in work.cancelled} == {first.key, moved.key}
 
     async def test_a_new_request_dismisses_the_failure_of_its_key(self, store):
         job = await add_job(store)

@@ -61,6 +61,7 @@ class Data:
         self.output: dict[tuple[RunKey, int], dict[int, OutputChunk]] = {}
         self.inputs: dict[RunKey, str] = {}
         self.links: dict[RunKey, RunKey] = {}
+        self.earlier_keyed: set[tuple[RunKey, str]] = set()
         self.keyed: dict[tuple[int, str], tuple[RunKey, int]] = {}
         self.future_requests: Counter[int] = Counter()
         self.future_corrections: dict[int, tuple[int, int]] = {}

@@ -20,6 +20,8 @@ class MemoryFutureRuns:
             return stored, None
         earlier = await self.find_keyed(new.key.job_id, key)
         withdrawn = earlier and await self._withdraw(earlier, now_us, replaced_by=new.key)
+        for started in withdrawn.continuing if withdrawn else ():
+            self._data.earlier_keyed.add((started.key, key))
         run = await self.audited(None).enqueue(new, now_us)
         self._data.keyed[new.key.job_id, key] = (new.key, now_us)
         return run, withdrawn
@@ -40,6 +42,14 @@ class MemoryFutureRuns:
         unfinished = [
             run for run in (keyed.run, *linked_runs(self._data, work)) if run.state not in FINAL
         ]
+        if replaced_by:
+            unfinished = [run for run in unfinished if run.attempt == 1]
+        else:
+            unfinished += [
+                run
+                for run in self._data.unfinished_of(work.job_id)
+                if (run.key, keyed.key) in self._data.earlier_keyed
+            ]
         reason = f"replaced by {replaced_by.id}" if replaced_by else ""
         cancelled = [
             await store.request_cancel(run.key, now_us, reason)

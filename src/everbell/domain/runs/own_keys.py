@@ -1,7 +1,8 @@
 """The rules for an application's own key of a future run, such as ``customer-7``. Pure.
 
 A key belongs to one job, and names the latest run that was requested with it. To *withdraw* a key
-is to cancel that run and its manual retries, and to dismiss its failure.
+is to cancel that run and its manual retries, and to dismiss its failure. Cancelling a key also
+ends its earlier runs that have continued beside the latest.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Withdrawn(NamedTuple):
     retries: Sequence[Run] = ()
     """Its manual retries."""
     cancelled: Sequence[Run] = ()
-    """Those of both that the withdrawal has ended, or has asked their node to end."""
+    """The key's runs that the withdrawal has ended, or has asked their node to end."""
     is_dismissed: bool = False
     """Whether the withdrawal has taken the work off the list of failed work."""
 
