@@ -148,6 +148,24 @@ class Filler:
         read = partial(self.store.keys_with_prefix, job.id, "c", "", 1)
         self._expect("keyed_runs", read, has_expired=offset_us < 0)
 
+    async def earlier_run_keeps_its_key_until_it_expires(self, offset_us):
+        job = await self._job()
+        first = later(job, "a", CUTOFF - DAY_US)
+        await self.store.enqueue_keyed(first, "customer-7", first.due_us)
+        [claim] = await self.store.take_queued("n1", first.due_us, 1, [first.key])
+        await self.store.enqueue_keyed(later(job, "b", TODAY), "customer-7", first.due_us)
+        if offset_us < 0:
+            await self.store.finish([end(claim, finished_us=first.due_us)], NOW)
+
+        async def is_cancelled_with_the_key():
+            # An ended run can't be cancelled, so it shows nothing until it has expired.
+            if (await self.store.enqueue(first, TODAY)).state == "succeeded":
+                return True
+            _, [work] = await self.store.withdraw_keys(job.id, ["customer-7"], TODAY)
+            return first.key in {run.key for run in work.cancelled}
+
+        self._expect("earlier_keyed_runs", is_cancelled_with_the_key, has_expired=offset_us < 0)
+
     async def dismissal_expires_by_its_time(self, offset_us):
         job = await self._job()
         dismissal = Dismissal(job_id=job.id, first_us=1, last_us=2, at_us=CUTOFF + offset_us)
@@ -278,6 +296,7 @@ RULES = [
     Filler.cancelled_backfill_expires_by_its_end,
     Filler.link_expires_with_its_run,
     Filler.key_expires_with_its_run,
+    Filler.earlier_run_keeps_its_key_until_it_expires,
     Filler.dismissal_expires_by_its_time,
     Filler.remembered_value_expires_by_its_time,
     Filler.answer_expires_by_its_time,

@@ -212,6 +212,7 @@ class Data:
         self.inputs.pop(key, None)
         self.links.pop(key, None)
         self.keyed = {name: row for name, row in self.keyed.items() if row[0] != key}
+        self.earlier_keyed = {row for row in self.earlier_keyed if row[0] != key}
         self.asking_check.discard(key)
         self.period_versions.pop(key, None)
         self.passes.pop(key, None)
