@@ -435,6 +435,19 @@ async def test_an_agent_starts_late_commands_in_order(site):
     assert len(site.starts) == 2
 
 
+@on_small_cluster()
+async def test_a_run_gets_its_turn_after_the_slow_previous_run_of_its_job(small):
+    small.script["dump", "work"] = [(10, DONE)]
+    small.script["export", "work"] = [(10, DONE)]
+    await small.job("dump", schedule="10 8 * * *")
+    await small.job("export", schedule="30 * * * *", misfire=Misfire(policy="all"))
+
+    await outage(small, 5 * HOUR_S)
+    await passes(70)
+
+    assert started_names(small) == ["dump", *["export"] * 5]
+
+
 @with_agent
 async def test_a_command_does_not_wait_for_another_machine(site):
     site.start_other()

@@ -21,6 +21,7 @@ from everbell.domain.runs.line import Group, Line, Place, group_of
 from everbell.domain.runs.run_rules import may_start
 from everbell.domain.runs.start_order import (
     awaits_turn,
+    got_place,
     is_cut_off_in_period,
     is_late_slot,
     is_ordered,
@@ -65,12 +66,17 @@ class LineReader:
 
     @property
     def has_waiting(self) -> bool:
-        """Whether any run waits for its turn, including one that is held, and so has no place."""
+        """Whether any run may wait for its turn, including a held one, which has no place."""
         return bool(self._waiting_job_ids)
 
     def note_change(self, job_id: int) -> None:
         """Make the next ``refresh`` read a job again."""
         self._changed_job_ids.add(job_id)
+
+    def note_turn(self, job_id: int) -> None:
+        """Note that runs of a job are being postponed, or given their turn."""
+        self._changed_job_ids.add(job_id)
+        self._waiting_job_ids.add(job_id)
 
     def may_follow_undecided(self, key: RunKey, now_us: int) -> bool:
         """Return whether an earlier slot may still join the line, because it isn't decided yet."""
@@ -114,7 +120,7 @@ class LineReader:
         self.line = Line(_neighbours(examples, nodes, now_us))
         for job_id, places in places_by_job.items():
             self.line.update(job_id, places)
-        self._waiting_job_ids = _waiting_job_ids(runs, now_us)
+        self._waiting_job_ids = self._jobs_that_may_wait(runs)
 
         read = list(self.line.places())
         is_growing = any(self.may_follow_undecided(place.run.key, now_us) for place in read)
@@ -131,9 +137,20 @@ class LineReader:
 
         for job_id in job_ids:
             self.line.update(job_id, places_by_job.get(job_id, ()))
+        still_waiting_ids = self._jobs_that_may_wait(runs)
         self._waiting_job_ids -= job_ids
-        self._waiting_job_ids |= _waiting_job_ids(runs, self._clock.now_us())
+        self._waiting_job_ids |= still_waiting_ids
         return [place for places in places_by_job.values() for place in places]
+
+    def _jobs_that_may_wait(self, runs: Iterable[Run]) -> set[int]:
+        """Return the jobs with a run that waits for its turn, or a queued run that may hide one."""
+        now_us = self._clock.now_us()
+        job_ids = set()
+        for run in runs:
+            has_waited = got_place(run) or run.key.job_id in self._waiting_job_ids
+            if awaits_turn(run, now_us) or (has_waited and run.state == "queued"):
+                job_ids.add(run.key.job_id)
+        return job_ids
 
     async def _places_by_job(
         self, runs: Sequence[Run]
@@ -201,10 +218,6 @@ class LineReader:
         # A run that had outlasted its period when it was cut off may be a program that never ends.
         is_late = is_late_slot(run) or is_cut_off_in_period(run, entry.schedule)
         return is_late and is_ordered(entry.job.definition, entry.schedule, now_us)
-
-
-def _waiting_job_ids(runs: Iterable[Run], now_us: int) -> set[int]:
-    return {run.key.job_id for run in runs if awaits_turn(run, now_us)}
 
 
 def _neighbours(
