@@ -75,7 +75,7 @@ async def store(url: str) -> AsyncIterator[PostgresStore]:
     """A store whose statements were planned while its tables were almost empty."""
     opened = await PostgresStore.open(url, connections=1)
     await add_job(opened)
-    await opened._days.ensure_partitions(MIDNIGHT - day * DAY_US for day in range(DAYS + 1))
+    await opened._days._make(MIDNIGHT // DAY_US - day for day in range(DAYS + 1))
     async for _step in hot_path(opened):
         pass
     yield opened

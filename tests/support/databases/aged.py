@@ -108,7 +108,7 @@ async def age(target, installation, now_us, *, partition_days=31):
     created_us = now_us - installation.days * DAY_US
     if is_postgres(target):
         store = await PostgresStore.open(target)
-        await store._days.ensure_partitions(now_us - day * DAY_US for day in range(partition_days))
+        await store._days._make(now_us // DAY_US - day for day in range(partition_days))
     else:
         store = await SqliteStore.open(Path(target), synchronous="off")
     try:
