@@ -1,6 +1,7 @@
 """Turns the signatures and docstrings of the Python client into Markdown."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
 
 from schema_pages import one_line
@@ -31,7 +32,7 @@ def client_page() -> str:
 
 def _entry(name: str, function: Callable[..., object]) -> str:
     """Return a call with its defaults and its result. The types of arguments would bury those."""
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     untyped = [item.replace(annotation=item.empty) for item in signature.parameters.values()]
     call = f"{name}{inspect.Signature(untyped)}"
     if signature.return_annotation != "None":

@@ -5,8 +5,6 @@ time or memory. That input is saved in ``.fuzz/``. To repeat it:
 ``python scripts/fuzz_parsers.py TARGET --replay FILE``.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import faulthandler

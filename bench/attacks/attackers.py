@@ -8,8 +8,6 @@ An attack is a generator; the code before its ``yield`` is preparation. The admi
 commands, so that the attack also works if tenants can't create them.
 """
 
-from __future__ import annotations
-
 import collections
 import http.client
 import json

@@ -14,8 +14,6 @@ The exit code is 1 if a slot was missed, or if an attack increased the p99 of th
 than 100 ms (median of the rounds). The results are in ``bench/results/attacks.json``.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -6,8 +6,6 @@ durable (fsync on) and shares the machine with the nodes, but a proxy puts it 2 
 Reminders wait meanwhile, because they change PostgreSQL's statistics of the queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Nodes append each start to one file. A kill affects a job if the killed node sta
 The job's wait is the time from the kill, or from its next slot if that is later, to its next start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Shared by the cluster benchmarks: node processes, storing many jobs, and queries."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

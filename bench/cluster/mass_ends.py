@@ -10,8 +10,6 @@ reported_jobs    jobs that the messages count; most are in the summary (see --su
 round_trips      all of the node's, from a second before the slot until all results are stored
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

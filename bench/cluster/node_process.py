@@ -6,8 +6,6 @@ At the end of the input, it shuts down cleanly. With ``--log FILE``, it appends 
 at once, so that starts of a killed node aren't lost.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

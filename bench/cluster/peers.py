@@ -6,8 +6,6 @@ it; prints one line of JSON. Each scheduler has its best settings without giving
 guarantees.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -20,6 +18,16 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+
+lazy import asyncpg
+lazy import uvloop
+lazy from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
+lazy from apscheduler.schedulers.asyncio import AsyncIOScheduler
+lazy from celery import Celery
+lazy from celery.schedules import schedule
+lazy from pgqueuer import PgQueuer
+lazy from pgqueuer.db import AsyncpgDriver
+lazy from procrastinate import App, PsycopgConnector
 
 STARTS: list[float] = []
 GIVE_UP_S = 90.0
@@ -49,10 +57,6 @@ async def _all(count: int, due: float) -> None:
 
 async def pgqueuer(count: int, url: str) -> float:
     """One process, one connection, batches of 100, polls once a second, durable tables."""
-    import asyncpg
-    from pgqueuer import PgQueuer
-    from pgqueuer.db import AsyncpgDriver
-
     con = await asyncpg.connect(url)
     queue = PgQueuer(AsyncpgDriver(con))
     await queue.qm.queries.install()
@@ -75,8 +79,6 @@ async def pgqueuer(count: int, url: str) -> float:
 
 async def procrastinate(count: int, url: str) -> float:
     """One worker, concurrency 20, polls once a second (default 5), LISTEN/NOTIFY."""
-    from procrastinate import App, PsycopgConnector
-
     app = App(connector=PsycopgConnector(conninfo=url))
 
     @app.task(name="noop")
@@ -102,9 +104,6 @@ async def procrastinate(count: int, url: str) -> float:
 
 async def apscheduler(count: int, url: str) -> float:
     """APScheduler 3 with its SQLAlchemy store, which commits each job separately."""
-    from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
-    from apscheduler.schedulers.asyncio import AsyncIOScheduler
-
     store = SQLAlchemyJobStore(url=url.replace("postgresql://", "postgresql+psycopg2://"))
     scheduler = AsyncIOScheduler(
         jobstores={"default": store}, timezone=UTC, job_defaults={"misfire_grace_time": None}
@@ -131,8 +130,6 @@ async def noted() -> None:
 
 def _celery() -> Any:
     """Return the application of beat and worker; its entries are due at the same time."""
-    from celery import Celery
-    from celery.schedules import schedule
 
     class Once(schedule):
         """Due once."""
@@ -224,8 +221,6 @@ def main() -> None:
     if peer == "apscheduler":
         due = asyncio.run(measure(count, url))
     else:
-        import uvloop
-
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             due = runner.run(measure(count, url))
     print(json.dumps(_figures(TITLES[peer], count, due, STARTS)))

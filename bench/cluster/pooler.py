@@ -4,8 +4,6 @@ Each load is measured on a direct connection, and through PgBouncer in transacti
 delay is between the node and the pooler, as with a hosted database.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import tempfile

@@ -5,8 +5,6 @@ and commands that are rarely due. Meanwhile, clients request runs, create jobs a
 read pages. Then one node is killed, both are restarted in turn, and ``verify`` checks the ledger.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -5,8 +5,6 @@ All with one database, whose other schedules aren't due for a long time. The 100
 together, at each full second, as in a crontab.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import time

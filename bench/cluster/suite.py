@@ -11,8 +11,6 @@ Each project has a default alert. Nodes and peers reach a durable database throu
 adds 2 ms to each round trip. All figures are also written to ``bench/results/cluster.json``.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -4,8 +4,6 @@ Each worker has Flask and 30 daily jobs. Memory is the PSS of the master and its
 counts shared pages once. Connections are sampled from the start of the server on.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Each round measures a burst and a steady load without Redis, then with it. Results are medians.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from statistics import median

@@ -4,8 +4,6 @@ Its clock moves only while it has nothing to do, so it does the same work under 
 same reason, the store works in the node's own thread. Callbacks go to a socket on the same loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import selectors
@@ -30,6 +28,7 @@ from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.offload import InPlace
 from everbell.usecases.projects.projects import make_default
+lazy from everbell.bootstrap.running import tune_garbage_collector
 
 try:
     from everbell.domain.jobs import actions
@@ -201,8 +200,6 @@ def main() -> None:
     if hasattr(bootstrap, "tune_process"):
         bootstrap.tune_process()
     else:  # version 1.4
-        from everbell.bootstrap.running import tune_garbage_collector
-
         tune_garbage_collector()
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "bench.db")

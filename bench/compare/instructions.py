@@ -6,8 +6,6 @@ it varies a little. ``WORK`` uses public interfaces only, and runs on every rele
 ``SLOTS_OF_NODE`` needs 1.4, and is counted for each slot.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

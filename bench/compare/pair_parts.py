@@ -4,8 +4,6 @@ Everbell and the benchmarks come from the version in PYTHONPATH, so this file im
 through ``_load``. The sizes are large enough to compare, and small enough to repeat.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

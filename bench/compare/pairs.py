@@ -9,8 +9,6 @@ pairs, with the minimum and maximum. ``slower`` marks a median of more than 5 % 
 one that not all pairs confirm. The results are in ``bench/results/pairs-*.json``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

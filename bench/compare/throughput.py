@@ -4,8 +4,6 @@
 is the median of the rounds. CPU is in microseconds for each run, in all threads.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

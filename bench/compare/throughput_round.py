@@ -1,7 +1,5 @@
 """One measurement of ``throughput.py``, printed as JSON. It runs on every release since 1.3."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc
@@ -17,6 +15,9 @@ from pathlib import Path
 
 import uvloop
 from msgspec.structs import replace
+lazy from apscheduler.executors.pool import ThreadPoolExecutor
+lazy from apscheduler.schedulers.asyncio import AsyncIOScheduler
+lazy from apscheduler.schedulers.background import BackgroundScheduler
 
 from bench.shared import steady_callbacks
 from bench.shared.default_alert import alert_command, store_alert
@@ -101,10 +102,6 @@ async def burst(directory: str) -> Figures:
 
 async def burst_of_apscheduler(*, has_threads: bool) -> Figures:
     """Measure APScheduler, which stores nothing here: with 20 threads, or on asyncio."""
-    from apscheduler.executors.pool import ThreadPoolExecutor
-    from apscheduler.schedulers.asyncio import AsyncIOScheduler
-    from apscheduler.schedulers.background import BackgroundScheduler
-
     logging.disable(logging.CRITICAL)
     starts = Starts(int(time.time()) + LEAD_S - 1)
     options = {"timezone": UTC, "job_defaults": {"misfire_grace_time": None}}

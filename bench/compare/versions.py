@@ -1,7 +1,5 @@
 """Temporary copies of a commit and of the working tree."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -8,6 +8,16 @@ import sqlite3
 import sys
 import time
 from pathlib import Path
+lazy import asyncio
+
+lazy import msgspec
+
+lazy from everbell.domain.jobs.compiled_schedule import compile_schedule
+lazy from everbell.domain.jobs.definition import Definition
+lazy from everbell.domain.ledger.decision import Claim, Decision
+lazy from everbell.ports.output import OutputChunk
+lazy from everbell.ports.store import Finish
+lazy from everbell.stores.sqlite import SqliteStore
 
 RECEIVER_PORT = 8471
 RECEIVER = f"http://127.0.0.1:{RECEIVER_PORT}"
@@ -81,17 +91,6 @@ def jobs_of(count):
 
 def fill(path):
     """Make the jobs two weeks old, and store the runs of that time. One in a hundred has failed."""
-    import asyncio
-
-    import msgspec
-
-    from everbell.domain.jobs.compiled_schedule import compile_schedule
-    from everbell.domain.jobs.definition import Definition
-    from everbell.domain.ledger.decision import Claim, Decision
-    from everbell.ports.output import OutputChunk
-    from everbell.ports.store import Finish
-    from everbell.stores.sqlite import SqliteStore
-
     now = time.time_ns() // 1000
     begin = now - DAYS * DAY_US
     dice = random.Random(1)

@@ -3,8 +3,6 @@
 Starts per second are counted from the due time to the last start, for each mode of a function.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ Each job is ``sh -c "stamp FILE"``, where ``stamp`` is a static C program that a
 The programs take turns, so that they meet the same load. Only the node records its runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 The runs are first spread over the second, and then all due at its start, as in a crontab.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

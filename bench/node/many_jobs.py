@@ -1,7 +1,5 @@
 """Many jobs: how fast the API stores them, their size on disk, and the cost of large commands."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

@@ -3,8 +3,6 @@
 The figures are microseconds per slot, in the best of five rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable

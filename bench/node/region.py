@@ -4,8 +4,6 @@ The same callbacks then run with no other jobs stored, for comparison. The rare 
 straight to the store. It needs 5 GB of disk, and takes about twenty minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -3,8 +3,6 @@
 The figures are for the node and its children, from Linux' /proc.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the short benchmarks of one node, each in its own process: ``make bench``."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

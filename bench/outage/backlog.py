@@ -3,8 +3,6 @@
 A job of the same project calls another destination each second. `suite.py` runs this.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 `suite.py` runs this.
 """
 
-from __future__ import annotations
-
 import copy
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Callbacks that compete for the connections or the CPU of a node. `suite.py` runs these."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

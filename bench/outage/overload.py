@@ -5,8 +5,6 @@ Each case then offers a multiple of that, with and without a default alert. Belo
 node is also suspended for three seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

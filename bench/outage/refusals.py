@@ -4,8 +4,6 @@ The scenes mostly wait, so they run concurrently, each with its own installation
 To run only some, pass their names to this file.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -14,8 +14,6 @@ overload 0.7, 2 and 5 times the callbacks that a node can send, and a pause
 machines the writes for 300 callbacks to a service that is down, from one machine and from two
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -3,8 +3,6 @@
 The target of the callbacks records their arrival. Everything runs on this machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -4,8 +4,6 @@ One cycle = one slot claimed, its cursor moved, its end stored. Everything runs 
 turns: three nodes store everything three times. Then it measures whole nodes (``nodes.py``).
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

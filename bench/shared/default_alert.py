@@ -3,8 +3,6 @@
 Even if it never sends a message, an alert makes a node judge each result.
 """
 
-from __future__ import annotations
-
 import functools
 import threading
 import time

@@ -1,7 +1,5 @@
 """Servers that receive callbacks, and the jobs that call them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

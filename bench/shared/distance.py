@@ -3,8 +3,6 @@
 The proxy has its own process. In a thread, it would also wait for the benchmark's GIL.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

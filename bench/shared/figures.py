@@ -1,7 +1,5 @@
 """Percentiles and CPU times."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import psutil

@@ -3,8 +3,6 @@
 So the same benchmark measures any release: the one in PYTHONPATH.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

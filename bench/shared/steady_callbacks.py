@@ -5,8 +5,6 @@ bodies with ``asyncio.gather`` over 100 connections, but neither signs nor recor
 notes how long after its slot each request arrives.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """Measures a store alone. One cycle claims a slot, moves its cursor and stores the result."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -6,8 +6,6 @@ a new file, a removal or advice. Those methods remain right for a place that is 
 off chance. All functions follow links.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,11 +1,11 @@
 """The real clock and real random numbers: the only module that reads them."""
 
-from __future__ import annotations
-
 import os
 import struct
 import time
 from functools import partial
+lazy import asyncio
+lazy import ctypes
 
 _TIME_ERROR = 5
 """Answer of ``adjtimex(2)``: the clock is not synchronized."""
@@ -16,8 +16,6 @@ _TIMEX_BYTES = 512
 
 def ntp_state() -> bool | None:
     """Return whether the kernel's clock is synchronized; None = unknown, or not our clock."""
-    import ctypes  # most commands never ask
-
     state = ctypes.create_string_buffer(_TIMEX_BYTES)
     try:
         answer: int = ctypes.pythonapi.adjtimex(state)  # all symbols of this process, also libc's
@@ -52,8 +50,6 @@ class SystemClock:
 
     async def sleep(self, seconds: float) -> None:
         """Wait at least ``seconds`` by the monotonic clock; zero or less only yields."""
-        import asyncio  # lazily: short commands need this module, but no loop
-
         if seconds <= 0:
             await asyncio.sleep(0)
             return

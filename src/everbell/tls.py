@@ -3,8 +3,6 @@
 The client and the server both use this module, so it imports nothing else of Everbell.
 """
 
-from __future__ import annotations
-
 import ssl
 from functools import cache
 

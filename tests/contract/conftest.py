@@ -1,7 +1,5 @@
 """The engines that every contract test runs on."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 
 import pytest

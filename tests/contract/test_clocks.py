@@ -1,7 +1,5 @@
 """Servers and certificates of the tests have the clock of the tests, also on other dates."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import time

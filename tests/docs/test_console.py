@@ -4,8 +4,6 @@ A page has fenced blocks, and a `console` block has steps: a command and its out
 `info` is the word after its language, as in `console checkout`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

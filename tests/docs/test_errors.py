@@ -1,7 +1,5 @@
 """The generated list of errors is complete, whatever module an error lives in."""
 
-from __future__ import annotations
-
 import re
 
 from everbell.serving.problems import TITLES

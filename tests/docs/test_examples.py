@@ -1,7 +1,5 @@
 """The examples are programs that run: their own tests pass, and the web programs answer."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Pages that need PostgreSQL, or Redis too, run against private servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

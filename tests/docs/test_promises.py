@@ -1,7 +1,5 @@
 """Each promise names its tests, and the tests exist."""
 
-from __future__ import annotations
-
 import ast
 import re
 

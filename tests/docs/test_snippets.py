@@ -1,7 +1,5 @@
 """What pages show in Python, JavaScript, JSON and unit files works as shown."""
 
-from __future__ import annotations
-
 import base64
 import configparser
 import hashlib

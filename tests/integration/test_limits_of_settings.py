@@ -5,8 +5,6 @@ SQLite "file", or on the "servers" PostgreSQL and Redis. The usual cases apply m
 If one fails, `make test-deep` names the setting: it has a case for each setting alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Any

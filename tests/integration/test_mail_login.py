@@ -1,7 +1,5 @@
 """Mail through a server with TLS and a login."""
 
-from __future__ import annotations
-
 import base64
 import socket
 import ssl

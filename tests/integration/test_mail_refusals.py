@@ -1,7 +1,5 @@
 """Mail through servers that refuse something. By default, the machine has a short name."""
 
-from __future__ import annotations
-
 import smtplib
 import socket
 import socketserver

@@ -1,7 +1,5 @@
 """Some tests as on other dates; `make test-dates` runs all of them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 The server has two roles without privileges: `password_role` needs a password, and `plain` doesn't.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

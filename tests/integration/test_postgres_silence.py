@@ -4,8 +4,6 @@ The store connects through a proxy. In the mode "open", the proxy passes everyth
 responses if it is "deaf", the requests if it is "mute", and both if it is "silent". Time is real.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -5,8 +5,6 @@ targets have *seen*. Times are seconds since `BEGUN`, and slot N is at second N.
 a start that is up to 0.5 s late, and forgives more in the window of a fault.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from pathlib import Path

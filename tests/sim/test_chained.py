@@ -1,7 +1,5 @@
 """The judges of checks, chains and limits catch histories that were tampered with."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The checkers are believed only because they catch histories that were tampered with."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

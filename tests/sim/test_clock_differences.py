@@ -5,8 +5,6 @@ is the true time, by which the tests judge when a run has started. A clock's `of
 it is ahead. Nodes have no NTP unless a story says so.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 

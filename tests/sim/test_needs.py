@@ -1,7 +1,5 @@
 """Random graphs of jobs with crashes and holds, and the checker that judges them."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Random clusters with faults keep all promises, and a seed repeats its history exactly."""
 
-from __future__ import annotations
-
 import pytest
 
 from support.effort import EFFORT

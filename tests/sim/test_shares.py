@@ -1,7 +1,5 @@
 """Nodes share jobs evenly by shard, and take over those of a node that is drained or dies."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """Lets a test meet "Permission denied", also if it runs as root."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

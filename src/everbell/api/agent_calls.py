@@ -3,8 +3,6 @@
 They aren't part of the API's description: ``ports.agents`` defines the messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple

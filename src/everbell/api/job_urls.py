@@ -1,7 +1,5 @@
 """What ping URLs and start URLs have in common."""
 
-from __future__ import annotations
-
 from starlette.requests import Request
 
 from everbell.api.call import Call, Endpoint

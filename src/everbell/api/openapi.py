@@ -1,7 +1,5 @@
 """Generates the OpenAPI 3.1 description from the route table and the typed shapes."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

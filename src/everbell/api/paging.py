@@ -5,11 +5,9 @@ the number of items so far, for ``page.offset``, and the sort key of the last on
 begins after that key, so it isn't shifted by items that were added or deleted in front of it.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Sequence
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec.structs import replace
@@ -21,7 +19,6 @@ from everbell.ports.job_filter import Page
 from everbell.serving.problems import ParameterError
 from everbell.shapes.records import PageOut
 
-T = TypeVar("T")
 CURSOR = Param(
     "cursor",
     "page.next from the previous response; `offset` is then ignored.",
@@ -64,7 +61,7 @@ class Paging:
         self.page = replace(self.page, offset=self.passed, after=())
         return self.page
 
-    def part(self, items: Sequence[T], key: Callable[[T], SortKey]) -> tuple[list[T], int]:
+    def part[T](self, items: Sequence[T], key: Callable[[T], SortKey]) -> tuple[list[T], int]:
         """Return the page of a list in memory, and the count for ``answer``, as a store would."""
         rest = sorted((item for item in items if key(item) > self.page.after), key=key)
         return rest[self.page.offset :][: self.page.limit], len(rest)
@@ -91,7 +88,7 @@ class Paging:
             page = replace(page, limit=len(shown), next=cursor)
         return answer(shown, page=page, **extra)
 
-    async def answer_part(
+    async def answer_part[T](
         self, items: Sequence[T], key: Callable[[T], SortKey], show: Callable[[T], Any]
     ) -> Response:
         """Return the response with the requested page of a list that is in memory."""

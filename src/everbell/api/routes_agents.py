@@ -1,7 +1,5 @@
 """Adding, listing and removing agents."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
@@ -9,7 +7,7 @@ from everbell.api.paging import PAGED, Paging
 from everbell.domain.agents.agents import agent_of
 from everbell.shapes.agents import AgentIn, AgentOut
 from everbell.shapes.times import iso
-lazy from everbell.usecases import agents
+from everbell.usecases import agents
 
 
 def _shown(status: agents.AgentStatus, token: str | None = None) -> AgentOut:

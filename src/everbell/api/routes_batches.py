@@ -1,7 +1,5 @@
 """One request for many jobs. Each job succeeds or fails alone."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 from starlette.responses import Response
 
@@ -12,10 +10,10 @@ from everbell.domain.holds import Hold
 from everbell.domain.run import Run
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.shapes.records import HoldOut
-lazy from everbell.usecases import hold_views
-lazy from everbell.usecases.jobs import batches, finished
-lazy from everbell.usecases.ledger import hold_warnings
-lazy from everbell.usecases.runs import run_views
+from everbell.usecases import hold_views
+from everbell.usecases.jobs import batches, finished
+from everbell.usecases.ledger import hold_warnings
+from everbell.usecases.runs import run_views
 
 _RESULTS = list[BatchResultOut]
 

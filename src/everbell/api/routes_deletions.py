@@ -1,7 +1,5 @@
 """Deleting a job, and undoing that."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.api.call import PROJECT, Call, Endpoint, Param, if_match, no_content
@@ -12,8 +10,8 @@ from everbell.domain.jobs.deleted import KEPT_DAYS, KEPT_US, KeptJob
 from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import KeptJobOut
 from everbell.shapes.times import iso
-lazy from everbell.usecases.jobs import jobs, undelete
-lazy from everbell.usecases.projects.projects import by_ids
+from everbell.usecases.jobs import jobs, undelete
+from everbell.usecases.projects.projects import by_ids
 
 _KEEP = Param(
     "keep",

@@ -1,12 +1,10 @@
 """Routes for the private hosts of a project."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, answer
 from everbell.shapes.records import HostsIn, HostsOut
-lazy from everbell.usecases.projects import private_hosts, projects
+from everbell.usecases.projects import private_hosts, projects
 
 
 @Endpoint("GET /projects/{id}/hosts", "projects_hosts", "admin", answer=HostsOut)

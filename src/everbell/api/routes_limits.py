@@ -1,7 +1,5 @@
 """Concurrency limits that jobs of a project share."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Annotated
 
@@ -22,8 +20,8 @@ from everbell.domain.projects.project import Limit
 from everbell.ports.job_filter import WHOLE
 from everbell.shapes.forms import In, Out
 from everbell.usecases.context import Services
-lazy from everbell.usecases.projects import limits
-lazy from everbell.usecases.projects.projects import by_ids
+from everbell.usecases.projects import limits
+from everbell.usecases.projects.projects import by_ids
 
 
 class LimitIn(In, frozen=True, kw_only=True):

@@ -1,7 +1,5 @@
 """``/metrics`` for Prometheus. It isn't in the route table, because its response isn't JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """All jobs at once: status, checks, sums, the ledger, coming slots, and changes as they happen."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import AsyncGenerator
@@ -40,15 +38,15 @@ from everbell.shapes.overview import (
 )
 from everbell.shapes.report import ReportOut
 from everbell.shapes.times import iso
+from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import as_key
+from everbell.usecases.health import doctor, overview, status
+from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs.changes import Changes
 from everbell.usecases.ledger import report, timeline, totals
-lazy from everbell.usecases import holds, planned_holds
-lazy from everbell.usecases.health import overview, status
-lazy from everbell.usecases.jobs import jobs
-lazy from everbell.usecases.jobs.changes import Changes
-lazy from everbell.usecases.projects import projects
-lazy from everbell.usecases.rights.credentials import check_still_valid
-lazy from everbell.usecases.schedule import next_runs, outlook
+from everbell.usecases.projects import projects
+from everbell.usecases.rights.credentials import check_still_valid
+from everbell.usecases.schedule import next_runs, outlook
 
 MAX_STEPS = 500
 DEFAULT_STEPS = 100
@@ -72,8 +70,6 @@ async def get_status(call: Call) -> Response:
 @Endpoint("GET /doctor", "doctor", "admin", answer=list[DiagnosisOut])
 async def diagnose(call: Call) -> Response:
     """Run the checks of ``everbell doctor`` that need only the database and the nodes."""
-    from everbell.usecases.health import doctor  # other commands start faster without it
-
     diagnoses = await doctor.examine(call.services, call.actor)
     return answer([show(DiagnosisOut, **diagnosis._asdict()) for diagnosis in diagnoses])
 

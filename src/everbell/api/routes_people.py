@@ -1,7 +1,5 @@
 """People who sign in to the dashboard with a password."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
@@ -10,7 +8,7 @@ from everbell.domain.rights.creators import MADE_KEYS_CHOICES
 from everbell.domain.rights.credentials import PersonCredential
 from everbell.shapes.sessions import PersonIn, PersonOut, PersonPatch, SignInLinkOut
 from everbell.shapes.times import iso
-lazy from everbell.usecases.rights import people, removal
+from everbell.usecases.rights import people, removal
 
 _KEY = Param("id", "Id or name of the person.")
 MADE_KEYS = Param(

@@ -1,7 +1,5 @@
 """Cancels future runs by an application's own key."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 from starlette.responses import Response
 
@@ -9,8 +7,8 @@ from everbell.api.call import PROJECT, Call, Endpoint, answer
 from everbell.domain.job import Job
 from everbell.shapes.records import RunOut
 from everbell.shapes.run_keys import CancelKeyIn, CancelledKeysOut, CancelPrefixIn
-lazy from everbell.usecases.jobs import jobs
-lazy from everbell.usecases.runs import keyed_runs, run_views
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import keyed_runs, run_views
 
 
 @Endpoint(

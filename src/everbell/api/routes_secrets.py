@@ -1,7 +1,5 @@
 """Secrets of projects: set, replace and delete them. Their values are never shown."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Annotated
 
@@ -23,10 +21,10 @@ from everbell.domain.secrets.stored_secret import Secret
 from everbell.ports.job_filter import WHOLE
 from everbell.shapes.forms import In, Out, Time
 from everbell.shapes.times import iso
+from everbell.usecases import secrets
 from everbell.usecases.context import Services
+from everbell.usecases.projects.projects import by_ids
 from everbell.usecases.secrets import MAX_HOSTS, MAX_VALUE
-lazy from everbell.usecases import secrets
-lazy from everbell.usecases.projects.projects import by_ids
 
 Value = Annotated[
     str, Meta(extra_json_schema={"minLength": 1, "maxLength": MAX_VALUE, "pattern": "^[!-~]+$"})

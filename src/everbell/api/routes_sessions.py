@@ -1,7 +1,5 @@
 """Sessions of the dashboard, and links that start one."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, answer, no_content
@@ -10,7 +8,7 @@ from everbell.domain.times import US
 from everbell.shapes.forms import show
 from everbell.shapes.sessions import SessionOut, SignInLinkOut
 from everbell.shapes.times import iso
-lazy from everbell.usecases.rights import sessions
+from everbell.usecases.rights import sessions
 
 
 @Endpoint("POST /sign-in-links", "sessions_link", "read", answer=SignInLinkOut, status=201)

@@ -1,16 +1,15 @@
 """What helps to set a server up: crontabs as jobs, the settings, and whether alerts work."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.api.call import PROJECT, Call, Endpoint, answer
 from everbell.domain.jobs.kinds import kind_of
 from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
-lazy from everbell.usecases.alerts import deliveries
-lazy from everbell.usecases.jobs import jobs
-lazy from everbell.usecases.runs import run_views
-lazy from everbell.usecases.server import settings
+from everbell.usecases.alerts import deliveries
+from everbell.usecases.importing import crontabs
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import run_views
+from everbell.usecases.server import settings
 
 
 @Endpoint(
@@ -23,8 +22,6 @@ lazy from everbell.usecases.server import settings
 )
 async def preview_crontab(call: Call) -> Response:
     """Convert the text of a crontab to jobs, without storing them."""
-    from everbell.usecases.importing import crontabs  # other commands start faster without it
-
     body = await call.body(CrontabIn)
     paste = crontabs.Paste(body.text, body.timezone, body.system, body.project)
     preview = await crontabs.preview(call.services, call.actor, paste)

@@ -1,7 +1,5 @@
 """The versions of a job: what each one changed, and bringing one back."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.api.call import LIMIT, PROJECT, Call, Endpoint, Param, answer, if_match, no_content
@@ -11,8 +9,8 @@ from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import RestoreIn, VersionOut
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import iso
-lazy from everbell.usecases.history import earlier_actions, versions
-lazy from everbell.usecases.jobs import jobs
+from everbell.usecases.history import earlier_actions, versions
+from everbell.usecases.jobs import jobs
 
 _ACTIONS = Param("actions", "Add changes of the action, and authors.", {"type": "boolean"})
 _CURSOR = Param(

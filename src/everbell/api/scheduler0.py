@@ -8,8 +8,6 @@ Here, ``route.scope`` and ``endpoint.scope`` are the permission that a route nee
 login). A plain ``scope`` is the ASGI scope of a request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -27,9 +25,9 @@ from everbell.api.table import ENDPOINTS as OWN
 from everbell.compat.scheduler0 import jobs, records, requests
 from everbell.domain.digits import whole_number
 from everbell.domain.jobs.policies import MAX_RETRIES
-lazy from everbell.usecases import idempotency
-lazy from everbell.usecases.idempotency import KeyedRequest
-lazy from everbell.usecases.runs import runs
+from everbell.usecases import idempotency
+from everbell.usecases.idempotency import KeyedRequest
+from everbell.usecases.runs import runs
 
 NOT_SUPPORTED = requests.NOT_SUPPORTED
 _HEADER = "x-account-id"

@@ -4,8 +4,6 @@
 description.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Any

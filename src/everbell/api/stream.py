@@ -1,7 +1,5 @@
 """Sends a run's output: at once as text, or live as server-sent events."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import AsyncGenerator, AsyncIterator
 

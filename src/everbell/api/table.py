@@ -1,7 +1,5 @@
 """The route table: the endpoints of all modules, for routing, login and the reference."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -8,8 +8,6 @@ machine. The *start* numbers the instance's sessions, such as one for each proce
 start ends the earlier sessions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -6,8 +6,6 @@ thread extends the lease on its own connection, and returns the unstarted runs t
 The thread only reads the node's state, and leaves every change of it to the loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

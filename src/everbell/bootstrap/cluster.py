@@ -1,7 +1,5 @@
 """Runs the part of a cluster's database that belongs to this node (``cluster.members``)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
@@ -17,6 +15,8 @@ from everbell.ports.clock import Clock
 from everbell.ports.cluster import ClusterStore
 from everbell.system import SystemClock
 from everbell.telemetry.signals import catch_signals
+lazy from everbell.stores.rqlite import RqliteStore, server, versions
+lazy from everbell.stores.rqlite.server import Server
 
 POLL_S = 0.1
 ANSWER_S = 2.0
@@ -37,8 +37,6 @@ async def cluster_server(
     if not settings.cluster.members:
         yield True
         return
-    from everbell.stores.rqlite import RqliteStore
-    from everbell.stores.rqlite.server import Server
 
     clock = SystemClock()
     server = Server(
@@ -117,8 +115,6 @@ async def serve_database(loaded: Loaded, secrets: Secrets, ready: Callable[[], N
 
 async def require_safe_program(loaded: Loaded) -> None:
     """Raise ConfigError if this node's rqlite is missing, or its version is risky to use."""
-    from everbell.stores.rqlite import server, versions
-
     program = server.find_program(loaded.settings.cluster.program, Path(loaded.directory))
     version = await server.read_version(program)
     if risk := versions.warning(version):

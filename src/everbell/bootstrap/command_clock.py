@@ -13,8 +13,6 @@ On a machine that is behind the nodes, a new job would begin in their past too. 
 uses their time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from everbell.config.schema import NodeSettings

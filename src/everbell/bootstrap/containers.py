@@ -1,7 +1,5 @@
 """Connects a node or an agent to the container engine of its machine."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from everbell.bootstrap.watches.labels import ReadList

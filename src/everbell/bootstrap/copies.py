@@ -1,21 +1,17 @@
 """Backs up and restores the database of the settings: an SQLite file, or an rqlite cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from everbell import presence
 from everbell.bootstrap.storage import database_file, rqlite_client
 from everbell.config.loader import Loaded
 from everbell.stores.sqlite import backup
 from everbell.stores.sqlite.scratch import scratch_directory
-
-if TYPE_CHECKING:
-    from everbell.stores import rqlite
+lazy from everbell.stores import rqlite
+lazy from everbell.stores.rqlite import copies
 
 
 class RestoreTarget:
@@ -70,13 +66,9 @@ class _Cluster(RestoreTarget):
 
         There is nothing to release here, because the nodes keep running.
         """
-        from everbell.stores.rqlite import copies
-
         return _with_rqlite(self._loaded, copies.last_used_ids)
 
     def replace(self, staged: Path, old: Path) -> None:
-        from everbell.stores.rqlite import copies
-
         # Download the current database, to keep it as `old`.
         if self.exists():
             with database_copy(self._loaded, old.parent) as source:
@@ -105,7 +97,6 @@ def database_copy(loaded: Loaded, directory: Path) -> Iterator[Path]:
     if not loaded.settings.database.url.startswith("rqlite"):
         yield database_file(loaded)
         return
-    from everbell.stores.rqlite import copies
 
     with scratch_directory(directory) as place:
         path = place / "copy.db"

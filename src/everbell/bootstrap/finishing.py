@@ -8,8 +8,6 @@ A later stop must find these processes, even without the database. So each holds
 unit. A file that isn't locked is left over from a process that has ended.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Creates the first credential of a database, once, even if several nodes start together."""
 
-from __future__ import annotations
-
 from everbell.bootstrap.known_databases import read_or_create_id
 from everbell.config.secrets import CliKey
 from everbell.domain.errors import ConflictError

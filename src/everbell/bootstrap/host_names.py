@@ -1,7 +1,5 @@
 """Looks up a host name while a job is saved. Its requests have their own resolver."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

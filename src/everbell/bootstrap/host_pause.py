@@ -10,8 +10,6 @@ handler requests a run or waits for one. But a job that is still running during 
 end it like that: the run that it requests would start after the pool has been closed, and fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import ContextVar
 

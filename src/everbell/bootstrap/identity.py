@@ -1,17 +1,15 @@
 """Creates the OpenID Connect provider of the settings."""
 
-from __future__ import annotations
-
 from everbell.config.schema import Settings
 from everbell.config.sign_in import redirect_url
 from everbell.ports.clock import Clock
 from everbell.ports.identity import IdentityProvider
+lazy from everbell.remote.oidc import OidcProvider
 
 
 def identity_provider(settings: Settings, clock: Clock) -> IdentityProvider | None:
     """Return the provider, without contacting it; None = there is none."""
     if not settings.sign_in.oidc.issuer:
         return None
-    from everbell.remote.oidc import OidcProvider  # other nodes need not load joserfc
 
     return OidcProvider(settings.sign_in.oidc, redirect_url(settings), clock)

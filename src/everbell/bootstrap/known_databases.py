@@ -5,12 +5,9 @@ was used with it. The database in turn stores a check value of the key. So we no
 key and a database that has vanished, instead of silently starting with an empty one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from everbell import presence
 from everbell.bootstrap import left_behind
@@ -38,9 +35,7 @@ from everbell.domain.errors import (
 from everbell.domain.secrets.secrets import key_check
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.projects.projects import make_default
-
-if TYPE_CHECKING:
-    from everbell.ports.store import DefinitionStore, Store
+lazy from everbell.ports.store import DefinitionStore, Store
 
 
 def database_exists(loaded: Loaded) -> bool:

@@ -9,8 +9,6 @@ The old database may also just be obsolete. We can't tell, so most cases only ge
 are refused: the first start of a new cluster, and a command on a file that the node doesn't use.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from pathlib import Path
@@ -23,6 +21,7 @@ from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import Secrets, secrets_path
 from everbell.config.service import LAST_DATABASE
 from everbell.domain.errors import ConfigError
+lazy from everbell.stores.sqlite.presence import Presence
 
 log = logging.getLogger(__name__)
 
@@ -264,7 +263,6 @@ def refuse_unused_default(loaded: Loaded, on_warning: Callable[[str], None]) -> 
     file = Path(loaded.directory, DEFAULT_FILE).resolve()
     if last is None or _file(loaded, last.url) == file:
         return
-    from everbell.stores.sqlite.presence import Presence  # slow to import, and rarely needed
 
     if Presence(str(file)).has_node():
         return  # a node is running on the default file, whatever the record says

@@ -3,8 +3,6 @@
 Commands can also open the database themselves, but that takes three times as long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -12,20 +10,17 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 import uvicorn
 from starlette.datastructures import Headers
+lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from everbell.config.schema import Settings
 from everbell.core.process import LISTENERS
 from everbell.domain.local_headers import LOCAL_USER_HEADER
 from everbell.serving.auth import LOCAL_FLAG, LOCAL_USER
 from everbell.serving.server import Server, server_config
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
 
 log = logging.getLogger(__name__)
 

@@ -1,7 +1,5 @@
 """Small files that prove that a process lives, because it holds a lock on them."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

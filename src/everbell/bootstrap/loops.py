@@ -1,7 +1,5 @@
 """Event loops and threads inside another program, which gevent may have patched."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib
@@ -10,6 +8,8 @@ import sys
 import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from typing import Any, NamedTuple
+
+lazy import uvloop
 
 from everbell.core.libraries import loaded_module
 
@@ -33,8 +33,6 @@ def run_in_new_loop[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on uvloop or, under gevent, on a loop that lets other greenlets run."""
     monkey = loaded_module("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):
-        import uvloop
-
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             # Avoid `runner.run`: it replaces the SIGINT handler, with which uWSGI stops workers.
             return runner.get_loop().run_until_complete(main)

@@ -1,7 +1,5 @@
 """Opens the two databases of ``everbell migrate``."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -9,7 +7,6 @@ import shutil
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -22,9 +19,8 @@ from everbell.ports.migration import MigrationSource, MigrationTarget
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource
 from everbell.stores.sqlite.migration_target import SqliteMigrationTarget
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
-
-if TYPE_CHECKING:
-    from everbell.stores.rqlite import Client
+lazy from everbell.stores.rqlite import Client
+lazy from everbell.stores.rqlite.migration import RqliteMigrationSource, RqliteMigrationTarget
 
 _FILE = "sqlite:///"
 
@@ -73,11 +69,9 @@ async def _source(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
         return SqliteMigrationSource(home / url.removeprefix(_FILE))
     directory = scratch()
     if url.startswith("rqlite"):
-        from everbell.stores.rqlite.migration import RqliteMigrationSource
-
         return RqliteMigrationSource(*_cluster(loaded, url), directory)
     with requires_driver():
-        from everbell.stores.postgres.migration_source import PostgresMigrationSource
+        from everbell.stores.postgres.migration_source import PostgresMigrationSource  # noqa: PLC0415
     snapshot = SqliteSnapshot.open(directory / "source.db")
     tls = postgres_tls(loaded.settings, home)
     return await PostgresMigrationSource.open(url, snapshot, tls=tls)
@@ -88,12 +82,10 @@ async def _target(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
     if url.startswith(_FILE):
         return SqliteMigrationTarget(home / url.removeprefix(_FILE))
     if url.startswith("rqlite"):
-        from everbell.stores.rqlite.migration import RqliteMigrationTarget
-
         directory = scratch()
         return RqliteMigrationTarget(*_cluster(loaded, url), directory)
     with requires_driver():
-        from everbell.stores.postgres.migration_target import PostgresMigrationTarget
+        from everbell.stores.postgres.migration_target import PostgresMigrationTarget  # noqa: PLC0415
     how_to_replace = ""
     # This is the advice for a target that already has jobs. Normally we say to create another
     # database, but that wouldn't have the Django project's tables.

@@ -1,13 +1,9 @@
 """Creates the API and the dashboard of a node. A node inside a program often needs neither."""
 
-from __future__ import annotations
-
 import contextlib
-import sys
 from collections.abc import Sequence
-from importlib import import_module
-from types import LazyImportType, ModuleType
-from typing import TYPE_CHECKING
+
+lazy from starlette.applications import Starlette
 
 from everbell import __version__
 from everbell.api.app import create_app
@@ -24,9 +20,6 @@ from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.runs.owed import counts
 from everbell.web.app import routes as dashboard_routes
 
-if TYPE_CHECKING:
-    from starlette.applications import Starlette
-
 FAILING = 200
 """Maximum failing jobs that ``/metrics`` lists."""
 
@@ -41,7 +34,6 @@ def create_api(node: AssembledNode) -> Starlette:
     def ready() -> str:
         return not_ready_reason(engine)
 
-    _load_before_upgrade()
     pages = dashboard_routes(services, offload)
     metrics = instruments.metrics
     # `app` is assigned below. The lambda is only called later, when metrics are requested.
@@ -133,24 +125,3 @@ def _reading(engine: NodeEngine, app: Starlette) -> Reading:
         rate_limited=inflight.ready.count_waiting_for(Wait.RATE),
         followers=app.state.limits.followers,  # clients that stream the output of a run
     )
-
-
-def _load_before_upgrade() -> None:
-    """Load what requests need later, when an upgrade may have replaced the node's files."""
-    for name in ("everbell.usecases.health.doctor", "everbell.usecases.importing.crontabs"):
-        import_module(name)
-    # A command imports use cases lazily, because it needs few. Those can have lazy imports too.
-    while waiting := _lazy_imports():
-        for module, name in waiting:
-            getattr(module, name)
-
-
-def _lazy_imports() -> list[tuple[ModuleType, str]]:
-    """Return the names that the API and the use cases have imported lazily, and not yet used."""
-    return [
-        (module, name)
-        for module_name, module in sys.modules.copy().items()
-        if module_name.startswith(("everbell.api.", "everbell.usecases."))
-        for name, value in vars(module).copy().items()
-        if type(value) is LazyImportType
-    ]

@@ -1,8 +1,7 @@
 """The labels that a node gives itself from its settings."""
 
-from __future__ import annotations
-
 from everbell.config.schema import Settings
+lazy from everbell.executors.process import users
 
 
 def user_labels(settings: Settings) -> tuple[str, ...]:
@@ -10,6 +9,4 @@ def user_labels(settings: Settings) -> tuple[str, ...]:
 
     This is here for the command line, which may not import executors.
     """
-    from everbell.executors.process import users
-
     return users.user_labels(settings.execution)

@@ -1,7 +1,5 @@
 """Prepares the database for a starting node: first credentials, and data of earlier releases."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -9,7 +7,6 @@ import shlex
 import socket
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -38,16 +35,13 @@ from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.database.restored_copy import is_copy
 from everbell.usecases.projects.projects import make_default
+lazy from everbell.ports.store import DefinitionStore, Store
+lazy from everbell.queues.redis import RedisParts
 lazy from everbell.usecases.database.upgrade import (
     convert_first_jobs,
     correct_phrases,
     require_compatible_nodes,
 )
-
-if TYPE_CHECKING:
-    from everbell.ports.store import DefinitionStore, Store
-    from everbell.queues.redis import RedisParts
-
 
 log = logging.getLogger("everbell.bootstrap.storage")
 

@@ -6,8 +6,6 @@ lock file, and commands such as ``doctor`` compare it. Comments, the order of th
 and variables don't count.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Takes a process over for a node that is its only work; see ``core.process``."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

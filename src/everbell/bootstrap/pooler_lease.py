@@ -4,8 +4,6 @@ Its heartbeats wait in the pooler's queue like any other statement. If an applic
 sessions for longer than the lease, other nodes declare this node dead, and repeat its runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

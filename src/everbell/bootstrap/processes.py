@@ -9,8 +9,6 @@ runs. It is then called *finishing*. systemd starts the new service when the mai
 so the supervisor exits as soon as all nodes have stepped aside, and they continue without it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

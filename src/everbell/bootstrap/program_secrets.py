@@ -1,7 +1,5 @@
 """Finds or creates the secrets of a node inside another program, which has no `everbell init`."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

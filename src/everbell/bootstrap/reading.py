@@ -1,7 +1,5 @@
 """Builds services for callers that have a store, but neither a node nor its secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

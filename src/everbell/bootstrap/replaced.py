@@ -1,9 +1,7 @@
 """Reads the database that a restore replaces, or that ``--replaces`` names. Changes neither."""
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -17,10 +15,8 @@ from everbell.stores.sqlite.connection import APPLICATION_ID
 from everbell.system import SystemClock
 from everbell.usecases.database import restored_copy, revocations
 from everbell.usecases.database.revocations import Access
+lazy from everbell.stores.postgres import PostgresStore
 lazy from everbell.usecases.health.doctor import is_alive
-
-if TYPE_CHECKING:
-    from everbell.stores.postgres import PostgresStore
 
 _POSTGRES = ("postgresql://", "postgres://")
 _POLL_S = 0.5

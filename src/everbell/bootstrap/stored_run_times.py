@@ -1,7 +1,5 @@
 """The *run time* for a process without a node (``domain/cluster/run_time.py``)."""
 
-from __future__ import annotations
-
 import math
 
 from everbell.domain.cluster.run_time import NodeTime, node_times, shift_to_run_time_us

@@ -1,7 +1,5 @@
 """Runs a program of this machine, such as ``systemctl``, with a fixed environment."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Starts a real command the way a node does, to find out whether this installation can."""
 
-from __future__ import annotations
-
 import asyncio
 
 from everbell.config.schema import Execution

@@ -1,21 +1,19 @@
 """The control bus: commands over TCP, one JSON object on each line."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket
 from collections.abc import AsyncIterator, Iterator
-from typing import TYPE_CHECKING
+
+lazy from starlette.applications import Starlette
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
 from everbell.serving.server import is_shared, listen
 from everbell.serving.tls import Certificate
 from everbell.usecases.context import Services
-
-if TYPE_CHECKING:
-    from starlette.applications import Starlette
+lazy from everbell.bus.commands import Commands
+lazy from everbell.bus.connections import Connections
 
 log = logging.getLogger(__name__)
 
@@ -45,8 +43,6 @@ async def serve_bus(
     if listener is None:
         yield
         return
-    from everbell.bus.commands import Commands  # the bus is off by default
-    from everbell.bus.connections import Connections
 
     is_local = not is_shared(services.settings.bus)
     commands = Commands(app, services, is_local=is_local)

@@ -4,8 +4,6 @@ The clients are programs that send one JSON command per line, including those of
 scheduler whose protocol the bus supports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

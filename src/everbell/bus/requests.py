@@ -1,17 +1,13 @@
 """Sends requests to the API of this process, so that its rules apply to commands too."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import msgspec
+lazy from starlette.types import ASGIApp, Message, Scope
 
 from everbell.serving.auth import LOCAL_FLAG
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Message, Scope
 
 
 class ProblemAnswer(Exception):

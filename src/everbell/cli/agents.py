@@ -1,7 +1,5 @@
 """``everbell agent``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
@@ -11,6 +9,11 @@ from everbell.cli.base import LazyGroup, state, yes_option
 from everbell.cli.messages import confirm, note, say
 from everbell.cli.output import print_document, wants_document
 from everbell.domain.agents.agents import Token, address_warning
+lazy from everbell.bootstrap.agent import credential, only_agent, run_agent
+lazy from everbell.cli.connection import connect
+lazy from everbell.cli.output import print_answer
+lazy from everbell.config.agent_file import FILE_NAME, write_agent_file
+lazy from everbell.telemetry.logs import set_up
 
 JOIN = "EVERBELL_JOIN"
 COLUMNS = [
@@ -52,9 +55,6 @@ def add(
 
     It runs the jobs with `--run-on host=NAME` or one of its labels, and receives their secrets.
     """
-    # Imported here: a running agent doesn't need the client, and must use little memory.
-    from everbell.cli.connection import connect
-
     body = {"name": name, "labels": labels, "project": project}
     if container_jobs:
         body["container_jobs"] = container_jobs
@@ -80,9 +80,6 @@ def add(
 @agent.command("list")
 def list_() -> None:
     """List agents."""
-    from everbell.cli.connection import connect
-    from everbell.cli.output import print_answer
-
     print_answer(connect(state(), reads=True).pages("agents_list", {}), COLUMNS)
 
 
@@ -91,8 +88,6 @@ def list_() -> None:
 @yes_option
 def remove(name: str, *, yes: bool) -> None:
     """Remove an agent. It kills its commands and exits; its jobs and their history stay."""
-    from everbell.cli.connection import connect
-
     api = connect(state(), changes=True)
     for listed_agent in api.pages("agents_list", {})["data"]:
         if listed_agent["name"] == name and listed_agent["state"] not in {"invited", "expired"}:
@@ -101,7 +96,7 @@ def remove(name: str, *, yes: bool) -> None:
     say(f"agent {name} removed")
 
 
-@agent.command("start")
+@agent.command("start", is_long_running=True)
 @allow_http_option
 @click.option("--join-only", is_flag=True, help="Only exchange the token for a credential.")
 def start(*, allow_http: bool, join_only: bool) -> None:
@@ -110,10 +105,6 @@ def start(*, allow_http: bool, join_only: bool) -> None:
     The first time, it needs the token from `everbell agent add` in EVERBELL_JOIN. It then keeps its
     credential in this directory. With --server, it overrides the address in the token.
     """
-    from everbell.bootstrap.agent import credential, only_agent, run_agent
-    from everbell.config.agent_file import FILE_NAME, write_agent_file
-    from everbell.telemetry.logs import set_up
-
     token = os.environ.pop(JOIN, "")
     loaded = state().load(own=True)
     directory = Path(loaded.directory)

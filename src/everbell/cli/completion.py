@@ -1,7 +1,5 @@
 """The names of jobs and projects that a shell completes."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing

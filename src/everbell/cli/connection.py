@@ -1,7 +1,5 @@
 """Connects a command to a server, and looks up records by name."""
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import sys
@@ -14,9 +12,12 @@ from everbell.cli.base import MAY_ASK, State
 from everbell.cli.messages import can_ask, note
 from everbell.domain.errors import JOB_DELETED, NotFoundError, UsageError
 from everbell.domain.projects.hints import DEFAULT_PROJECT, hint_project, project_flag
+lazy from everbell.cli.api import Api, open_api
+lazy from everbell.client.errors import ClientError, NotFound
+lazy from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
+lazy from everbell.domain.cluster.programs import start_like
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
     from everbell.shapes.responses import CredentialJson, JobJson, NamedJob, ProjectJson
 
 
@@ -43,8 +44,6 @@ def connect(
 
     Following a run ends after ``timeout`` seconds. Raises ConfigError, UsageError.
     """
-    from everbell.cli.api import open_api  # loads client and settings, which --help can do without
-
     api = open_api(
         at,
         create=create,
@@ -94,7 +93,6 @@ def get_job(api: Api, key: str, project: str | None) -> JobJson:
     if len(named) > 1:
         flags = " or".join(project_flag(job["project"]) for job in named)
         raise UsageError(f"several projects have a job named `{key}`", hint=f"add{flags}")
-    from everbell.client.errors import NotFound
 
     # Try it as an id or uuid. It becomes part of the URL's path, so it can't have a slash.
     if "/" not in key:
@@ -114,8 +112,6 @@ def get_job(api: Api, key: str, project: str | None) -> JobJson:
 
 def job_in_hint(api: Api, job: NamedJob) -> str:
     """Return the arguments that name a job or an alert in an advised command."""
-    from everbell.client.errors import ClientError
-
     project = job["project"] or ""
     # If the default project is the only one, the command needs no --project.
     if project == DEFAULT_PROJECT:
@@ -141,8 +137,6 @@ def get_credential(api: Api, key: str, *, or_revoked: bool = False) -> Credentia
     ``or_revoked``: if only revoked credentials have the name, return the newest of them.
     Raises NotFound, and UsageError if several that are not revoked have the name.
     """
-    from everbell.client.errors import NotFound
-
     credentials = api.pages("credentials_list", {})["data"]
     named = [
         credential
@@ -170,9 +164,6 @@ def note_if_no_node(api: Api) -> None:
     With --server, a node has just answered. Agents don't count, and neither do old nodes that only
     finish their runs after a restart.
     """
-    from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
-    from everbell.domain.cluster.programs import start_like
-
     if not api.is_local:
         return
     nodes = api.call("nodes_list")["data"]

@@ -1,14 +1,16 @@
 """The program ``everbell``. Each group of commands is imported only when it is used."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys
 from collections.abc import Sequence
 from typing import NoReturn
+lazy import json
+lazy import platform
 
 import click
+lazy import apsw
+lazy from click.shell_completion import get_completion_class
 
 from everbell import __version__
 from everbell.cli.advice import advising_for
@@ -25,6 +27,11 @@ from everbell.cli.messages import (
     show_error,
 )
 from everbell.domain.errors import EverbellError, UsageError
+lazy from everbell.cli.guesses import ANY, hint_for
+lazy from everbell.cli.output import print_yaml
+lazy from everbell.client.errors import ApiError, ClientError
+lazy from everbell.config.passwords import without_password
+lazy from everbell.domain.spelling import similar_names
 
 
 @click.command(cls=Command)
@@ -35,8 +42,6 @@ def completion(shell: str) -> None:
     For bash and zsh, add to ~/.bashrc or ~/.zshrc: eval "$(everbell completion bash)"
     For fish, write it to ~/.config/fish/completions/everbell.fish
     """
-    from click.shell_completion import get_completion_class
-
     completion_class = get_completion_class(shell)
     assert completion_class is not None, "click knows the three"
     click.echo(completion_class(cli, {}, "everbell", "_EVERBELL_COMPLETE").source())
@@ -45,17 +50,10 @@ def completion(shell: str) -> None:
 @click.command(cls=Command)
 def version() -> None:
     """Print the versions of Everbell, Python and SQLite."""
-    import json
-    import platform
-
-    import apsw
-
     python = platform.python_version()
     sqlite = apsw.sqlite_lib_version()
     versions = {"version": __version__, "python": python, "sqlite": sqlite}
     if state().form == "yaml":
-        from everbell.cli.output import print_yaml
-
         print_yaml(versions)
     elif state().form == "json":
         click.echo(json.dumps({"data": versions}))
@@ -208,7 +206,9 @@ def main(args: Sequence[str] | None = None) -> NoReturn:
     _fill_closed_streams()
     # Most objects of a command come from imports, and stay: collecting them only takes time.
     gc.set_threshold(COLLECT_AFTER)
-    code = run(args)
+    at = State()
+    at.owns_process = True
+    code = run(args, at)
     gc.freeze()
     sys.exit(code)
 
@@ -265,8 +265,6 @@ def _run(args: Sequence[str] | None, at: State) -> int:
 
 def _show_other_error(error: Exception) -> int:
     """Print an error of the client or the operating system; for a bug, save the traceback."""
-    from everbell.client.errors import ApiError, ClientError
-
     if isinstance(error, ApiError):
         return show_error(error)
     if isinstance(error, ClientError):
@@ -289,8 +287,6 @@ def _similar_options(error: click.NoSuchOption, context: click.Context) -> list[
 
     Click compares the dashes too, and so takes ``--at`` for a misspelling of ``--then``.
     """
-    from everbell.domain.spelling import similar_names
-
     options = {option.lstrip("-"): option for option in error.possibilities or ()}
     # For a job, only a typo counts: an option that merely looks similar would give a wrong job.
     takes_command = any(param.name == "command" for param in context.command.params)
@@ -300,8 +296,6 @@ def _similar_options(error: click.NoSuchOption, context: click.Context) -> list[
 
 
 def _usage_hint(error: click.UsageError, context: click.Context) -> str:
-    from everbell.cli.guesses import ANY, hint_for
-
     hint = ""
     if isinstance(error, click.NoSuchOption):
         hint = hint_for(context, error.option_name)
@@ -314,8 +308,6 @@ def _usage_hint(error: click.UsageError, context: click.Context) -> str:
 
 
 def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
-    from everbell.config.passwords import without_password
-
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         say_verbatim(error.format_message())
         return EXIT_USAGE

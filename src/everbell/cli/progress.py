@@ -1,7 +1,5 @@
 """Shows on a terminal that a long command is still working, and how far it is."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import shutil

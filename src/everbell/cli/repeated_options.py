@@ -1,7 +1,5 @@
 """Refuses an option that takes one value, but is given several. Click would keep only the last."""
 
-from __future__ import annotations
-
 import copy
 import shlex
 from collections.abc import Collection, Sequence
@@ -9,6 +7,7 @@ from collections.abc import Collection, Sequence
 import click
 
 from everbell.domain.errors import ScheduleError, UsageError
+lazy from everbell.domain.schedule import parse_schedule
 
 _SHARED_VALUES = "everbell.shared_values"
 """The key in a context's ``meta`` for the values that the groups in front of a command got."""
@@ -57,8 +56,6 @@ def _hint(flag: str, values: Sequence[str]) -> str:
 
 
 def _joining_advice(schedules: Sequence[str]) -> str:
-    from everbell.domain.schedule import parse_schedule  # --help can do without it
-
     joined = "; ".join(schedules)
     try:
         parse_schedule(joined, hash_key="-", start_us=0, anchor_us=0)

@@ -1,7 +1,5 @@
 """``everbell secret``: passwords and tokens that jobs use, and the key that encrypts them."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from getpass import getpass
@@ -34,6 +32,8 @@ from everbell.domain.file_text import file_text
 from everbell.domain.secrets.secrets import key_id
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.secrets import change_key
+lazy from everbell.bootstrap.known_databases import open_checked
+lazy from everbell.cli.rights import leaked_key
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import Response, SecretJson
@@ -142,8 +142,6 @@ def rekey(*, leaked: bool, yes: bool) -> None:
     The values stay the same. Older keys remain in the file, for older backups. If the file has
     leaked, add --leaked.
     """
-    from everbell.cli.rights import leaked_key
-
     loaded = state().load_here("secret rekey")
     # Don't rekey the default SQLite file if the node here uses another database.
     left_behind.refuse_unused_default(loaded, warn)
@@ -173,8 +171,6 @@ def rekey(*, leaked: bool, yes: bool) -> None:
 
 
 async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
-    from everbell.bootstrap.known_databases import open_checked
-
     entropy = SystemEntropy()
     store = await open_checked(loaded, require_secrets(loaded.secrets_home), upgrade=note)
     try:

@@ -1,7 +1,5 @@
 """Tells the options of a job from those of the program that it runs."""
 
-from __future__ import annotations
-
 import shlex
 
 import click

@@ -1,7 +1,5 @@
 """Reads the values of options: times, durations, JSON, files and pairs."""
 
-from __future__ import annotations
-
 import json
 import math
 import sys
@@ -32,6 +30,7 @@ from everbell.domain.times import (
     parse_time,
 )
 from everbell.system import SystemClock
+lazy from everbell.domain.schedule.zones import get_zone
 
 
 def field_type(record: type, name: str) -> click.ParamType[Any]:
@@ -263,8 +262,6 @@ def time_in(
 
     Raises UsageError, and ScheduleError for an unknown zone.
     """
-    from everbell.domain.schedule.zones import get_zone  # loads the parser of schedules
-
     get_zone(zone, zone, 0)  # only to raise a helpful error for an unknown zone
     try:
         start = after if after and is_recurring(text) else now

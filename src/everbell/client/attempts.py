@@ -1,7 +1,5 @@
 """Decides whether a request that failed is sent again, and which error ends it. No I/O."""
 
-from __future__ import annotations
-
 from everbell.client.errors import (
     AnswerLost,
     ApiError,

@@ -24,8 +24,6 @@ An error that follows a lost response is an ``AnswerLost`` as well as its own cl
 ``Unreachable`` or ``NotFound``. So catch ``AnswerLost`` first.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

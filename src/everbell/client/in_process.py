@@ -1,7 +1,5 @@
 """Calls the API in this process, over the database, without a server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Generator, MutableMapping
 from contextlib import AbstractAsyncContextManager

@@ -4,8 +4,6 @@ The jobs are stored as pickles, which can call any function when they are read. 
 triggers, times and plain values are read here; anything else is refused before it is imported.
 """
 
-from __future__ import annotations
-
 import io
 import math
 import pickle

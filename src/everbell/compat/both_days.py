@@ -3,8 +3,6 @@
 APScheduler, Celery beat and systemd read "the 13th" with "Friday" as Friday the 13th.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from datetime import timedelta

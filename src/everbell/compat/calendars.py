@@ -1,7 +1,5 @@
 """Turns the events of an iCalendar file, such as holidays, into the exclusions of a job."""
 
-from __future__ import annotations
-
 import re
 import warnings
 from datetime import date, datetime, time, timedelta

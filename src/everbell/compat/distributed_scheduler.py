@@ -6,8 +6,6 @@ such as ``POST /scheduler/jobs``. They send a job as JSON or as a form:
 serve them, and use this module for what differs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import re

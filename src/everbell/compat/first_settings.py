@@ -7,8 +7,6 @@ That release read ``everbell.conf``, and the environment variables of two other 
   variables are called *flags* below.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """keiji: where it keeps its tasks, and how they become jobs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Declares the names of other schedulers, and translates jobs that use them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

@@ -7,8 +7,6 @@ container that does the work, or on Ofelia's own.
 They mean different things in Ofelia 0.3, in 0.4 and in netresearch's fork ("the fork").
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -6,8 +6,6 @@ Ofelia 0.3, 0.4 and netresearch's fork ("the fork") each have another cron libra
 A field that means the same in Everbell is kept as it is. There is no I/O here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The first character of a word decides how it ends. A backslash escapes the next 
 everywhere, except between backticks.
 """
 
-from __future__ import annotations
-
 import re
 
 # Python counts \x1c to \x1f as whitespace, but Go, in which Ofelia is written, doesn't.

@@ -5,8 +5,6 @@ It translates that application's mail settings, and its two fields that override
 ``manage.py scheduled_jobs import pgeu-system``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import time, timedelta
 from typing import Any

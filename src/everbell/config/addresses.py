@@ -3,8 +3,6 @@
 The ValueErrors of this module have messages that continue the name of a setting.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from urllib.parse import quote, unquote

@@ -1,7 +1,5 @@
 """The file in which an agent keeps its server's address and its credential."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

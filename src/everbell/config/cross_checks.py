@@ -1,7 +1,5 @@
 """Checks that involve several settings, or the form of an address or name."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections import Counter
@@ -17,6 +15,7 @@ from everbell.config.fields import Collector
 from everbell.config.passwords import without_password
 from everbell.config.schema import Database, Execution, Queues, Redis, Settings
 from everbell.config.sign_in import check_sign_in
+lazy from everbell.domain.jobs.job_rules import zone_problem
 
 PARTS = ("addr", "name", "username", "password")
 CLUSTER_PORT = 1000
@@ -123,7 +122,6 @@ def check_together(into: Collector, settings: Settings) -> None:
 def _check_zone(into: Collector, zone: str) -> None:
     if zone == "UTC":
         return
-    from everbell.domain.jobs.job_rules import zone_problem  # slow to import, and rarely needed
 
     if problem := zone_problem(zone):
         message = f"{into.origins['server.timezone']}: `server.timezone`: {problem.message}"

@@ -4,8 +4,6 @@ Linux may keep a change in memory for about 30 seconds. If a crontab is switched
 a power cut could leave the machine with neither that crontab nor the service that replaces it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

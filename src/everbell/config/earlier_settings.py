@@ -8,8 +8,6 @@ The key ``Replicas`` in the ``config.yml`` of Scheduler0, another scheduler whos
 accept, has the same danger: it switches the node to a cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

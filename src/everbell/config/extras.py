@@ -5,8 +5,6 @@ and not Everbell itself. After `uv tool install`, the next upgrade would remove 
 added like that. There, the command installs the tool again, with the extra.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys
@@ -14,6 +12,7 @@ import tomllib
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
+lazy from importlib import metadata
 
 _UV_RECEIPT = "uv-receipt.toml"
 
@@ -91,8 +90,6 @@ def _uv_argument(entry: dict[str, Any]) -> str:
 
 
 def _requirements(extra: str) -> list[str]:
-    from importlib import metadata  # slow to import, and only errors need it
-
     try:
         lines = metadata.requires("everbell") or []
     except metadata.PackageNotFoundError:

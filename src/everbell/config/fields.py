@@ -1,7 +1,5 @@
 """The settings as a table, and the conversion of their values with an error for each problem."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import tomllib

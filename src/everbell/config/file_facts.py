@@ -1,12 +1,13 @@
 """Reads what an SQLite file of any release contains, to choose a database. It changes nothing."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
+lazy import apsw
+
 from everbell.domain import meta_keys
+lazy from everbell.domain.database.migration import decode_move
 
 _SIGNS_OF_USE = ("jobs", "nodes", "secrets", "holds", "limits", "projects WHERE name <> 'default'")
 
@@ -24,10 +25,6 @@ class FileFacts(NamedTuple):
 
 def read_file_facts(path: Path) -> FileFacts | None:
     """Return the facts of a file; None = it is missing, or can't be read."""
-    import apsw  # most commands need neither of these, and start faster without them
-
-    from everbell.domain.database.migration import decode_move
-
     try:
         path = path.resolve()
         # Without a log, an ordinary reader would create one, which looks like a running node.

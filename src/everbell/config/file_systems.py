@@ -1,7 +1,5 @@
 """Recognizes network file systems, on which file locks work differently, or not at all."""
 
-from __future__ import annotations
-
 import functools
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds the line of each key in JSON and TOML, whose parsers report no positions."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

@@ -3,8 +3,6 @@
 It is separate from ``.everbell``, which people copy to other machines, and which many nodes lack.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

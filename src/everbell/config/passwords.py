@@ -4,8 +4,6 @@ Errors repeat addresses that are malformed, so no parser can be trusted with the
 a password is uncertain, too much is hidden.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

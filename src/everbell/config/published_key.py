@@ -1,7 +1,5 @@
 """Recognizes the secret key that the repository and the sdist of version 1.5 contained."""
 
-from __future__ import annotations
-
 import hashlib
 
 from everbell.config.secrets import Secrets

@@ -1,10 +1,10 @@
 """Checks the keys of ``callbacks.rates``, and writes each as scheme, host and port."""
 
-from __future__ import annotations
-
 from everbell.config.fields import Collector
 from everbell.config.passwords import without_password
 from everbell.domain.errors import ValidationError
+lazy from everbell.domain.jobs.action_rules import read_url
+lazy from everbell.domain.runs.destinations import destination_name
 
 _SETTING = "callbacks.rates"
 _HINT = 'write a scheme, a host and an optional port, such as "https://api.example.com" = 2'
@@ -32,10 +32,6 @@ def normalize_rates(into: Collector) -> None:
 
 def _destination_of(key: str) -> str:
     """Return the name of the destination in a key. Raises ValidationError."""
-    # Slow to import, and rarely needed.
-    from everbell.domain.jobs.action_rules import read_url
-    from everbell.domain.runs.destinations import destination_name
-
     if "*" in key:
         raise ValidationError("has a wildcard")
     url = read_url(key)

@@ -4,8 +4,6 @@ A node inside another program makes that copy when it creates its key, because a
 only the volume with the database. The copy is read only if the directory has no secrets.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checks the settings of sign-in, and derives the address that a provider returns people to."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 from urllib.parse import urlsplit

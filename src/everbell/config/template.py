@@ -8,8 +8,6 @@ A new installation's file also gets one active line, which switches the daily re
 setting's default is off, so that an existing installation gets no messages that it didn't ask for.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import tomllib

@@ -1,11 +1,11 @@
 """Writes TOML, which the standard library can only read, and explains its syntax errors."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping
 from typing import Any
+
+lazy import tomli_w
 
 _BARE = re.compile(r"[A-Za-z0-9_-]+\Z")
 
@@ -15,8 +15,6 @@ def jobs_file(head: Mapping[str, Any], jobs: list[dict[str, Any]]) -> str:
 
     Raises ValueError with the name of the job if it contains null, which TOML doesn't support.
     """
-    import tomli_w  # every command loads this module, but only `export` writes jobs
-
     parts = [tomli_w.dumps(head)]
     for job in jobs:
         # In a multi-line string, the library turns CRLF into LF, which would change the job.

@@ -1,7 +1,5 @@
 """Stores the refusals of agents' processes, and finds the second instances among them."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Finds out whether a job is confined through a secret (``domain.projects.private_hosts``)."""
 
-from __future__ import annotations
-
 from everbell.domain.job import Job
 from everbell.domain.projects.private_hosts import secrets_in_hosts
 from everbell.ports.private_hosts import PrivateHostStore

@@ -1,7 +1,5 @@
 """Reads all stored credentials of one kind, including the revoked ones. There are few."""
 
-from __future__ import annotations
-
 from typing import Literal, cast
 
 from everbell.domain.rights.credentials import (

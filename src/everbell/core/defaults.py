@@ -1,7 +1,5 @@
 """What the settings of a node mean for jobs that leave a field out."""
 
-from __future__ import annotations
-
 from everbell.config.schema import Settings
 from everbell.domain.attempts.retries import Defaults
 from everbell.domain.jobs.policies import Retry

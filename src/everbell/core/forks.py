@@ -1,7 +1,5 @@
 """Shows what a fork is for. Python's hooks get no arguments, so this reads the call stack."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 from types import FrameType

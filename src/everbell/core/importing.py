@@ -4,8 +4,6 @@ A crontab belongs to one machine, but in a cluster any node may run a job. So an
 jobs to that machine with ``run_on``, if another machine could take them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 ``core.results`` explains what such a run lacks. All functions raise StoreError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 

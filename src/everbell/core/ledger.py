@@ -4,8 +4,6 @@ The setting ``engine.history_days`` doesn't show that after it was raised. All f
 StoreError.
 """
 
-from __future__ import annotations
-
 from everbell.domain import meta_keys
 from everbell.ports.store import DefinitionStore
 

@@ -4,8 +4,6 @@ Everbell adapts to libraries such as Sentry and gevent, but only if the applicat
 them. It never imports them itself.
 """
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 from typing import Any, Protocol

@@ -3,8 +3,6 @@
 Use cases and the engine share these functions. They check no rights, and all raise StoreError.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 
 from msgspec.structs import replace

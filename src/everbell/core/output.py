@@ -3,8 +3,6 @@
 Output is stored as the program wrote it, with the codes that color text or redraw a line.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

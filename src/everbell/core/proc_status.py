@@ -1,7 +1,5 @@
 """Reads what Linux shows about the signals of this process and its threads."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

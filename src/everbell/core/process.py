@@ -4,8 +4,6 @@ Everbell *owns the process* under `everbell start`, ``app.run()`` and Django's r
 program, the node is a guest, and leaves the process as its host has set it up.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import weakref

@@ -1,7 +1,5 @@
 """Reads which project an advised command has to name."""
 
-from __future__ import annotations
-
 from everbell.domain.projects.hints import hint_project
 from everbell.ports.store import DefinitionStore, Page
 

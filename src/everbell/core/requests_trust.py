@@ -6,8 +6,6 @@ Chat alerts and traces are sent by libraries that use requests, which ignores th
 Only the extras ``chat`` and ``otel`` install requests, so import this module where it is needed.
 """
 
-from __future__ import annotations
-
 import ssl
 from typing import Any
 

@@ -18,8 +18,6 @@ Each link has a limit, ``link_rights``: a follower that takes more rights doesn'
 what the follower receives. A link without an entry has no limit (``Rights.ANY_USER``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

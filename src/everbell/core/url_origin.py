@@ -4,8 +4,6 @@ Messages are written for the setting ``database.url``. A Django project usually 
 because the URL is derived from its ``DATABASES``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

@@ -12,8 +12,6 @@ before they start it. There are three causes:
 All functions raise StoreError.
 """
 
-from __future__ import annotations
-
 from everbell.domain.agents.agents import can_run, is_online
 from everbell.domain.job import Job
 from everbell.domain.projects.project import Limit

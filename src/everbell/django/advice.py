@@ -5,8 +5,6 @@ Other commands get ``manage.py`` in front. The admin reads the API, whose hints 
 so it recognizes them by their commands and not by the codes in ``domain.hint_codes``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,6 +15,7 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 
 from everbell.cli.advice import advising_for, as_typed, explanation_as_typed
+lazy from everbell.cli.main import COMMANDS
 
 _CONDITIONS = {
     re.compile(r"(?<=on hold until )`everbell hold release [^`]{0,500}`"): "it is released",
@@ -86,7 +85,6 @@ def _in_local_time(found: re.Match[str]) -> str:
 def _with_manage(text: str, reword: Callable[[str], str]) -> str:
     if "everbell " not in text:
         return text
-    from everbell.cli.main import COMMANDS  # every process of the project imports this module
 
     with advising_for(_Project(), COMMANDS):
         return reword(text)

@@ -1,10 +1,8 @@
 """The Django application: registers the jobs after ``migrate``."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.apps import AppConfig
 from django.core import checks
@@ -14,9 +12,8 @@ from django.db.models.signals import post_migrate
 from everbell.django.checks import check_jobs
 from everbell.django.under_test import temporary_database
 from everbell.domain.errors import EverbellError
-
-if TYPE_CHECKING:
-    from everbell.integrations.host import Report
+lazy from everbell.django.registry import project_jobs
+lazy from everbell.integrations.host import Report
 
 
 class EverbellConfig(AppConfig):
@@ -34,8 +31,6 @@ class EverbellConfig(AppConfig):
 
     async def store_jobs(self) -> Report:
         """Store the jobs of the code; the database is created if needed."""
-        from everbell.django.registry import project_jobs
-
         return await project_jobs().register()
 
 
@@ -45,7 +40,6 @@ def register_jobs(using: str, verbosity: int, stdout: Any = sys.stdout, **_: Any
         return
     if temporary_database() is not None:
         return  # most tests never need the jobs' database, so it is created on first use
-    from everbell.django.registry import project_jobs
 
     try:
         # Before the event loop starts, so that Celery's imports run in the main thread.

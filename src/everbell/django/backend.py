@@ -10,8 +10,6 @@ The id of a task's result is that of its request, ``TIME-RANDOM``, with the time
 The id of its run has the job in front: ``JOB-TIME-RANDOM``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import functools
@@ -19,7 +17,7 @@ import json
 import logging
 from datetime import datetime
 from traceback import format_exception
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import django
 import msgspec
@@ -50,6 +48,12 @@ from everbell.domain.run_input import RunInput, decode_input, encode_input
 from everbell.domain.runs.states import FINAL
 from everbell.domain.times import US
 from everbell.ports.store import Store
+lazy from everbell.core.runs import read_work
+lazy from everbell.django.models import RequestedRun
+lazy from everbell.django.waiting import find_run
+lazy from everbell.integrations import declare
+lazy from everbell.integrations.job import read_result
+lazy from everbell.shapes.job_draft import Draft
 
 try:
     from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
@@ -66,8 +70,6 @@ except ImportError:  # Django 5.2
     from django_tasks.signals import task_enqueued, task_finished, task_started
     from django_tasks.utils import normalize_json
 
-if TYPE_CHECKING:  # web processes import this module, but seldom need all of Everbell
-    from everbell.shapes.job_draft import Draft
 
 log = logging.getLogger(__name__)
 
@@ -161,8 +163,6 @@ class EverbellBackend(BaseTaskBackend):
 
         Unless the options name a time zone, a job keeps its ``stored_zone``.
         """
-        from everbell.integrations import declare
-
         names = conf.named()
         options = {"overlap": "allow", "run_on": names.label, **self.options}
         action = {
@@ -198,8 +198,6 @@ class EverbellBackend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> TaskResult:
         """Return a result. Raises TaskResultDoesNotExist."""
-        from everbell.django.models import RequestedRun
-
         # A replica could lack a new request, or still have one that the runner has passed on.
         primary = router.db_for_write(RequestedRun)
         request = RequestedRun.objects.using(primary).filter(id=result_id).first()
@@ -364,9 +362,6 @@ class Recorded(NamedTuple):
 
 async def _read(result_id: str) -> Recorded | None:
     """Read a run from Everbell's database, or return None if it isn't stored (any more)."""
-    from everbell.django.waiting import find_run
-    from everbell.integrations.job import read_result
-
     slot = result_id.partition("-")[0]
     if not (slot.isascii() and slot.isdigit() and len(slot) <= 18):
         return None
@@ -391,8 +386,6 @@ async def _read(result_id: str) -> Recorded | None:
 
 async def _with_retries(store: Store, run: Run) -> list[Run]:
     """Return the run of a task and its manual retries. The state of the last one is the task's."""
-    from everbell.core.runs import read_work
-
     if run.state == "succeeded" or run.state not in FINAL:
         return [run]
     work = await read_work(store, run)

@@ -1,7 +1,5 @@
 """What all pages of the jobs in Django's admin share: the client, errors, questions and links."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial, wraps

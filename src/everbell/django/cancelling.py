@@ -12,8 +12,6 @@ database, and deletes the row. A user who cancels the request may race with that
   cancelled run above those that have really started, because it has next week's time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

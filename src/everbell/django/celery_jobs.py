@@ -1,7 +1,5 @@
 """The jobs of the Celery application that ``SCHEDULED_JOBS_CELERY`` names."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Sends the task of a row that was imported from django-celery-beat."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -11,6 +9,13 @@ from typing import Any
 
 from django.conf import settings
 from django.utils.module_loading import import_string
+lazy from celery import current_app
+lazy from celery.app.task import extract_exec_options
+lazy from kombu.exceptions import EncodeError, SerializerNotInstalled
+lazy from kombu.serialization import dumps
+lazy from kombu.utils.json import loads
+
+lazy from everbell.integrations.celery.schedule import loggers_kept
 
 SETTING = "SCHEDULED_JOBS_CELERY"
 _importing = threading.Lock()
@@ -22,8 +27,6 @@ def application() -> Any:
     Without the setting, a job's thread in ``manage.py scheduled_jobs_runner`` has Celery's default:
     the first application that the process created.
     """
-    from celery import current_app
-
     if path := getattr(settings, SETTING, None):
         # The runner reports a broken setting, which must not stop jobs that worked without it.
         with contextlib.suppress(Exception):
@@ -33,8 +36,6 @@ def application() -> Any:
 
 def with_types(stored: Any) -> Any:
     """Return a JSON value with the dates, decimals and UUIDs that Kombu has marked in it."""
-    from kombu.utils.json import loads
-
     try:
         return loads(json.dumps(stored))  # type: ignore[no-untyped-call]
     except ValueError:  # perhaps only the workers have registered the type
@@ -56,8 +57,6 @@ def send(name: str, args: Any, kwargs: Any, row_options: dict[str, Any]) -> str 
     if task is None:
         result = celery.send_task(name, args, kwargs, **options)
     elif celery.conf.task_always_eager or _would_refuse(task, args, kwargs):
-        from celery.app.task import extract_exec_options
-
         options = {**extract_exec_options(task), "ignore_result": task.ignore_result, **options}
         result = celery.send_task(name, args, kwargs, task_type=task, **options)
     else:
@@ -80,8 +79,6 @@ def _find_task(celery: Any, name: str) -> Any:
 
 @functools.cache  # without the cache, Celery would set Django up and run its checks for each send
 def _import_tasks(celery: Any) -> None:
-    from everbell.integrations.celery.schedule import loggers_kept
-
     with loggers_kept():
         celery.loader.import_default_modules()
         celery.finalize()
@@ -89,9 +86,6 @@ def _import_tasks(celery: Any) -> None:
 
 def _can_serialize(task: Any, args: Any, kwargs: Any) -> bool:
     """Return whether this process has the task's own serializer, and that takes the arguments."""
-    from kombu.exceptions import EncodeError, SerializerNotInstalled
-    from kombu.serialization import dumps
-
     try:
         dumps([args, kwargs], serializer=task.serializer)  # type: ignore[no-untyped-call]
     except EncodeError, SerializerNotInstalled:

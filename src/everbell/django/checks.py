@@ -3,8 +3,6 @@
 Every process of the project loads this module, so it imports little.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,6 +11,9 @@ from django.core.management import get_commands
 
 from everbell.django.under_test import RUNNER, django_command
 from everbell.domain.errors import ConfigError, EverbellError
+lazy from everbell.django import conf
+lazy from everbell.django.registry import project_jobs
+lazy from everbell.domain.jobs.action_rules import MAIL
 
 COMMANDS = ("check", "migrate", "runserver", "test")
 
@@ -33,9 +34,6 @@ def check_jobs(**_: Any) -> list[checks.CheckMessage]:
 
 
 def _settings() -> Iterator[checks.CheckMessage]:
-    from everbell.django import conf
-    from everbell.domain.jobs.action_rules import MAIL
-
     try:
         conf.load(may_connect=False)
         conf.read_dict("SCHEDULED_JOBS")
@@ -60,8 +58,6 @@ def _runner() -> Iterator[checks.CheckMessage]:
 
 
 def _jobs() -> Iterator[checks.CheckMessage]:
-    from everbell.django.registry import project_jobs
-
     try:
         project = project_jobs()
     except EverbellError as error:

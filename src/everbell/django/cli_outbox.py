@@ -4,8 +4,6 @@ The outbox is a table in Django's database. Each row is a *request* for a run, s
 Django task, that no runner has queued in Everbell yet. A request and its run have different ids.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +14,7 @@ from django.db import Error
 from everbell.cli.messages import note
 from everbell.client.records import Run, RunInput
 from everbell.django import conf, waiting
+lazy from everbell.django.cancelling import run_id_of, withdraw
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import RunJson
@@ -62,8 +61,6 @@ class ProjectOutbox:
 
     def run_id(self, given_id: str) -> str:
         """Return the run's id, given that of the run or of its request. Raises NotFoundError."""
-        from everbell.django.cancelling import run_id_of
-
         return run_id_of(given_id)
 
     def withdraw(self, given_id: str) -> str | None:
@@ -71,8 +68,6 @@ class ProjectOutbox:
 
         None = the request was deleted without a run, so nothing is left to cancel.
         """
-        from everbell.django.cancelling import withdraw
-
         return withdraw(given_id)
 
 

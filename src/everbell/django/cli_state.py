@@ -8,8 +8,6 @@ An Everbell project is a namespace of jobs. A Django project has its jobs in the
 ``EVERBELL["project"]`` names, or else in `default`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path
@@ -24,6 +22,9 @@ from everbell.config.passwords import without_password
 from everbell.django import conf, under_test
 from everbell.django.cli_outbox import ProjectOutbox
 from everbell.domain.errors import ConflictError, UsageError
+lazy from everbell.bootstrap.known_databases import database_exists
+lazy from everbell.cli.server.init import set_up_admin
+lazy from everbell.django.mail import MAIL
 
 _NOT_IN_TESTS = frozenset({"ping", "service", "stop"})
 """Commands that reach a server or a process without the API, whichever database is in use."""
@@ -49,7 +50,6 @@ class ProjectState(OutboxState):
 
     def program(self) -> Program:
         """Return a ``Program`` that only sends mail through Django. It imports no jobs."""
-        from everbell.django.mail import MAIL
 
         async def prepare(_: object) -> None:
             """Do nothing, because a command starts no node."""
@@ -105,9 +105,6 @@ class ProjectState(OutboxState):
         It writes no files: a new key in `.everbell` would lock the project out of its database.
         Raises ConflictError (``new``, but there is a database), ConfigError, StoreError.
         """
-        from everbell.bootstrap.known_databases import database_exists
-        from everbell.cli.server.init import set_up_admin
-
         loaded = self.load()
         if home.resolve() not in {Path.cwd(), Path(loaded.directory).resolve()}:
             self._refuse_in_test("set up another directory")

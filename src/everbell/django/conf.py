@@ -4,8 +4,6 @@
 ``{"engine.max_workers": 4}``, and ``project``. Everything else comes from Django's settings.
 """
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 from email.utils import parseaddr
@@ -30,6 +28,9 @@ from everbell.django import under_test
 from everbell.domain.errors import ConfigError, DatabaseMissing
 from everbell.domain.machines.machines import LABEL
 from everbell.domain.record import Record
+lazy from everbell.bootstrap.left_behind import missing_hint
+lazy from everbell.bootstrap.program_secrets import read_or_create_key
+lazy from everbell.django.pg_service import with_database_in_use
 
 WORKERS = 8
 """Maximum jobs at the same time. Each command starts a process that loads the whole project."""
@@ -114,8 +115,6 @@ def load(*, may_connect: bool = True) -> Loaded:
     if test_url:
         return _for_tests(loaded, test_url)
     if may_connect and derives_database and _is_named_by_service():
-        from everbell.django.pg_service import with_database_in_use
-
         names = named()
         return with_database_in_use(loaded, names.project)
     return loaded
@@ -199,9 +198,6 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
     A database that a standalone Everbell server has set up doesn't contain its key. That key must
     come from EVERBELL_SECRET_KEY or a secrets file. Raises ConfigError, StoreError.
     """
-    from everbell.bootstrap.left_behind import missing_hint
-    from everbell.bootstrap.program_secrets import read_or_create_key
-
     temporary = under_test.temporary_database()
     if temporary is None:
         server_secrets = load_secrets(loaded.secrets_home, os.environ)

@@ -5,8 +5,6 @@ sends the same fields again and accepts them. If several jobs were selected, tho
 have been changed by then, so that form selects only the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, TypeGuard
 

@@ -1,7 +1,5 @@
 """Treats the database connections of a job as Django treats those of a request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

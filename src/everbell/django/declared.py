@@ -1,17 +1,14 @@
 """The decorators for functions that are jobs, and for hooks around them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 
 from everbell.core.attempts.routes import importing_module
-
-if TYPE_CHECKING:
-    from everbell.core.attempts.functions import Context, Hook
-    from everbell.integrations.declare import ScheduleLike
-
-F = TypeVar("F")
+lazy from everbell.core.attempts import hooks
+lazy from everbell.core.attempts.functions import Context, Hook
+lazy from everbell.django.connections import fresh_connections
+lazy from everbell.domain.schedule.builder import When
+lazy from everbell.integrations.declare import ScheduleLike, function_name
 
 
 class Declared(NamedTuple):
@@ -32,7 +29,7 @@ HOOKS: list[Hook] = []
 
 
 @overload
-def scheduled(schedule: ScheduleLike = None, /, **options: Any) -> Callable[[F], F]: ...
+def scheduled[F](schedule: ScheduleLike = None, /, **options: Any) -> Callable[[F], F]: ...
 
 
 @overload
@@ -45,14 +42,12 @@ def scheduled(schedule: Any = None, /, **options: Any) -> Any:
     It stays an ordinary function or task. ``schedule`` and ``options`` are those of
     ``everbell.Everbell.add``; ``mode="subprocess"`` runs the function in its own process.
     """
-    from everbell.domain.schedule.builder import When
-
     # Schedules can be called too, even unfinished ones such as `every`.
     is_function = callable(schedule) and type(schedule).__module__ != When.__module__
     if is_function or hasattr(schedule, "enqueue"):  # without parentheses
         return scheduled(**options)(schedule)
 
-    def declare(function: F) -> F:
+    def declare[F](function: F) -> F:
         DECLARED.append(Declared(function, schedule, options, importing_module()))
         return function
 
@@ -61,9 +56,6 @@ def scheduled(schedule: Any = None, /, **options: Any) -> Any:
 
 def around[H: "Hook"](hook: H) -> H:
     """Run each job, task and check inside the decorated generator; see ``Everbell.around``."""
-    from everbell.core.attempts import hooks
-    from everbell.django.connections import fresh_connections
-    from everbell.integrations.declare import function_name
 
     def with_connections(run: Context) -> Iterator[None]:
         with fresh_connections():

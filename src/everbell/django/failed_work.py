@@ -8,8 +8,6 @@ job and reason, such as 2 runs left out because "the job is disabled or parked".
 override some of these reasons there, and then confirms.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The fork server of a job's pools (``pools``) imports this, so that each worker sets up Django."""
 
-from __future__ import annotations
-
 import os
 
 import django

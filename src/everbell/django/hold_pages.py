@@ -1,7 +1,5 @@
 """The pages of Django's admin that hold and release jobs."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ Another user may change the job while the page is open. So the form compares thr
 - ``self.override`` is the override that the job will have after saving; None = none.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo

@@ -4,18 +4,18 @@ They travel like the changes of schedules (``schedule_changes``), which keeps th
 key. The table of ``outbox`` would not do: it is read by time.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-if TYPE_CHECKING:  # every process of the project imports this module
-    from everbell.django.schedule_changes import Method
-    from everbell.domain.run import Run
-    from everbell.integrations.job import AppJob
+lazy from everbell.django.job_schedules import declared_job
+lazy from everbell.django.schedule_changes import Method, request
+lazy from everbell.domain.run import Run
+lazy from everbell.integrations.declare import as_json
+lazy from everbell.integrations.job import AppJob
+lazy from everbell.usecases.runs.future_runs import check_time
 
 
 class ProjectKeyedRun:
@@ -28,9 +28,6 @@ class ProjectKeyedRun:
 
     def run_at(self, when: datetime | timedelta, /, **kwargs: Any) -> None:
         """Request the run, and replace the waiting one. Raises ValidationError at once."""
-        from everbell.integrations.declare import as_json
-        from everbell.usecases.runs.future_runs import check_time
-
         now = timezone.now()
         at_us = _as_us(now + when if isinstance(when, timedelta) else when)
         check_time(at_us, _as_us(now))
@@ -46,8 +43,6 @@ class ProjectKeyedRun:
         return self._keyed.get_sync()
 
     def _request(self, method: Method, **fields: Any) -> None:
-        from everbell.django.schedule_changes import request
-
         request(self._job, self._keyed.key, method, self._using, **fields)
 
     arun_at = sync_to_async(run_at)
@@ -61,8 +56,6 @@ def keyed_run(job: Any, key: str, *, using: str | None = None) -> ProjectKeyedRu
     Changes follow the transactions of the database ``using``. Raises NotFoundError and
     ValidationError.
     """
-    from everbell.django.job_schedules import declared_job
-
     return ProjectKeyedRun(declared_job(job), key, using)
 
 

@@ -4,13 +4,10 @@ Before 1.5, Everbell ignored the service's ``dbname``, and used the database wit
 role. A project that has its jobs there keeps them there. All others use the service's database.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -18,10 +15,8 @@ from everbell.bootstrap.storage import open_read_only
 from everbell.core.attempts.functions import is_child_of_run
 from everbell.domain import meta_keys
 from everbell.domain.errors import DatabaseMissing, DatabaseOutdated, EverbellError, NotFoundError
-
-if TYPE_CHECKING:
-    from everbell.config.loader import Loaded
-    from everbell.ports.store import DefinitionStore, Store
+lazy from everbell.config.loader import Loaded
+lazy from everbell.ports.store import DefinitionStore, Store
 
 log = logging.getLogger(__name__)
 

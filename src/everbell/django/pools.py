@@ -5,8 +5,6 @@ Django is set up in them, each worker dies when it imports a model, and a ``Pool
 workers forever. So we make that server load ``fork_server`` first.
 """
 
-from __future__ import annotations
-
 from multiprocessing import forkserver
 from typing import Any
 

@@ -4,12 +4,9 @@ Django masks its CSRF token differently on each page. Together with the form's a
 it is an idempotency key. A repetition changes nothing, and gets the outcome of the first request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 from django.http import HttpRequest
@@ -18,10 +15,9 @@ from everbell.django.client import services
 from everbell.django.confirmations import Confirmation
 from everbell.domain.errors import LimitError, StoreError
 from everbell.domain.record import Record
-
-if TYPE_CHECKING:  # every process of the project imports this module
-    from everbell.usecases.context import Services
-    from everbell.usecases.idempotency import Plan
+lazy from everbell.usecases import idempotency
+lazy from everbell.usecases.context import LOCAL, Services
+lazy from everbell.usecases.idempotency import Plan
 
 WAIT_S = 10.0
 """How long a repetition waits for the first request to end."""
@@ -50,9 +46,6 @@ def claim(request: HttpRequest) -> Plan | Outcome:
 
 
 async def _claim(digest: str) -> Plan | Outcome:
-    from everbell.usecases import idempotency
-    from everbell.usecases.context import LOCAL
-
     async with services() as opened:
         # A request that has changed nothing passes the turn to the next key.
         for turn in range(MAX_REFUSALS):
@@ -68,8 +61,6 @@ async def _claim(digest: str) -> Plan | Outcome:
 
 async def _outcome(opened: Services, plan: Plan) -> Outcome:
     """Return how an earlier request has ended, and wait for that if it is still running."""
-    from everbell.usecases import idempotency
-
     for _ in range(int(WAIT_S / POLL_S)):
         if stored := await idempotency.answered(opened, plan):
             return msgspec.json.decode(stored, type=Outcome)
@@ -84,7 +75,5 @@ def record(plan: Plan, outcome: Outcome) -> None:
 
 
 async def _record(plan: Plan, outcome: Outcome) -> None:
-    from everbell.usecases import idempotency
-
     async with services() as opened:
         await idempotency.record(opened, plan, msgspec.json.encode(outcome))

@@ -12,15 +12,12 @@ database or a staging copy, which look alike. Without a recorded id, it can be a
 disables no job, and records the names of its jobs, so that the first project keeps them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from django.db import Error, connection, connections, router
 from django.utils.crypto import get_random_string
@@ -30,9 +27,8 @@ from everbell.django import conf, under_test
 from everbell.domain import meta_keys
 from everbell.domain.errors import ConfigError, StoreUnavailable
 from everbell.domain.record import Record
-
-if TYPE_CHECKING:
-    from everbell.ports.store import DefinitionStore
+lazy from everbell.django.models import Identity, has_table
+lazy from everbell.ports.store import DefinitionStore
 
 log = logging.getLogger(__name__)
 
@@ -142,8 +138,6 @@ def _own_id(*, create: bool) -> str:
 
     Call it in a thread of its own.
     """
-    from everbell.django.models import Identity, has_table
-
     alias = router.db_for_write(Identity)
     database = connections[alias]
     try:

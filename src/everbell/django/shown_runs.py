@@ -1,7 +1,5 @@
 """The rows of the tables of runs in Django's admin."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

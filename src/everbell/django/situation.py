@@ -1,7 +1,5 @@
 """What keeps jobs from starting, for the banners of Django's admin."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple

@@ -1,14 +1,15 @@
 """Runs the job of a row with a solar schedule that was imported from django-celery-beat."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
+
+lazy from celery import schedules
 
 from everbell.core.attempts.functions import context
 from everbell.django import calls, celery_rows
 from everbell.domain.times import US
 from everbell.integrations.host import Host
+lazy from everbell.integrations.celery.due import AskedSchedule
 
 
 def run_solar_task(app: Host, /, *call: Any, solar: list[Any], is_extra: bool = False) -> Any:
@@ -16,10 +17,6 @@ def run_solar_task(app: Host, /, *call: Any, solar: list[Any], is_extra: bool = 
 
     The runner supplies ``app``, and the job the other arguments.
     """
-    from celery import schedules
-
-    from everbell.integrations.celery.due import AskedSchedule
-
     schedule = schedules.solar(*solar, app=celery_rows.application())
     # Each run asks again, because a new import can change the place at any time.
     slot = context().slot

@@ -9,8 +9,6 @@ A *source* is one such place:
 ``registry.ProjectJobs`` calls each source's ``declare``, and notes an exception as a problem.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import inspect
@@ -41,6 +39,7 @@ from everbell.integrations.declare import default_name, first_paragraph, functio
 from everbell.integrations.problems import Problem
 from everbell.shapes.forms import public_name
 from everbell.shapes.job import to_draft
+lazy from everbell.django.backend import run_with_context
 
 MODULES = ("schedules", "tasks")
 """The modules of an application that can declare functions."""
@@ -310,9 +309,6 @@ def _add_function(
     described = describe(own_path, function)
 
     if _takes_task_context(function):
-        # A Django task with `takes_context` expects a TaskContext, which has to be built for it.
-        from everbell.django.backend import run_with_context
-
         project.add(run_with_context, schedule, args=(own_path, args, kwargs), **options)
     elif described.is_async or options.get("mode") == "subprocess":
         # These go through `run_function`, which sets Django up in a new process, and runs an async

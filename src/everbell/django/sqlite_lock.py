@@ -4,8 +4,6 @@ SQLite's own lock stops all writers, and fails each transaction that has read an
 write. So it must not be held during a call to Everbell's database.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

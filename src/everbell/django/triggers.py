@@ -1,8 +1,11 @@
 """Requests runs from the project's code, as part of its transactions."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
+
+lazy from django.utils import timezone
+lazy from django.utils.crypto import get_random_string
+
+lazy from everbell.django.models import RequestedRun
 
 FIRST = 101
 """The priority of jobs: they come before all tasks, and don't wait for a free worker."""
@@ -13,8 +16,6 @@ def trigger_immediate_job_run(command: str, delay: timedelta | None = None) -> N
 
     There is no new run if the job is disabled, or if a requested run is still waiting.
     """
-    from django.utils import timezone
-
     request_run(command, timezone.now() + (delay or timedelta()))
 
 
@@ -23,10 +24,6 @@ def request_run(job: str, due: datetime, call: str = "", priority: int = FIRST) 
 
     ``call`` is the input of a task's run.
     """
-    from django.utils.crypto import get_random_string
-
-    from everbell.django.models import RequestedRun
-
     due_us = round(due.timestamp() * 1_000_000)
     request = RequestedRun.objects.create(
         id=f"{due_us}-{get_random_string(16)}",

@@ -6,11 +6,9 @@ reads the table directly, so users can see what waits even while no runner is ru
 task's job is stored.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.db import router
 from django.db.models import BigIntegerField, Count, Min, Q, QuerySet, Value
@@ -26,10 +24,9 @@ from everbell.domain.run_input import shown_input
 from everbell.domain.runs.keys import as_later
 from everbell.domain.times import US
 from everbell.shapes.times import iso
-
-if TYPE_CHECKING:
-    from everbell.domain.run import Run
-    from everbell.usecases.context import Services
+lazy from everbell.domain.run import Run
+lazy from everbell.ports.store import RunFilter
+lazy from everbell.usecases.context import Services
 
 REQUEST_ID = re.compile(r"[0-9]{1,18}-(?![0-9]+$)[A-Za-z0-9]{16}")
 """The requested time (us) and a random string, such as ``1798761600000000-x7Kp2mQ9aB3cD4eF``.
@@ -146,8 +143,6 @@ def get_request(request_id: str) -> Request | None:
 
 async def find_run(services: Services, request_id: str) -> Run | None:
     """Return the run that a request has become; None = there is none (any more)."""
-    from everbell.ports.store import RunFilter
-
     slot, _, trigger_id = request_id.partition("-")
     # The id of the job isn't known here, so all runs of that microsecond are read.
     where = RunFilter(from_us=int(slot), to_us=int(slot), future=None)

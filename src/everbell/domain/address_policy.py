@@ -5,8 +5,6 @@ site-local addresses global. Here an address is global only if a table says so. 
 special-purpose registries (RFC 6890 and updates), the metadata addresses of cloud vendors.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from enum import IntEnum
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Numbers, durations and sizes with their units, and shortened lists, for people to read."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 _UNITS = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))

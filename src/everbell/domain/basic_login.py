@@ -1,7 +1,5 @@
 """Builds the header value for HTTP's Basic authentication. Pure."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 

@@ -3,8 +3,6 @@
 The caller of a computation sets the limit. Long loops check it between two steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

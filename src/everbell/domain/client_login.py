@@ -3,8 +3,6 @@
 Many providers accept only one method for a client, and don't say which. So callers try each.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 from urllib.parse import quote
 

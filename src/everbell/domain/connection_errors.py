@@ -1,7 +1,5 @@
 """Names the causes of a failed connection that libraries wrap in more general errors."""
 
-from __future__ import annotations
-
 import errno
 
 UNKNOWN_AUTHORITY = frozenset({2, 18, 19, 20, 21})

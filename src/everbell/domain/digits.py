@@ -1,7 +1,5 @@
 """Reads a whole number from text that anyone may have sent. Pure."""
 
-from __future__ import annotations
-
 MAX_DIGITS = 18
 """Every number with this many digits fits into the 64 bits of a database's column."""
 

@@ -27,8 +27,6 @@
     `-- Bug                      an internal error: stop the node
 """
 
-from __future__ import annotations
-
 from typing import Self
 
 from everbell.domain.hint_codes import HintCode, command_only, not_on_pages, restated

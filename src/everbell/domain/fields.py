@@ -1,7 +1,5 @@
 """Declares the meaning and the bounds of fields."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, NamedTuple
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """Turns the bytes of a user's file into text. Pure."""
 
-from __future__ import annotations
-
 import json
 
 

@@ -1,7 +1,5 @@
 """Finds NaN and infinity. JSON has neither, and msgspec silently writes them as null."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

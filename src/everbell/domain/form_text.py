@@ -1,7 +1,5 @@
 """Reads the fields of a form (``application/x-www-form-urlencoded``). Pure."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qsl
 
 from everbell.domain.errors import LimitError

@@ -4,8 +4,6 @@ A hint's own text is for the command line and the API, such as "cancel it with `
 7-1`". The dashboard has a button for that, and finds its wording by the code.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

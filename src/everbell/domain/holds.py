@@ -1,7 +1,5 @@
 """A hold, which pauses jobs, and the jobs that it covers."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from everbell.domain.job import Job

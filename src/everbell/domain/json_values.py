@@ -1,7 +1,5 @@
 """Compares and copies the JSON values that users give to jobs. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

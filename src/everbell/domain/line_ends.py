@@ -4,8 +4,6 @@ Parsers know LF and CRLF. To them, a CR-only file is one line, and if that line 
 comment, the whole file seems empty.
 """
 
-from __future__ import annotations
-
 import re
 
 

@@ -5,8 +5,6 @@ write. The interface shows the doubts, and repeats the request with their tokens
 script can't answer, so its request is done, and the doubts become warnings.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import NamedTuple

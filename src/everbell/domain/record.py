@@ -1,7 +1,5 @@
 """The base classes of immutable records."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import msgspec

@@ -1,7 +1,5 @@
 """The dates that a run receives. ``domain.jobs.run_values`` calculates them."""
 
-from __future__ import annotations
-
 import datetime as dt
 
 from everbell.domain.record import Record

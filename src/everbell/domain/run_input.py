@@ -1,7 +1,5 @@
 """What a run receives in addition to its job's definition: parameters, and its parent run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

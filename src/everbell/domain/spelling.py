@@ -1,7 +1,5 @@
 """Finds the option, field or setting that a mistyped name may mean. Pure."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable
 

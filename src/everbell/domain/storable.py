@@ -1,7 +1,5 @@
 """Turns any text or number into one that all databases can store. Pure."""
 
-from __future__ import annotations
-
 NUMBER_MAX = 2**63 - 1
 """The largest number in a column of 64 bits."""
 

@@ -4,8 +4,6 @@ Never reword one: databases contain them, and nodes of the previous release comp
 the functions here, or the properties of records that call them. Give a new fact a field instead.
 """
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """Parses and formats durations and times for the command line, files and requests."""
 
-from __future__ import annotations
-
 import math
 import re
 from datetime import UTC, date, datetime, time, timedelta, tzinfo

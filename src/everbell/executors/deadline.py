@@ -4,15 +4,10 @@ Arming a deadline creates a timer for the timeout, and a task that waits for the
 is costly in a burst of short attempts, so ``SharedTimer`` arms only the deadlines of longer ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from everbell.domain.run import Outcome
-
-T = TypeVar("T")
 
 NOT_STARTED = "cancelled before it was started"
 NOT_SENT = "cancelled before it was sent"
@@ -50,7 +45,7 @@ class Deadline:
         self._cancel_waiter: asyncio.Task[bool] | None = None
         self.timed_out = False
 
-    async def run(self, work: Awaitable[T]) -> T | None:
+    async def run[T](self, work: Awaitable[T]) -> T | None:
         """Return the result of ``work``, or None if it was interrupted."""
         loop = asyncio.get_running_loop()
         task = asyncio.current_task(loop)

@@ -12,8 +12,6 @@ When the time is up, we store a ping of the kind ``none`` ourselves, and handle 
 A hold can't stop the other machine. Its pings are kept, and the runs judge them after the release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

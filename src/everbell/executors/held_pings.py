@@ -6,8 +6,6 @@ A hold can't stop that machine. If an hourly job is held from 01:30 to 04:30, th
 job's count of failures, its parking and its alerts depend on the order of its results.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Keeps the beginning and the end of a run's output, and drops the middle."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

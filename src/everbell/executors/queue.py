@@ -3,8 +3,6 @@
 A job names the receiver as its *driver*, one of ``queues.drivers``, which selects the queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import difflib

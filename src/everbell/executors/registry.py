@@ -1,7 +1,5 @@
 """Creates the executor of each kind of action."""
 
-from __future__ import annotations
-
 from everbell.config.schema import Settings
 from everbell.core.attempts.functions import Functions
 from everbell.domain.runs.undone import CountUndone

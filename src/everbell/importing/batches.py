@@ -1,7 +1,5 @@
 """The jobs that an import or a move of a machine stores, in one batch for each owner."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -10,10 +8,10 @@ from everbell.domain.jobs.tags import MOVED_TAG
 from everbell.importing.live_timers import Timer
 from everbell.importing.record import Original
 from everbell.importing.sources import Sources
+lazy from everbell.usecases.importing.crontab_jobs import Remark
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import JobJson, NodeJson
-    from everbell.usecases.importing.crontab_jobs import Remark
 
 
 Body = dict[str, Any]

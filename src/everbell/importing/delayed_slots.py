@@ -12,8 +12,6 @@ systemd knows when a timer last elapsed, which also covers ``AccuracySec=``. For
 ``RANDOM_DELAY``, cronie's log in the journal shows whether it has started.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -13,8 +13,6 @@ to stop the command, the job still runs it. ``everbell doctor --moved`` reports 
 ``everbell import machine --accept NAME`` stops the report of a change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple

@@ -9,8 +9,6 @@ For each job, the record also has two digests of what the original said: ``work`
 and user) and ``context`` (time zone, variables and directory). They show which side has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 

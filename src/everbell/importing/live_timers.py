@@ -1,7 +1,5 @@
 """Finds the timers that this machine's systemd still runs, and says how to switch them off."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator, Sequence

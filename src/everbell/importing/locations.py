@@ -16,8 +16,6 @@ move's record of a crontab (an ``Original``) lists the copies, and the occurrenc
 ``occurrences.match`` compares that list with today's copies, by their order and variables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 

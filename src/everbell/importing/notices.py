@@ -9,8 +9,6 @@ Such a notice is either a ``Finding``, which has a code for JSON output, or a ``
 only printed. Each has a level: "warning", or the less important "note".
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ is a crontab if it has a ``path``, and otherwise a timer. A moved line is "off" 
 commented out, and "back" if cron runs it again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

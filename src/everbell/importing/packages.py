@@ -1,7 +1,5 @@
 """Asks dpkg and rpm which files packages have installed."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

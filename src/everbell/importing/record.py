@@ -8,8 +8,6 @@ switches these *originals* off. The record lets later commands finish, check or 
     copies/2026-01-13T093000Z/etc/crontab   a backup of a crontab from before that move
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -5,8 +5,6 @@ a user's crontab after 32,768 bytes of comments in a row. So moving hundreds of 
 stop a line below them that was meant to stay in cron.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

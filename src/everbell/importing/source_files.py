@@ -1,7 +1,5 @@
 """Reads crontabs and the files of systemd, within limits."""
 
-from __future__ import annotations
-
 import re
 import stat
 from itertools import islice
@@ -28,8 +26,6 @@ class CrontabReader:
 
     def __call__(self, file: str) -> str:
         """Return the text of a crontab. Raises UsageError."""
-        from everbell.compat.crontab.files import decoded
-
         with reading(file):
             text = decoded(CRONTAB.read_bytes(file))
         self._size += len(text)

@@ -8,8 +8,6 @@ Above all, an import must not start a command that doesn't run today, or change 
 this module follows the installed cron's rules about which files and lines it ignores.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """Sends commands to the systemd that has a timer: the system's, or a user's own."""
 
-from __future__ import annotations
-
 import os
 import pwd
 

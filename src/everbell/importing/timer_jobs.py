@@ -1,7 +1,5 @@
 """Names the jobs of timers, and recognizes those that earlier imports have stored."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ name in its ``Functions``, where the executor finds it. A name is ``module:funct
 where that isn't unique: ``#check`` for a check, and ``#JOB`` if another function has the name.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -19,14 +19,12 @@ A *late job*, which the program adds after its start, gets more time before it i
 ``JOB.schedules.set`` change and are retired with their ``JOB``, which ``outdated_schedules`` does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -47,9 +45,7 @@ from everbell.integrations.versions import (
 )
 from everbell.ports.observer import Change
 from everbell.usecases.context import Services
-
-if TYPE_CHECKING:
-    from everbell.engine.node import NodeEngine
+lazy from everbell.engine.node import NodeEngine
 
 log = logging.getLogger(__name__)
 

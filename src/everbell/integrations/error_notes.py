@@ -1,7 +1,5 @@
 """Makes a traceback show which job an error is about, and the error's hint."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

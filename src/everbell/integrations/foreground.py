@@ -4,8 +4,6 @@ This is the main loop of ``Everbell.run``. If systemd has started the program, i
 the node is ready, while the node works, and when the node stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

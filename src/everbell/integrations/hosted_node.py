@@ -1,24 +1,19 @@
 """The life of the node inside a program: from its start, past a failure, to its shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from everbell.core.attempts.functions import is_child_of_run
 from everbell.domain.errors import (
     ConflictError,
 )
+from everbell.integrations.host import Host
 from everbell.integrations.outages import report_outage
 from everbell.integrations.shutdown import finish_despite_cancellation
-
-if TYPE_CHECKING:
-    from everbell.bootstrap.embedded import Embedded
-from everbell.integrations.host import Host
 from everbell.integrations.storing import Storing
+lazy from everbell.bootstrap.embedded import Embedded
 
 log = logging.getLogger("everbell.integrations.app")
 

@@ -7,8 +7,6 @@ them could bill a removed customer. So the database has a record of the program'
 the program doesn't add it again in time. ``Deployment`` decides when a job is missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -9,22 +9,16 @@ connections belong to one event loop, so ``Link`` chooses where the call runs:
   the loop until the call has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from everbell.bootstrap.loops import run_in_new_loop
 from everbell.domain.errors import ConflictError
-
-if TYPE_CHECKING:
-    from everbell.usecases.context import Services
-
-T = TypeVar("T")
+lazy from everbell.usecases.context import Services
 
 
 class Attached(NamedTuple):
@@ -33,7 +27,7 @@ class Attached(NamedTuple):
     ``drive`` runs a coroutine on a loop that stands still between calls, as in the test kit.
     """
 
-    services: Services
+    services: "Services"  # noqa: UP037  (NamedTuple would run the lazy import)
     loop: asyncio.AbstractEventLoop
     drive: Callable[[Coroutine[Any, Any, Any]], Any] | None = None
 
@@ -80,7 +74,7 @@ class Link:
             finally:
                 self._opened.reset(token)
 
-    def call(self, work: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine that uses the services, and block until it ends."""
         callers_loop = running_loop()
         with _closed_on_error(work):
@@ -99,7 +93,7 @@ class Link:
             return cast("T", attached.drive(work))
         return asyncio.run_coroutine_threadsafe(work, attached.loop).result()
 
-    async def perform(self, work: Coroutine[Any, Any, T]) -> T:
+    async def perform[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Await a coroutine that uses the services, from any event loop."""
         if self.current is None:
             with _closed_on_error(work):
@@ -114,7 +108,7 @@ class Link:
         on_nodes_loop = asyncio.run_coroutine_threadsafe(work, attached.loop)
         return await asyncio.wrap_future(on_nodes_loop)
 
-    async def _without_node(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _without_node[T](self, work: Coroutine[Any, Any, T]) -> T:
         with contextlib.closing(work):
             async with self.opened():
                 return await work

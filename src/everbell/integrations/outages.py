@@ -1,7 +1,5 @@
 """Reports that a program has no node. No alert can do that, because nodes send the alerts."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

@@ -8,8 +8,6 @@ get its new options, are retired (disabled) when it leaves the code, and restore
 ``Deployment`` decides when that happens, and on which node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Sequence

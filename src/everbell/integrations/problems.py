@@ -1,7 +1,5 @@
 """What is wrong with a declaration that doesn't stop its program."""
 
-from __future__ import annotations
-
 from everbell.domain.record import Record
 
 

@@ -9,8 +9,6 @@ If importing the module declares the job again, the child normally takes the cal
 declaration, and needs no attribute. ``core.attempts.routes`` has the child's side.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterator

@@ -8,8 +8,6 @@ The master is the process that starts the workers, and the workers handle reques
 process that must run no jobs, such as a child of ``multiprocessing`` or a short Flask command.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """Lets a node shut down in order, although its host cancels the task that runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Coroutine

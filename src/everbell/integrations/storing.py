@@ -3,8 +3,6 @@
 ``deployment`` stores the jobs that a node starts with.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from concurrent.futures import Future

@@ -8,8 +8,6 @@ Each node announces its version in a label. A peer is a node that announces any 
 program, including the node of this process.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The audit log: who changed what, when and from where."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol, Self
 

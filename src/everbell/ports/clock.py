@@ -1,7 +1,5 @@
 """Time and randomness, passed in so that tests and simulations can control them."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

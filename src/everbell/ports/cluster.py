@@ -5,8 +5,6 @@ declare it dead and take over its runs. Jobs are divided into *shards*, and the 
 which node plans the jobs of each shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The storage of the definitions of deleted jobs."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from everbell.domain.jobs.deleted import DeletedJob, KeptJob

@@ -1,7 +1,5 @@
 """The keys of future runs, and the number of such runs. ``domain.runs.own_keys`` has the terms."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 

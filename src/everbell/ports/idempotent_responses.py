@@ -1,7 +1,5 @@
 """The storage of responses to requests that have an idempotency key."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

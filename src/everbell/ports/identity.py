@@ -1,7 +1,5 @@
 """An OpenID Connect provider, which says who a person is."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol
 
 from everbell.domain.errors import EverbellError

@@ -1,7 +1,5 @@
 """Concurrency limits that jobs of a project share."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from everbell.domain.projects.project import Limit

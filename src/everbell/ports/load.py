@@ -1,7 +1,5 @@
 """Measures how busy this machine and this process are."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

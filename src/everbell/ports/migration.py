@@ -12,8 +12,6 @@ The steps have this order, so that nodes can never run on both stores, even if a
 Each step receives a ``Move``: the migration's id, both addresses, and how far it has come.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol

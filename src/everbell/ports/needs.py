@@ -5,8 +5,6 @@ If ``report`` has ``needs`` with the job ``export``, each of its runs waits in t
 succeeds, ``advance`` makes it due at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Notifications within a process: changes for the engine, runs for metrics and traces."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The output and the input of runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

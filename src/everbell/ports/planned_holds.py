@@ -1,7 +1,5 @@
 """The storage of holds that start later."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from everbell.domain.holds import Hold

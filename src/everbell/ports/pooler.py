@@ -1,7 +1,5 @@
 """A pooler, such as PgBouncer, in front of a database server."""
 
-from __future__ import annotations
-
 from typing import Protocol, runtime_checkable
 
 

@@ -1,7 +1,5 @@
 """Finding out whether several servers of one database accept writes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 

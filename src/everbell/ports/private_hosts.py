@@ -1,7 +1,5 @@
 """The storage of the hosts that confined jobs may call (``domain.projects.private_hosts``)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Queue servers: offers of runs to worker nodes, and messages to other programs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal, Protocol
 

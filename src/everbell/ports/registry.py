@@ -1,7 +1,5 @@
 """The list of live processes, for users and programs that read the queue server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Selects the runs that a store lists or counts."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.record import Record

@@ -7,8 +7,6 @@
   Replacing the salt rotates that secret. A project without a stored salt has the salt 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 

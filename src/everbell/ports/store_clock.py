@@ -1,7 +1,5 @@
 """The clock of a database server."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol, runtime_checkable
 
 

@@ -1,7 +1,5 @@
 """What the store keeps of expired runs; ``domain.runs.summaries`` has the rule."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Summaries of the runs that haven't ended, which may be too many to read."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from everbell.ports.run_filter import RunFilter

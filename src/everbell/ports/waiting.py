@@ -7,8 +7,6 @@
   example is a thread that can't be killed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Notifications between nodes. They save time, but nothing depends on them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Protocol, runtime_checkable
 

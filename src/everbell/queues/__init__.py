@@ -1,19 +1,14 @@
 """Connections to queue servers, which pass work and notifications between processes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from everbell.config.extras import extra_hint
 from everbell.config.schema import Redis
 from everbell.domain.errors import ConfigError
 from everbell.ports.clock import Clock
-
-if TYPE_CHECKING:
-    from everbell.queues.redis import RedisParts
+lazy from everbell.queues.redis import RedisParts
 
 
 @contextlib.asynccontextmanager
@@ -28,8 +23,8 @@ async def opened(
     if not redis.addr:
         yield None
         return
-    try:
-        from everbell.queues.redis import open_redis
+    try:  # a lazy import would fail only later
+        from everbell.queues.redis import open_redis  # noqa: PLC0415
     except ImportError as error:
         if (error.name or "").partition(".")[0] not in {"redis", "hiredis"}:
             raise

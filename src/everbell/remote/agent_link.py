@@ -3,8 +3,6 @@
 An agent is a process that runs the server's commands on another machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -15,7 +13,6 @@ import threading
 from concurrent.futures import Future
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from typing import TypeVar
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
@@ -41,7 +38,6 @@ from everbell.tls import client_context
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 TIMEOUT_S = 15.0
 MAX_REPLY_BYTES = 268_435_456
 _REFUSALS = frozenset({400, 403, 406, 413})
@@ -204,7 +200,9 @@ class HttpLink:
         self._idle.append(connection)
         return answer
 
-    async def _send(self, route: str, message: Message | None, kind: type[T], limit_s: float) -> T:
+    async def _send[T](
+        self, route: str, message: Message | None, kind: type[T], limit_s: float
+    ) -> T:
         try:
             request_body = None if message is None else msgspec.json.encode(message)
             status, body = await self._exchange(route, request_body, limit_s)

@@ -1,11 +1,9 @@
 """OpenID Connect: discovery, signing keys, and the exchange of a code for a person."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 import aiohttp
@@ -26,7 +24,6 @@ from everbell.ports.clock import Clock
 from everbell.ports.identity import Flow, ProviderUnavailable
 from everbell.tls import shared_https_context
 
-T = TypeVar("T")
 TIMEOUT_S = 10.0
 MAX_BYTES = 1024 * 1024
 DISCOVERY_S = 10.0
@@ -248,7 +245,7 @@ class OidcProvider:
             raise self._unavailable("one of its endpoints is not an https:// URL")
         return discovery
 
-    async def _request(
+    async def _request[T](
         self,
         url: str,
         kind: type[T],

@@ -1,7 +1,5 @@
 """Identifies the caller by the request's headers, or as this process itself."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import ipaddress

@@ -1,7 +1,5 @@
 """Reads request bodies: limited in size, JSON, and without duplicate keys."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any

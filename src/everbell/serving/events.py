@@ -1,7 +1,5 @@
 """Writes server-sent events."""
 
-from __future__ import annotations
-
 import msgspec
 
 

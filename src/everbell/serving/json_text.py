@@ -7,8 +7,6 @@ A body is read twice. First, a tokenizer does what msgspec can't: it finds dupli
 refuses too many values before any is built. Then msgspec checks the syntax and builds the values.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

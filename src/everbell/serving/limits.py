@@ -3,8 +3,6 @@
 Each node of a cluster counts separately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import resource

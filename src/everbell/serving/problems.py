@@ -1,7 +1,5 @@
 """Converts errors to HTTP responses."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

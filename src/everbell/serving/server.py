@@ -1,7 +1,5 @@
 """The HTTP server of a node, which runs in the node's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -11,10 +9,11 @@ import math
 import socket
 from collections.abc import Callable, Iterator
 from email.utils import formatdate
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import uvicorn
 from uvicorn.server import ServerState
+lazy from starlette.types import ASGIApp
 
 from everbell.config.schema import Bus, Settings
 from everbell.config.schema import Server as ServerSettings
@@ -22,9 +21,6 @@ from everbell.core.process import LISTENERS
 from everbell.domain.errors import ConfigError
 from everbell.serving.connections import BoundedConnection, bounded_protocol
 from everbell.serving.tls import Certificate, TlsListener
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp
 
 DRAIN_S = 3
 """Seconds that open API requests, such as followed outputs, get when the server stops."""

@@ -5,19 +5,13 @@ Each node counts separately. A browser that has signed in under a name before is
 can't use up either.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import ParamSpec, TypeVar
 
 from everbell.ports.clock import Clock
 from everbell.serving.limits import MAX_BUCKETS, RateLimited
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 FREE_PER_PLACE = 5
 """Attempts for a name without a pause, from one address or one known browser."""
@@ -40,7 +34,7 @@ class Queue:
         self._lock = asyncio.Lock()
         self._rest_until_s = 0.0
 
-    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Return the result of ``work``."""
         now = self._clock.monotonic
         async with self._lock:

@@ -1,7 +1,5 @@
 """TLS for the API: the certificate, and connections that start with a handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

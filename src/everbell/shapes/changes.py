@@ -1,7 +1,5 @@
 """Shows the changed fields of a job."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from everbell.domain.jobs.changes import FieldChange

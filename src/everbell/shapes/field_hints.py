@@ -5,8 +5,6 @@ with the closest spelling is ``retry_max``, and following that hint would give t
 So a table leads such names to their place, and spelling only decides for the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell import compat

@@ -4,8 +4,6 @@ If two runs of a job have the data ``{"kind": "invoice", "order": 17}`` and ``{"
 "order": 18}``, their previews are ``order: 17; …`` and ``order: 18; …``.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Merges a patch into the body of a job: RFC 7396, with rules for data and actions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A run's parameters as lines for people, for the terminal and the dashboard."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Converts JSON values to the public forms, and reports every problem with its place."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Literal, get_args, get_origin

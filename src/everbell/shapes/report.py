@@ -1,7 +1,5 @@
 """The report that compares each job's runs in two periods."""
 
-from __future__ import annotations
-
 from everbell.shapes.forms import Out, Time
 
 

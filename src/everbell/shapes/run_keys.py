@@ -1,7 +1,5 @@
 """The requests and responses for an application's own keys of future runs."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

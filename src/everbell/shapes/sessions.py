@@ -1,7 +1,5 @@
 """The people and sessions of the dashboard."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from everbell.domain.rights.credentials import CredentialKind, SessionCredential

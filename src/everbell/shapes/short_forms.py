@@ -1,7 +1,5 @@
 """The short forms of a job's fields, such as ``retry: 3``. Files and the API accept the same."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

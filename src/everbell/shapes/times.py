@@ -1,7 +1,5 @@
 """Converts times between ISO 8601 text and microseconds since the epoch."""
 
-from __future__ import annotations
-
 import functools
 from datetime import UTC, datetime, timedelta
 from typing import overload

@@ -4,8 +4,6 @@ Each database adds entries in its own ``with_entry``, because each has its own w
 whether an operation has changed something.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ A job with ``run_on: gpu`` is *bound* to the machines that have the label ``gpu`
 which runs the agents with that label could start. Nothing is claimed yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from everbell.ports.store import BOUND_MAX, BoundRun

@@ -1,7 +1,5 @@
 """Finds the jobs and nodes that ``everbell doctor`` reports, on all databases."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace

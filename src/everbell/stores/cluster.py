@@ -5,8 +5,6 @@ new work, is stored by name. Heartbeats and the detection of dead nodes are in e
 ``cluster`` module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

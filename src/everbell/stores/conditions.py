@@ -9,8 +9,6 @@ A condition names the columns of its table without an alias, unless it says othe
   columns ``parked`` and ``quarantined`` have the reason, so ``''`` means that the job is neither.
 """
 
-from __future__ import annotations
-
 from everbell.domain.runs.keys import BACKFILL, INSTEAD, LATER, OF_LATER, RETRY
 from everbell.domain.runs.lanes import ALERTS
 from everbell.stores.dialect import Dialect

@@ -1,7 +1,5 @@
 """The shared operations (``stores.sql``) on credentials: API keys, people, sessions and agents."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, cast
 
@@ -9,7 +7,7 @@ from msgspec.structs import asdict
 
 from everbell.domain.database.credential_rows import CredentialRow, from_row, to_row
 from everbell.domain.errors import credential_changed, credential_taken, no_such
-from everbell.domain.rights.credentials import Creator, Credential, SameKind
+from everbell.domain.rights.credentials import Creator, Credential
 from everbell.ports.store import Page
 from everbell.stores import rows
 from everbell.stores.sql import Parameters, Sql, find_row
@@ -24,7 +22,7 @@ _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
 """Characters that PostgreSQL refuses, even in a search."""
 
 
-async def add_credential(sql: Sql, credential: SameKind) -> SameKind:
+async def add_credential[SameKind: Credential](sql: Sql, credential: SameKind) -> SameKind:
     """See DefinitionStore.add_credential."""
     by_column = asdict(to_row(credential))
     by_column["id"] = await sql.new_id("credentials")
@@ -67,7 +65,9 @@ async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[lis
     return [_credential(row) for row in credential_rows], total
 
 
-async def change_credential(sql: Sql, credential: SameKind, was: Credential) -> SameKind:
+async def change_credential[SameKind: Credential](
+    sql: Sql, credential: SameKind, was: Credential
+) -> SameKind:
     """See DefinitionStore.change_credential."""
     row = to_row(credential)
     changed = await sql.returning(

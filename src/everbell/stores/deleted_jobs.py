@@ -1,7 +1,5 @@
 """The shared operations (``stores.sql``) on the encrypted definitions of deleted jobs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import astuple

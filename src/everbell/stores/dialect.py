@@ -1,7 +1,5 @@
 """The parts of a statement in which SQLite and PostgreSQL differ. rqlite uses SQLite's."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -19,8 +19,6 @@ Changes of the list wait for each other, and for changes of jobs (``lock_definit
 sees the retries that another has queued, without locking a row that a node needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import astuple

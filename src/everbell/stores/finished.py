@@ -9,8 +9,6 @@ later slot has taken its place. Until it is superseded or dismissed, it is *list
 failed list``. If its runs leave the history first, ``expired_work`` still counts it.
 """
 
-from __future__ import annotations
-
 from everbell.domain.machines.machines import EACH
 from everbell.ports.job_filter import JobFilter
 from everbell.stores import conditions, rows

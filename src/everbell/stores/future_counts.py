@@ -6,8 +6,6 @@ rarely wait for each other on PostgreSQL. Nothing is subtracted when a run's tim
 is deleted. An exact count corrects that in part 0, and leaves the other parts alone.
 """
 
-from __future__ import annotations
-
 import zlib
 
 from everbell.domain.run import Run, RunKey

@@ -9,8 +9,6 @@ The column ``jobs.held`` counts the holds of a job and of its project, so that t
 leaves out held ones. A hold of everything isn't counted, because that would rewrite all jobs.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from everbell.domain.errors import already_held, no_such

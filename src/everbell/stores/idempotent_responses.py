@@ -5,8 +5,6 @@ encrypted with the key ``key_id``. Releases up to 1.2 kept *plain* answers in th
 ``remembered`` instead; ``reseal_answers`` moves them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import astuple

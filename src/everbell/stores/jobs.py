@@ -5,8 +5,6 @@ locks differ. Each edit of a job adds a *version*: a row that keeps the schedule
 that time, so that earlier slots can still be explained.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.database.stored import CURRENT, decode, outline

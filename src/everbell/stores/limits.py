@@ -5,8 +5,6 @@ of each limit that was set. ``job_limits`` has a row for each job and each limit
 A limit exists if it is in either table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

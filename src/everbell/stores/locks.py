@@ -6,8 +6,6 @@ changes of definitions can wait for each other. They lock in a fixed order: defi
 runs by key, then the change counter, which is updated by the commit itself.
 """
 
-from __future__ import annotations
-
 from everbell.stores.sql import Sql
 
 _CLAIMS = 1163281971

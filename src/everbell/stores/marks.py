@@ -1,7 +1,5 @@
 """Stores that a person has done the work of a run by hand, on all databases."""
 
-from __future__ import annotations
-
 from everbell.domain.run import NewRun
 from everbell.stores import rows
 from everbell.stores.links import LINK_COLUMNS, link_queued, link_values

@@ -1,7 +1,5 @@
 """The shared operations (``stores.sql``) on ``meta``, whose keys are in ``domain.meta_keys``."""
 
-from __future__ import annotations
-
 from everbell.domain.meta_keys import MetaKey
 from everbell.stores.sql import Sql
 

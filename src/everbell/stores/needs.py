@@ -10,8 +10,6 @@ two of its queries: ``needing_jobs`` finds the jobs that need a given job, and `
 the runs at a job's latest slot up to a given time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

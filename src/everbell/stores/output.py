@@ -10,8 +10,6 @@ which ``GIVEN`` is the key of a run, and ``dialect.lookup`` joins each row with 
 index. ``g.item`` is a row's position in the list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import astuple

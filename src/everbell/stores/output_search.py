@@ -4,8 +4,6 @@ SQL can only compare ASCII as Python folds it. So a chunk of output is also a ca
 other characters or color codes, or ends within a line that the next chunk continues.
 """
 
-from __future__ import annotations
-
 from everbell.stores.sql import Parameters
 
 # The columns get other names, so that those of the run need no alias in the condition.

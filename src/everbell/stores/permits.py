@@ -19,8 +19,6 @@ PostgreSQL's ``has_place_in_job`` and ``has_place_in_limits`` have the same rule
 permit a *place*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import copy
 from typing import NamedTuple

@@ -5,8 +5,6 @@ whose ``created_us`` is its start, and that always has an end. At that time, a n
 real hold. Only then does the database refuse claims.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import no_such, plans_overlap

@@ -1,7 +1,5 @@
 """The shared operations (``stores.sql``) on the hosts that confined jobs may call."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 

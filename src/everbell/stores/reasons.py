@@ -1,7 +1,5 @@
 """Reads the ``reason`` of a run in SQL, as ``domain.reasons`` does."""
 
-from __future__ import annotations
-
 from everbell.domain.reasons import SEPARATOR
 
 

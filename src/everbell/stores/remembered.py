@@ -9,8 +9,6 @@ integers unless marked ``:text``. ``dialect.lookup`` joins each row with its sto
 index. JSON has no type for bytes, so values travel as hex strings wherever it is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from everbell.ports.bulk import Recall, Remembered, Revision

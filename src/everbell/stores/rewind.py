@@ -10,8 +10,6 @@ counts as *ahead*. A *range* is one row for several slots that were skipped or m
 ``slot_us`` to its ``until_us``.
 """
 
-from __future__ import annotations
-
 from everbell.domain.ledger.rewind import AHEAD_US, AheadJob
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.runs.keys import SUMMARY

@@ -1,7 +1,5 @@
 """The stored form of the owners of shards."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

@@ -1,7 +1,5 @@
 """Corrects or undoes a person's skip or move of a slot, on all databases."""
 
-from __future__ import annotations
-
 from msgspec.structs import astuple
 
 from everbell.domain.errors import slots_decided

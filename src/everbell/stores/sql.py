@@ -15,17 +15,13 @@ a condition for each read (``stores.rqlite.replay``). Therefore an operation
 - reads no ``REAL`` columns if it writes, because the condition for a read can't compare fractions.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Collection, Coroutine, Sequence
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 from everbell.stores import rows
 from everbell.stores.dialect import Dialect
-
-T = TypeVar("T")
 
 _NAMED_PARAMETER = re.compile(r"(?<!:):([a-z_]+)")  # two colons are a cast
 _LISTED_MAX = 100
@@ -86,7 +82,7 @@ class Sql(Protocol):
         """
 
 
-Operation = Callable[[Sql], Coroutine[Any, Any, T]]
+type Operation[T] = Callable[[Sql], Coroutine[Any, Any, T]]
 """A shared operation that has been given its other arguments."""
 
 

@@ -1,7 +1,5 @@
 """Reads the runs among which late commands wait for their turn, on all databases."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from everbell.domain.run import Run

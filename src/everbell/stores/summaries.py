@@ -8,8 +8,6 @@ A batch is passed as one JSON list. ``dialect.given`` reads it as the table ``g`
 integers unless marked ``:text``. ``dialect.ledger`` is the table or view with all runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import astuple

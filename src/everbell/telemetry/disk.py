@@ -1,7 +1,5 @@
 """Watches the free space on the disk of a local database, and keeps a reserve there."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

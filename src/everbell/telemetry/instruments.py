@@ -1,7 +1,5 @@
 """Metrics and traces of a node, as the settings enable them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from inspect import iscoroutinefunction
 from typing import Any, NamedTuple

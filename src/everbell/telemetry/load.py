@@ -1,7 +1,5 @@
 """Readings of memory and CPU by psutil."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

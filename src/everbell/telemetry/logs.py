@@ -1,7 +1,5 @@
 """Sets up logging for the process."""
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import logging

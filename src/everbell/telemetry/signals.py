@@ -1,7 +1,5 @@
 """Handles SIGTERM, SIGINT, SIGHUP and SIGUSR2."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Reports the state of the node to systemd (``sd_notify(3)``)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

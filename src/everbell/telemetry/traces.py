@@ -1,11 +1,12 @@
 """A span for each attempt of a run, by OpenTelemetry (the extra ``everbell[otel]``)."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import threading
-from typing import TYPE_CHECKING
+
+lazy from opentelemetry import context, trace
+lazy from opentelemetry.sdk.trace.export import SpanExporter
+lazy from opentelemetry.trace import Span, StatusCode
 
 from everbell.config.extras import extra_hint
 from everbell.config.schema import Telemetry
@@ -15,10 +16,7 @@ from everbell.domain.projects.project import Project
 from everbell.domain.run import Run
 from everbell.domain.times import US, iso
 from everbell.ports.observer import Trace
-
-if TYPE_CHECKING:
-    from opentelemetry.sdk.trace.export import SpanExporter
-    from opentelemetry.trace import Span
+lazy from everbell.core.requests_trust import TlsSession
 
 NS = 1000
 CLOSE_S = 5.0
@@ -48,11 +46,11 @@ class Traces:
         version: str,
         exporter: SpanExporter | None = None,
     ) -> None:
-        try:
-            from opentelemetry.sdk.resources import OTELResourceDetector, Resource
-            from opentelemetry.sdk.trace import TracerProvider
-            from opentelemetry.sdk.trace.export import BatchSpanProcessor
-            from opentelemetry.sdk.trace.sampling import ParentBased, TraceIdRatioBased
+        try:  # a lazy import would fail only later
+            from opentelemetry.sdk.resources import OTELResourceDetector, Resource  # noqa: PLC0415
+            from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415
+            from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
+            from opentelemetry.sdk.trace.sampling import ParentBased, TraceIdRatioBased  # noqa: PLC0415
         except ImportError as error:
             raise _missing(error) from error
         from_environment = OTELResourceDetector().detect().attributes
@@ -72,8 +70,6 @@ class Traces:
 
     def begin(self, run: Run, job: Job, project: Project, at_us: int) -> Trace:
         """See Tracer. For functions in this process it is the current span."""
-        from opentelemetry import context, trace
-
         span = self._tracer.start_span(
             f"run {job.name}",
             context=context.Context(),
@@ -112,8 +108,6 @@ class _Attempt:
 
     def end(self, state: str, error: str, at_us: int) -> None:
         """See Trace."""
-        from opentelemetry.trace import StatusCode
-
         self._span.set_attribute("everbell.run.state", state)
         if state in _GOOD:
             self._span.set_status(StatusCode.OK)
@@ -123,8 +117,8 @@ class _Attempt:
 
 
 def _otlp(settings: Telemetry) -> SpanExporter:
-    try:
-        from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+    try:  # a lazy import would fail only later
+        from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415
     except ImportError as error:
         raise _missing(error) from error
     endpoint = settings.traces_endpoint or None
@@ -132,7 +126,6 @@ def _otlp(settings: Telemetry) -> SpanExporter:
     # requests is the exporter's dependency, not ours, and a later version may do without it.
     if has_own_session or importlib.util.find_spec("requests") is None:
         return OTLPSpanExporter(endpoint=endpoint)
-    from everbell.core.requests_trust import TlsSession
 
     has_own_authority = any(os.environ.get(name) for name in _OWN_AUTHORITY)
     session = TlsSession(trusts_system=not has_own_authority)

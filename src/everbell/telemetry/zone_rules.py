@@ -1,7 +1,5 @@
 """The version of the time zone rules, which must be the same on all nodes."""
 
-from __future__ import annotations
-
 import zoneinfo
 from importlib import import_module
 from pathlib import Path

@@ -17,8 +17,6 @@ called in the test's thread. There are no sockets: a job that opens one needs a 
 The kit is one machine, named ``kit``, that has every label that the program's jobs select.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -26,7 +24,7 @@ import warnings
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -61,11 +59,8 @@ from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.machines.machines import update_copies
 from everbell.usecases.runs import runs
+lazy from everbell.integrations.app import Everbell
 
-if TYPE_CHECKING:
-    from everbell.integrations.app import Everbell
-
-T = TypeVar("T")
 When = datetime | str
 JobLike = AppJob[..., Any] | JobSchedule | str
 
@@ -222,7 +217,7 @@ class Time:
         """The dependencies to pass to a use case of ``everbell.services``; see ``perform``."""
         return self._services
 
-    def perform(self, work: Coroutine[Any, Any, T]) -> T:
+    def perform[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine at the current time, and start the runs that it causes."""
 
         async def then_idle() -> T:
@@ -302,7 +297,7 @@ class Time:
         draft = following(parent.draft, stored)
         return AppJob(app, parent.function, lambda: draft)
 
-    def _call(self, work: Coroutine[Any, Any, T]) -> T:
+    def _call[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine for the program under test, as when it starts a job.
 
         Normally, we also start the runs that it causes. But if a job's function is the caller
@@ -414,7 +409,7 @@ class Time:
             raise ValueError(message)
         return at_us
 
-    def _drive(self, work: Coroutine[Any, Any, T]) -> T:
+    def _drive[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run the virtual loop; in a new thread if this thread already runs another loop."""
         if running_loop() is None:
             return self._loop.drive(work)

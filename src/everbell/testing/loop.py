@@ -10,18 +10,15 @@ and then continues. Suppose that a test advances the time, and a job's function 
       the function returns     its future gets the result, and the outer ``drive`` continues
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from everbell.testing.virtual import VirtualLoop
 
-T = TypeVar("T")
 _Calls = deque[tuple[Callable[[], Any], asyncio.Future[Any]]]
 
 
@@ -59,7 +56,7 @@ class KitLoop(VirtualLoop):
             self._outside.clear()
             await self._outside.wait()
 
-    def run_in_executor(  # type: ignore[override]
+    def run_in_executor[T](  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Queue a function for ``drive`` to call, instead of passing it to a thread."""
@@ -68,7 +65,7 @@ class KitLoop(VirtualLoop):
         self._calls.append((partial(func, *args), future))
         return future
 
-    def drive(self, work: Coroutine[Any, Any, T]) -> T:
+    def drive[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run the loop until a coroutine has ended, and return its result."""
         with self._lock:
             task = self.create_task(work)

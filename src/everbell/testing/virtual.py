@@ -1,7 +1,5 @@
 """Virtual time: an asyncio loop that never waits, and the clock, entropy and load for it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import heapq

@@ -10,8 +10,6 @@ An *agent* is a process that runs commands on another machine, and gets its work
 Each process of an agent has a *session*: a row in the table ``nodes``, with a lease like a node's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import hmac

@@ -1,7 +1,5 @@
 """The audit log: every change that a user requests goes through an audited store."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The public form of the audit log, for every interface."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET

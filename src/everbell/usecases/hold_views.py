@@ -1,7 +1,5 @@
 """The public forms of holds, for every interface."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Creates ids from a clock and a random source that are passed in, so a seed repeats them."""
 
-from __future__ import annotations
-
 import base64
 from uuid import UUID
 

@@ -4,23 +4,18 @@ Checking a thousand schedules takes seconds. In a thread, it delays the event lo
 at most (``sys.setswitchinterval``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from everbell.core.batching.batches import Batches
 from everbell.domain.budget import budget
 from everbell.domain.errors import LimitError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 MAX_CPU_S = 10.0
 """Limit for the CPU time of one request, in seconds."""
@@ -35,7 +30,7 @@ MAX_CALLERS = 32
 class Offload(Protocol):
     """Runs long computations that don't use the event loop."""
 
-    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Return the result of ``work``. Raises LimitError if it takes too long."""
         ...
 
@@ -43,7 +38,7 @@ class Offload(Protocol):
 class InPlace:
     """Runs computations directly and without a limit, for the command line and for tests."""
 
-    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Offload.run."""
         return work(*args, **kwargs)
 
@@ -59,7 +54,7 @@ class Together:
             lambda works: offload.run(_outcomes, works)
         )
 
-    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Offload.run."""
         outcome: Future[T] = await self._batches.ask(partial(work, *args, **kwargs))
         return outcome.result()
@@ -148,7 +143,7 @@ class _Request:
         self._spent_s = 0.0
         self._step = ""
 
-    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Offload.run."""
         loop = asyncio.get_running_loop()
         async with self._caller:
@@ -156,7 +151,7 @@ class _Request:
                 self._pool, self._measured, partial(work, *args, **kwargs)
             )
 
-    def _measured(self, work: Callable[[], T]) -> T:
+    def _measured[T](self, work: Callable[[], T]) -> T:
         """Run ``work`` in this thread, and add its CPU time to that of the request.
 
         A thread can't be interrupted. Instead, long loops in the work call ``check_budget``, which

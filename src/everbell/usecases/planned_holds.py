@@ -1,7 +1,5 @@
 """Holds that start later. A *plan* is a ``Hold`` whose ``created_us`` is its start."""
 
-from __future__ import annotations
-
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.holds import Hold
 from everbell.ports.observer import Change

@@ -5,18 +5,15 @@ it is therefore always current. On a large one, callers get the last result at o
 next one is computed in the background.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from everbell.ports.clock import Clock
 
-T = TypeVar("T")
 Pause = Callable[[], Awaitable[None]]
 """A long computation awaits this between its steps."""
 
@@ -69,7 +66,7 @@ class Recent:
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
 
-    async def get(
+    async def get[T](
         self,
         clock: Clock,
         key: Hashable,

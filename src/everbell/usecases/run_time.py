@@ -5,8 +5,6 @@ Otherwise a hold "for five minutes" would pause nothing, if it was requested by 
 minutes behind theirs.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 from everbell.ports.clock import Clock

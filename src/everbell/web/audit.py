@@ -1,7 +1,5 @@
 """The audit log."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.audit import AuditFilter

@@ -1,7 +1,5 @@
 """The nodes and agents: how they share the work; draining, adding and removing them."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.agents.agents import address_warning

@@ -1,7 +1,5 @@
 """The reader's time zone and colors. They are cookies, so that the first paint is right."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.shapes.times import zone_of

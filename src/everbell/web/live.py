@@ -7,8 +7,6 @@ same page get the event together, so we render that page once for all of them.
 On a run's page, the stream first carries the run's output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator

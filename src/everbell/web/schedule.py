@@ -1,7 +1,5 @@
 """The runs that are planned in a period."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError

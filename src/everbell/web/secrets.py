@@ -1,7 +1,5 @@
 """Secrets: which jobs use them, and replacing their values. A stored value is never shown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

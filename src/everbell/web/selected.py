@@ -1,7 +1,5 @@
 """Deleting, disabling, tagging and releasing the jobs that are selected in the list."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The settings of the node that answers."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.config import toml

@@ -1,7 +1,5 @@
 """The routes of all modules. Fixed paths come before those with an ``{id}``."""
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from everbell.web.shared.visit import Route

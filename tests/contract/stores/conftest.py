@@ -1,7 +1,5 @@
 """Fixtures for tests of one engine."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from typing import Any

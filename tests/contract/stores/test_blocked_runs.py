@@ -6,8 +6,6 @@ run is one that the cause doesn't affect. A *lane* is the runs of a project that
 thing. A job, or a shared limit, has *permits*, and is full when runs, retries or threads hold all.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The PostgreSQL store obeys the port through PgBouncer in transaction mode."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -9,8 +9,6 @@ creates those up to AHEAD days after today, deletes one batch of the history bef
 and returns the number of deleted runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -5,8 +5,6 @@ rows in `runs`. The store's answers are in the order a, b, c. A call that waited
 raise StoreUnavailable after `busy_timeout_s`. Time is only an argument, and begins at `NOW`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence

@@ -8,8 +8,6 @@ ones to `ended_runs`, which has a partition for each recent day and a shared one
 The view `ledger` shows both tables.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

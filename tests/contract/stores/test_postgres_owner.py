@@ -9,8 +9,6 @@ The roles:
 In the fixture `database`, keeper owns everything, and the tables need an upgrade from version OLD.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -5,8 +5,6 @@ so a plan for an empty table must also suit a full one. The server's own counter
 rows the statements have read.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A store behind PgBouncer: TLS, changed tables, cancelled calls, other programs."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

@@ -9,8 +9,6 @@ Waits are in real time. Leases use a made-up time that stays at ``NOW``, so they
 test passes a later time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -7,8 +7,6 @@ History has a partition for each day. The rows of a day without one go to a shar
 as ``ended_runs_rest``. The SQL function ``make_day_2`` creates the partitions of a day.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any

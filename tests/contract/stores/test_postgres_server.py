@@ -1,7 +1,5 @@
 """What a server does to its clients: races, kills, restarts, refusals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 

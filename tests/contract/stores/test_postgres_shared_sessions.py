@@ -1,7 +1,5 @@
 """A store and another program take turns in the only session of a pooler."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

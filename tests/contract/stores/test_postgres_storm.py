@@ -3,8 +3,6 @@
 ``STORM_SECONDS`` says for how long: `STORM_SECONDS=600 pytest --timeout 900 <this file>`.
 """
 
-from __future__ import annotations
-
 import os
 import random
 

@@ -1,7 +1,5 @@
 """TLS to the server: verified in full, or refused."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

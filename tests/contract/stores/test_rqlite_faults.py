@@ -5,8 +5,6 @@ Many tests imitate a node of rqlite with an HTTP handler. While a reply is missi
 ``_SHORT`` for a status. It retries for ``patience_s``; with 0, it tries each node once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -4,8 +4,6 @@ Each Everbell node runs one real rqlite process, a *member* of the cluster, thro
 The members elect a leader, for which more than half of them must be running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

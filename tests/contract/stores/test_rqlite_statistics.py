@@ -5,8 +5,6 @@ choose a scan. The store sends its writes in *batches*. For each earlier read, a
 *guard*: a statement that fails if that read would return other rows by then.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -13,8 +13,6 @@ was decided twice":
 ``STORM_SECONDS`` says for how long: `STORM_SECONDS=600 pytest --timeout 900 <this file>`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

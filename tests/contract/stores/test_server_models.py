@@ -8,8 +8,6 @@ After each step, both must also list the same jobs and runs, and have the same n
 failure names the store's method whose answers differ, and prints the steps that led to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

@@ -4,8 +4,6 @@ Each store stands for a node. `decide` claims the slots (planned times) of jobs,
 claims queued runs. A race can end in several ways, so most tests repeat it for some turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Who is seen to live among the processes that use one file. All leases here last an hour."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -3,8 +3,6 @@
 The other processes run functions of ``support.contracts.processes``, and report through pipes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Jobs that run elsewhere, with real curl and a node that is killed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Programs that read what `queue` jobs send, and a node whose Redis goes away and comes back."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Jobs bound to machines: two real nodes that say that they are different machines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -6,8 +6,6 @@ lasts 2 s. The mail `server` is down until a test starts it. `server.wait(n)` wa
 mails, and returns all that have arrived.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -5,8 +5,6 @@ names a job by its uuid, needs no credential, and gets "OK" or "ERROR: ...". In 
 first command has a credential, and each response is a line of JSON. Most tests share one node.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import time

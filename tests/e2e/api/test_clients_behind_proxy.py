@@ -1,7 +1,5 @@
 """Each client calls a node through nginx while the node restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -4,8 +4,6 @@ Each test runs a short program in Node.js, where `api` is the client's module. A
 verb and a path in `openapi.json`, and a *method* is a function of the client, such as `jobs.list`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ The node trusts the `X-Forwarded-For` header of its proxy. Each request of the t
 header, so the proxy must replace it with the client's real address.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

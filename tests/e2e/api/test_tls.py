@@ -1,7 +1,5 @@
 """The API over TLS, as every client of a real node sees it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

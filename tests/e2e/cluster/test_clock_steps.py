@@ -7,8 +7,6 @@ A clock that is ahead could do lasting damage: a node might give up future slots
 a hold before its time. The first two tests check that it does neither.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

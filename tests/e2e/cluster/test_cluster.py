@@ -8,8 +8,6 @@ At the end, that log is compared with the stored runs. Each *violation* names it
 such as `duplicate`, `missed`, `stale` (started under an old claim) or `late`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

@@ -8,8 +8,6 @@ command, and `ok` calls the API; both retry while the cluster elects a leader, a
 errors. `launch` starts a command in the background. A *voter* is a member of the database cluster.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -5,8 +5,6 @@ log each start outside of Everbell. `proof.fault` breaks nothing: it names a per
 may be late or taken over.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Nodes shut down in time while their database or Redis does not answer."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ A *slot* is a planned time, and the id of a scheduled run is `JOB-SLOT`, with th
 microseconds. Each claim of a run has its own fencing *token*.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

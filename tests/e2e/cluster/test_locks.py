@@ -5,8 +5,6 @@ log each start outside of Everbell. `proof.fault` breaks nothing: it records whe
 ended, as a `Window` in `proof.windows`.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Three machines without a database server: broken in many ways, judged from outside."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

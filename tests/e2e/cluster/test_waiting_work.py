@@ -8,8 +8,6 @@ Starting the nodes is slow, so each of the two tests is a list of steps. Each `c
 is one scenario, with its own jobs and destinations.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@
 time) of every job is accounted for.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

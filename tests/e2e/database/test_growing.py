@@ -5,8 +5,6 @@ tests take those commands from the real messages. `three` are three empty machin
 `machine.run(line)` runs a command of Everbell that must succeed.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A database that goes back in time under a running node: the jobs of that node continue."""
 
-from __future__ import annotations
-
 import pytest
 
 from support.processes.nodes import STEADY_NODE, until

@@ -4,8 +4,6 @@ Three jobs catch up every missed slot (planned time), and start each run at most
 appends the run's id, `JOB-SLOT`, to a log outside the database.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import time

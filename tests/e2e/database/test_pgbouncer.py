@@ -1,7 +1,5 @@
 """One node behind PgBouncer: a crash, a wrong clock, and a mode that Everbell can't use."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """An application keeps PgBouncer's sessions busy. The nodes have their default lease."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

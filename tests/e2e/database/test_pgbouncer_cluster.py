@@ -5,8 +5,6 @@ and their targets log each start outside of Everbell. `proof.judge` compares tha
 stored runs: no slot may be missing or unrecorded, and a repeated run must have a newer token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

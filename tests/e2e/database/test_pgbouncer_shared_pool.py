@@ -4,8 +4,6 @@ The application has its own table `jobs`. With Everbell's `search_path` in its s
 query Everbell's table of that name instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Nodes that share a PostgreSQL: one is killed, the server crashes, every slot is accounted for."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator

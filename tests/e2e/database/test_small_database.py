@@ -1,7 +1,5 @@
 """Real nodes on a PostgreSQL role that may open only a few connections."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager

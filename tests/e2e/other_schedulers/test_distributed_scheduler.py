@@ -4,8 +4,6 @@ A process is a node that is started with that scheduler's flags. Each attempt of
 line to a log outside the database. A run's id is `JOB-SLOT`, with the planned time in microseconds.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import stat

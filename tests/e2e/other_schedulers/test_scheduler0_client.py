@@ -4,8 +4,6 @@ An *executor* is Scheduler0's name for a webhook that jobs share, and an *execut
 All tests use one node in real time, so each deletes the projects, jobs and executors that it adds.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A JavaScript program written for Scheduler0 against a real node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -7,8 +7,6 @@ tests that would notice such a change normally run with the newest libraries. Th
 them again with the lowest versions, and in `make test-deep` on other versions of Python.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Django and FastAPI behind PgBouncer, and what Everbell's commands say about their database."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -5,8 +5,6 @@ a line to `ran.log`. Two more jobs have errors: the check of one raises, and the
 missing.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

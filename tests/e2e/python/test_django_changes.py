@@ -4,8 +4,6 @@ Each customer has a schedule of the job `bill`. A test changes schedules in a ne
 starts a real runner and reads which customers that has billed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

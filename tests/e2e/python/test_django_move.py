@@ -5,8 +5,6 @@ The project declares the job `clear-sessions`. The added job `token` succeeds on
 be decrypted, for which Django's SECRET_KEY is the only key.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

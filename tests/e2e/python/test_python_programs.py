@@ -4,8 +4,6 @@ Each server has two workers, and each worker is a node. The program's two jobs a
 and each call appends a line to `ran.log`. Its home page shows the worker's process id.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -37,7 +37,7 @@ CHILD_PROGRAMS = (
     "everbell.executors.launcher.main",
     "everbell.executors.python_child",
     "everbell.executors.chat",
-    "everbell.executors.notify.chat_requests",  # the chat program imports it in a function
+    "everbell.executors.notify.chat_requests",  # the chat program imports it lazily
     "everbell.executors.python.after_exit",
 )
 ONLY_AT_START = (
@@ -47,7 +47,7 @@ ONLY_AT_START = (
     "everbell.queues",
     "everbell.stores.sqlite.store",
 )
-"""These modules may import inside functions, because they do so before the node is ready."""
+"""These modules may delay imports, because they use them before the node is ready."""
 NOT_IN_A_RUNNING_NODE = {
     # only in the chat program
     "everbell.executors.notify.chat imports everbell.executors.notify.chat_requests",
@@ -168,24 +168,31 @@ def file_of(source, module):
     return next(filter(Path.is_file, (path.with_suffix(".py"), path / "__init__.py")), None)
 
 
-def names_imported_in_functions(file):
-    """Yield each dotted name that an import inside a function may load as a module."""
-    for function in ast.walk(ast.parse(file.read_bytes())):
-        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
-            for statement in ast.walk(function):
-                if isinstance(statement, ast.Import):
-                    yield from (alias.name for alias in statement.names)
-                elif isinstance(statement, ast.ImportFrom):
-                    yield statement.module
-                    yield from (f"{statement.module}.{alias.name}" for alias in statement.names)
+def delayed_imports(file):
+    """Yield the lazy imports of a file, and those inside its functions."""
+    for node in ast.walk(ast.parse(file.read_bytes())):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield from ast.walk(node)
+        elif getattr(node, "is_lazy", False):
+            yield node
+
+
+def names_imported_late(file):
+    """Yield each dotted name that a delayed import may load as a module."""
+    for statement in delayed_imports(file):
+        if isinstance(statement, ast.Import):
+            yield from (alias.name for alias in statement.names)
+        elif isinstance(statement, ast.ImportFrom):
+            yield statement.module
+            yield from (f"{statement.module}.{alias.name}" for alias in statement.names)
 
 
 def late_imports(source, loaded_modules):
-    """Describe each import in a function of a loaded module that would have to read a new file."""
+    """Describe each delayed import of a loaded module that would have to read a new file."""
     found = set()
     for module in loaded_modules:
         if not module.startswith(ONLY_AT_START):
-            for name in names_imported_in_functions(file_of(source, module)):
+            for name in names_imported_late(file_of(source, module)):
                 if name not in {"everbell", *loaded_modules} and file_of(source, name):
                     found.add(f"{module} imports {name}")
     return found
@@ -251,7 +258,7 @@ def test_a_node_of_the_previous_release_finishes_its_runs_after_an_install(
     assert gate.ended(start_job(node, "call", callback, **schedule))["state"] == "succeeded"
     assert_the_reports_and_the_dashboard_respond(node)
 
-    # For all other features, the source shows that no function imports a further module.
+    # For all other features, the source shows that no delayed import loads a further module.
     assert "everbell.engine.node" in loaded_modules
     assert late_imports(checkout(running) / "src", loaded_modules) == NOT_IN_A_RUNNING_NODE
 

@@ -14,8 +14,6 @@ The rows use these shell functions from ``support.callers.advice``:
     sql STATEMENT   uses this directory's database; a query succeeds if its first row is true
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

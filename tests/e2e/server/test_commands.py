@@ -1,7 +1,5 @@
 """Commands that only read ask the node that runs here."""
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@
 only waits. The script's exit codes are those of the Linux Standard Base (LSB).
 """
 
-from __future__ import annotations
-
 import configparser
 import getpass
 import os

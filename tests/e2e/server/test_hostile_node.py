@@ -4,8 +4,6 @@ Each node is configured by a `config.yml` in Scheduler0's format, with keys such
 `until(condition, seconds, what)` waits for the condition, and fails if it doesn't become true.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -3,8 +3,6 @@
 `until(condition, seconds, what)` waits for a true value and returns it, or fails.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import gzip

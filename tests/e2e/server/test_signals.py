@@ -1,7 +1,5 @@
 """Signals at the worst moments, and notifications to a supervisor."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -5,8 +5,6 @@ An override is a schedule that is used instead of the job's own `schedule` until
 In Stockholm, 02:30 doesn't exist on 2026-03-29 (a gap), and occurs twice on 2026-10-25 (overlap).
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

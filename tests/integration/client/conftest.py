@@ -1,7 +1,5 @@
 """A separate node, and one interface to both clients, so that each test runs with both."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

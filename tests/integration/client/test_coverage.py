@@ -5,8 +5,6 @@ method in ``everbell/client/aio`` and its row below, then run ``make docs``. Rec
 generated. The JavaScript client has a test of the same kind.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -8,8 +8,6 @@ A client may repeat a request once. That is safe for `READS`, for `KEYED_CHANGES
 idempotency key, and for `STATE_CHANGES`, which set a state. It isn't safe for `OTHER_CHANGES`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import select

@@ -1,7 +1,5 @@
 """What the clients do when connections break and servers are busy: over real sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import pickle

@@ -188,7 +188,8 @@ def manage(monkeypatch, capsys):
     There are two entries. The command of `again` has a `should_run`, and that of `sessions` hasn't.
     """
     app = project(again={"command": "report"}, sessions={"command": "clearsessions"})
-    monkeypatch.setattr("everbell.django.registry.project_jobs", lambda: app)
+    monkeypatch.setattr("everbell.django.apps.project_jobs", lambda: app)
+    monkeypatch.setattr("everbell.django.checks.project_jobs", lambda: app)
 
     def run(command, **options):
         monkeypatch.setattr(sys, "argv", ["manage.py", command])
@@ -246,7 +247,7 @@ def test_migrate_warns_of_a_new_or_changed_schedule_only_once(monkeypatch, capsy
 
     def migrate(schedule):
         app = project(doubtful={"function": "support.shop.wrapped.safe", "schedule": schedule})
-        monkeypatch.setattr("everbell.django.registry.project_jobs", lambda: app)
+        monkeypatch.setattr("everbell.django.apps.project_jobs", lambda: app)
         call_command("migrate", verbosity=0)
         return capsys.readouterr().err
 

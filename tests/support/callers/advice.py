@@ -4,8 +4,6 @@ The directories `real` and `decoy` begin as copies of one installation. Its proj
 `shop` each have a job `send mail`, and `default` has the secret `DB`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """A client for ASGI applications in this process: no socket, no thread."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping, Sequence

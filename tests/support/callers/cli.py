@@ -1,7 +1,5 @@
 """Runs the command line in the tests' own process, because starting one takes 0.3 s."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """A diamond of jobs in the API's test world, which has no node: extract, orders, stock, report."""
 
-from __future__ import annotations
-
 from everbell.core.pipelines.needed import needs_of
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.ledger.decision import DueJob

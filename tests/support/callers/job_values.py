@@ -7,8 +7,6 @@ Fields have the dotted names of ``support.life.tables.fields``: those of an acti
 kind. A value in ``VALUES`` is valid alone, but not beside every other.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from everbell.domain.jobs import actions, policies

@@ -1,7 +1,5 @@
 """For each operation of the API: a request, and what changes after its response is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The audit log: every change has an entry, and every entry a change."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

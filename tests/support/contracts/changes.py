@@ -5,8 +5,6 @@ A job's *cursor* (``next_slot_us``) is its first undecided slot: NOW, unless a t
 how a hold ended. In an empty store, ids and versions begin at 1.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import pytest

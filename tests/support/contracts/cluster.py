@@ -5,8 +5,6 @@ Times are microseconds. A lease is valid up to and including its end. ``node()``
 to a name, and ``drained`` is its reason, or "". An *orphan* is an active run without a live node.
 """
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

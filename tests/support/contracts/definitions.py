@@ -1,7 +1,5 @@
 """Projects, credentials, remembered answers and named values."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The kept definitions of deleted jobs."""
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.errors import NotFoundError

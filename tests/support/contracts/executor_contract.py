@@ -1,7 +1,5 @@
 """The contract of every executor: subclass ``ExecutorContract`` and add a fixture ``rig``."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

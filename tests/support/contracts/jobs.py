@@ -1,7 +1,5 @@
 """Jobs, their versions, and lists of them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

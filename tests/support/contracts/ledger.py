@@ -1,7 +1,5 @@
 """Ends of attempts."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Short functions that create records for the contract's tests."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Compares a store with the one in memory by random calls. Subclass ``Model`` for each store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """The contract of holds that start later."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The private hosts of projects, and the marks of confined jobs and secrets."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

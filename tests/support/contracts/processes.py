@@ -3,8 +3,6 @@
 The functions are in an importable module, so that new interpreters can run them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """Queues for other programs, notifications and the registry: the contract of every adapter."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Offers of queued runs: the contract of every ready queue."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Runs of nodes that have died."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.run import Attempt

@@ -5,8 +5,6 @@ the function. Each failure names its case. Rules that the product has only in SQ
 ``support.memory_store.rules``.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@
 key. The first project gets the id 1. ``MOST`` is the limit on a project's secrets.
 """
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

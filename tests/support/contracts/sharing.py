@@ -1,7 +1,5 @@
 """Limits that jobs share, and chained runs."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

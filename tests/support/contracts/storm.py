@@ -5,8 +5,6 @@ so that partitions come and go meanwhile. At the end, each process reports what 
 ``storm_watch`` checks from outside what must always be true.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Runs the storm in three processes, and watches the database meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

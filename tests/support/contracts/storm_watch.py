@@ -1,7 +1,5 @@
 """Checks with SQL what must always be true in a database, whatever its nodes do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

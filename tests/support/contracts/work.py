@@ -9,8 +9,6 @@ A run's name is its trigger id, which is "" for a slot. Unless a test says other
 input and end at NOW + 2.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Measures work in CPU time relative to the machine's speed, for tests that limit its cost."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

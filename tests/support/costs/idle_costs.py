@@ -4,8 +4,6 @@ A whole node runs in virtual time on SQLite. PostgreSQL can't follow that time, 
 of the data, and the same calls of the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Stores for virtual time that count the work of each call: steps, or rows and pages."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections import Counter

@@ -1,7 +1,5 @@
 """A PostgreSQL store whose round trips are counted, for tests that keep them from growing."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Awaitable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ To try one by hand, run `everbell init`, and then
 `python -m support.databases.aged server|application FILE_OR_POSTGRES_URL [SCALE]`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

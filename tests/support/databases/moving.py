@@ -1,7 +1,5 @@
 """An installation with a bit of everything, and its migration to PostgreSQL, for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``python -m support.life --seed 42``: play lives, and print the promises that they break."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Edits of an alert, of its secret and of the settings, each followed by a problem to report."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """What happens to targets, nodes and agents. Each fault ends after a while."""
 
-from __future__ import annotations
-
 import asyncio
 
 from support.life.fields import AGENTS

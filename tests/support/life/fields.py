@@ -1,7 +1,5 @@
 """Random values for the fields of a job, and for each kind of action."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """One life: a plan of steps from a seed, played against real nodes."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

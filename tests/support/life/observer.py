@@ -1,7 +1,5 @@
 """Writes the record: jobs and holds as the API shows them, the ledger's rows, and the views."""
 
-from __future__ import annotations
-
 import re
 
 from everbell.domain.errors import NotFoundError

@@ -1,7 +1,5 @@
 """What users do: a generator for each purpose, with all the routes that serve it."""
 
-from __future__ import annotations
-
 import json
 import re
 from urllib.parse import urlencode

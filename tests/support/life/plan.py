@@ -1,7 +1,5 @@
 """What a seed decides before a life begins: its pace, its users, and its steps."""
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """One step of a life: a user, a job, and the requests that an operation sends."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json

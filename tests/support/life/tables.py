@@ -1,7 +1,5 @@
 """The product's routes and fields, and why some of them have no generator."""
 
-from __future__ import annotations
-
 import msgspec
 
 from everbell.api.agent_calls import AGENT_CALLS

@@ -1,7 +1,5 @@
 """What jobs call. A target records what it receives, prints it, and works, fails or hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Users with a key or a password. They remember every URL of a job that they have seen."""
 
-from __future__ import annotations
-
 import re
 from http.cookies import SimpleCookie
 from urllib.parse import urlencode, urljoin

@@ -1,7 +1,5 @@
 """Whole nodes and agents on one database, in a virtual time that hops over idle hours."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

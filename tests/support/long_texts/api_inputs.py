@@ -1,7 +1,5 @@
 """The texts of the API's routes, from its description, and those of the other ways to call it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Decides whether a text of a request costs more than it may."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The texts of the dashboard's routes: each field that a form shows, or that a handler reads."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The API, the dashboard and the bus on one SQLite file, with a meter for each request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """What long texts are made of: for each field, fragments that its parser has to work on."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

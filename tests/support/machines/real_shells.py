@@ -1,7 +1,5 @@
 """Dash, bash and BusyBox, with a harmless program that records its arguments and directory."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads Markdown pages, and runs their `console` blocks in a real shell."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The audit log in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, Protocol
 

@@ -1,7 +1,5 @@
 """Due jobs, and claims of their slots, in memory."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The nodes, in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The dictionaries that all methods of the memory store share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Projects, credentials, jobs and holds in memory."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Literal

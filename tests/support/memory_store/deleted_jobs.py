@@ -1,7 +1,5 @@
 """The definitions of deleted jobs in memory."""
 
-from __future__ import annotations
-
 from everbell.domain.errors import no_such
 from everbell.domain.jobs.deleted import DeletedJob, KeptJob
 from support.memory_store.data import Data

@@ -1,7 +1,5 @@
 """The keys and the number of future runs, in memory."""
 
-from __future__ import annotations
-
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.own_keys import Withdrawn, cancellable_states
 from everbell.domain.runs.states import FINAL

@@ -1,7 +1,5 @@
 """Changes runs after their claim, in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Concurrency limits in memory."""
 
-from __future__ import annotations
-
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.projects.project import Limit

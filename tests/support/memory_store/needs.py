@@ -1,7 +1,5 @@
 """Runs that wait for other jobs, in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

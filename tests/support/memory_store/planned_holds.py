@@ -1,7 +1,5 @@
 """Planned holds in memory, and the releases that they share with holds."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import no_such, plans_overlap

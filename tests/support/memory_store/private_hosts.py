@@ -1,7 +1,5 @@
 """The hosts of projects, and the marks of confined jobs and secrets, in memory."""
 
-from __future__ import annotations
-
 from everbell.domain.errors import no_such
 from everbell.domain.projects.private_hosts import HostList
 from support.memory_store.audit import noted

@@ -1,7 +1,5 @@
 """Undoes decisions made while a clock was ahead, in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

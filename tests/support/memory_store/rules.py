@@ -1,7 +1,5 @@
 """Rules that the real stores have only in SQL. The contract tests compare the SQL with them."""
 
-from __future__ import annotations
-
 from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.pipelines.needs import is_waiting

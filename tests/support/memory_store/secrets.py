@@ -1,7 +1,5 @@
 """Encrypted secrets in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Links, failed work and pending reports, in memory."""
 
-from __future__ import annotations
-
 import math
 
 from msgspec.structs import astuple, replace

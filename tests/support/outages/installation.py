@@ -177,7 +177,7 @@ class OutageInstallation(contextlib.ExitStack):
         words = shlex.split(command)[1:]
         assert words[:2] == ["failed", "retry"], f"not safe to type twice: {command}"
         with (
-            mock.patch("everbell.cli.api.open_api", return_value=api),
+            mock.patch("everbell.cli.connection.open_api", return_value=api),
             contextlib.redirect_stdout(output),
         ):
             assert run_command([*words, "--yes", "--json"]) == 0, command
@@ -196,7 +196,9 @@ class OutageInstallation(contextlib.ExitStack):
         """Return the earlier slots that a command names, by job: their number and their command."""
         output = io.StringIO()
         with (
-            mock.patch("everbell.cli.api.open_api", return_value=Api(_Transport(self._send))),
+            mock.patch(
+                "everbell.cli.connection.open_api", return_value=Api(_Transport(self._send))
+            ),
             contextlib.redirect_stderr(output),
         ):
             assert run_command([*shlex.split(command)[1:], "--dry-run"]) == 0, command

@@ -7,8 +7,6 @@ from the first to the second. A loop only counts if the match can still fail the
 The answer errs on the slow side: it ignores the order in which `re` tries alternatives.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import product
 from typing import Literal, NamedTuple

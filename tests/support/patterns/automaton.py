@@ -5,8 +5,6 @@ of characters is a bit mask over a sample alphabet. An assertion about one chara
 so is a possessive repeat of one character. Other assertions may hold or fail.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from functools import cache

@@ -1,7 +1,5 @@
 """Collects the regular expressions of a package from its source, with the ways they are used."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -1,7 +1,5 @@
 """Real agents in real processes, and nginx with TLS between them and their nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A directory that stands for one machine of a cluster without a database server."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

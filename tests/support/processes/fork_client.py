@@ -3,8 +3,6 @@
 This program starts quickly, because it imports almost nothing.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 import signal

@@ -1,7 +1,5 @@
 """The process that nodes and commands of tests are forked from. See ``program``."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import ctypes

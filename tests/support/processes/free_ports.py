@@ -1,7 +1,5 @@
 """Free loopback ports for servers of tests, which may run in parallel."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

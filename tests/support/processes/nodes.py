@@ -1,7 +1,5 @@
 """Real nodes in real processes, each in its own directory, for tests that kill them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ To import it takes a second of CPU time, and the tests start it a thousand times
 has its own directory, environment, files and signals, so tests can kill and pause it as usual.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

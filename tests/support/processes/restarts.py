@@ -1,7 +1,5 @@
 """Commands that run until a test lets them end."""
 
-from __future__ import annotations
-
 from support.processes.nodes import until
 
 

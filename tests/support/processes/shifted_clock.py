@@ -1,7 +1,5 @@
 """Gives real processes another wall clock than that of the test."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

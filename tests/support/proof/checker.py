@@ -5,8 +5,6 @@ definition of correct. This module checks what only exists in reality: lateness,
 that are only known by their log, and periods with faults.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise

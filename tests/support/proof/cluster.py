@@ -1,7 +1,5 @@
 """Real nodes that share a database, jobs whose targets record their calls, and faults."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Breaks a cluster in random ways, chosen by a seed. Each fault ends, and the cluster recovers."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

@@ -1,7 +1,5 @@
 """Reads all stored runs through the store's interface."""
 
-from __future__ import annotations
-
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from support.proof.checker import Ledger
 

@@ -1,7 +1,5 @@
 """Detects when the machine of the test itself hangs, which no node can compensate."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Breaks a cluster without a database server. Each fault ends, and the cluster recovers."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Three machines, each with a node and its own part of the replicated database."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

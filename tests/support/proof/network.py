@@ -3,8 +3,6 @@
 Silence is the worst network failure: nothing is refused, nothing ends, nothing arrives.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

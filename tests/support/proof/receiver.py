@@ -4,8 +4,6 @@
 to answer. It only knows the names of four headers of Everbell.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

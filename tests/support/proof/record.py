@@ -6,8 +6,6 @@ called: a pid for commands, an address for HTTP. For HTTP there is one more word
 us) the connection existed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from pathlib import Path

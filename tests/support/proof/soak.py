@@ -6,8 +6,6 @@ one only schedules, one only works. Offers go through Redis, which is broken as 
 With ``--rqlite``, there is no database server: the nodes replicate the database.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import shutil

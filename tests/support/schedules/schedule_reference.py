@@ -5,8 +5,6 @@ uses ``ZoneInfo``. It also has the random expressions and the list of nights wit
 all tests in this folder.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Creates certificates for servers and nodes under test."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -4,8 +4,6 @@ It never uses an engine that is already on the machine, or that engine's command
 ``TEST_ENGINE=podman`` chooses Podman, which must be installed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

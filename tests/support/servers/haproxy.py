@@ -1,7 +1,5 @@
 """Debian's HAProxy in front of a test's container engine, as in a proxy for the socket."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

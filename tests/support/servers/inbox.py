@@ -1,7 +1,5 @@
 """A mail server for real nodes, and the settings that use it."""
 
-from __future__ import annotations
-
 import email.policy
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A PostgreSQL role with its own database and a limit on connections, as on a small hosted plan."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

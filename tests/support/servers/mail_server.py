@@ -3,8 +3,6 @@
 While there is a file ``silent`` in the directory, it stores messages, but doesn't answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

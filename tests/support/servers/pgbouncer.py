@@ -1,7 +1,5 @@
 """A private PgBouncer on a free loopback port, in front of a PostgreSQL server."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A private PostgreSQL server on a free loopback port, for tests and benchmarks."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib

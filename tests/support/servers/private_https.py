@@ -1,7 +1,5 @@
 """An HTTPS server with a private authority, which also plays a company's inspecting proxy."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

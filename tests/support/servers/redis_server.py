@@ -1,7 +1,5 @@
 """A private Redis server on a free loopback port, for tests and benchmarks."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Containers that record their restarts: each writes "start" and "term" to its own file /log."""
 
-from __future__ import annotations
-
 from support.processes.nodes import until
 from support.servers.container_engine import ContainerEngine
 

@@ -3,8 +3,6 @@
 They use the file named ``rqlited`` that TEST_RQLITED gives, or else the one of `make test-setup`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """``python -m support.sim --seed 42``: run simulated clusters and print the verdict."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

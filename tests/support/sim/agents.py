@@ -1,7 +1,5 @@
 """Simulated agents, and a network that loses, repeats and delays their messages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import random

@@ -1,7 +1,5 @@
 """Checks a history, with one function per promise. Pure, and tested with modified histories."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """One node in virtual time, with real SQL, whose database is a few milliseconds away."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The result of a simulation: the targets' log, the operations, and the stored runs."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Literal
 

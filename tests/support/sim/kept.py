@@ -1,7 +1,5 @@
 """Checks that silence costs an agent no work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from support.sim.history import End, Fault, History, Start, Violation

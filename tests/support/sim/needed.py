@@ -3,8 +3,6 @@
 It judges by what the targets saw, and shares no code with the rule that nodes apply.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator

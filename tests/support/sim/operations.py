@@ -1,7 +1,5 @@
 """What users do meanwhile: create, edit, switch, hold, trigger, cancel and delete jobs."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Simulates a seed: chooses options, runs the cluster with faults, ends them, and checks."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds the columns and stored fields that an earlier release lacks, and that no data uses."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """The addresses of an alert in a small cluster, behind the real executor of messages."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from functools import partial
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 Its job is a callback. Times are texts in UTC, such as ``2027-03-01 06:00``, or ``06:00`` for today.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from datetime import UTC, datetime

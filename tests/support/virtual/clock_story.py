@@ -1,7 +1,5 @@
 """A small cluster in virtual time, whose nodes and database have clocks that may be wrong."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The parts of a node with small fakes, for unit tests of the engine."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Sequence
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Jobs that run elsewhere, and their pings, on a small cluster."""
 
-from __future__ import annotations
-
 from everbell.domain.jobs.actions import ExternalAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.urls.job_urls import ping_token

@@ -1,7 +1,5 @@
 """A clock that only advances when a test says so."""
 
-from __future__ import annotations
-
 from everbell.domain.times import US
 
 BASE_US = 1_700_000_000 * US

@@ -1,7 +1,5 @@
 """Simple implementations of the queue interfaces in memory, for tests and simulations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Several processes with one broker, for the contracts of queues."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

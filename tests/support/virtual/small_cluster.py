@@ -1,7 +1,5 @@
 """Complete nodes with one store in memory, in virtual time, whose targets follow a script."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -157,14 +157,12 @@ def test_no_server(bare_cli):
 def test_an_application_that_cannot_be_loaded_is_an_error_and_no_endless_wait(
     bare_cli, monkeypatch
 ):
-    from everbell.bootstrap import standalone
-
     @contextlib.asynccontextmanager
     async def broken(*_, **__):
         raise ImportError("no module")
         yield
 
     assert bare_cli("init") == 0
-    monkeypatch.setattr(standalone, "open_local_api", broken)
+    monkeypatch.setattr("everbell.cli.api.open_local_api", broken)
     assert bare_cli("node", "drain", "x") == 1
     assert "ImportError: no module" in bare_cli.err

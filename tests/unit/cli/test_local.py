@@ -389,7 +389,9 @@ def test_no_color_prints_a_table_without_escape_codes_on_a_terminal(cli, monkeyp
 def test_commands_import_no_node_and_neither_server_nor_client_for_http(bare_cli):
     assert bare_cli("init", ".") == 0
     code = (
-        "import sys; from everbell.cli.main import run; assert run(['job', 'list']) == 0;"
+        "import sys; from everbell.cli.main import run;"
+        "from everbell.cli.lazy_modules import import_lazily; import_lazily();"
+        "assert run(['job', 'list']) == 0;"
         "assert run(['job', 'create', 'x', '--', 'true']) == 0;"
         "assert run(['job', 'create', 'y', '--http', 'https://shop.test/']) == 0;"
         "heavy = {'aiohttp', 'uvicorn', 'uvloop', 'everbell.engine.node', 'psutil', 'zipfile',"

@@ -1,7 +1,5 @@
 """What the command line does after a response was lost."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -310,7 +310,7 @@ def test_a_should_run_that_hangs_does_not_block_a_manual_run(monkeypatch, capsys
     leave = threading.Event()
     hanging_command = command_with(should_run=lambda: leave.wait(30))
     monkeypatch.setattr(calls, "load_command_class", hanging_command)
-    monkeypatch.setattr("everbell.domain.attempts.retries.CHECK_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("everbell.django.calls.CHECK_TIMEOUT_S", 0.01)
 
     may_run = calls._may_run("by_hand", "by_hand")
     leave.set()

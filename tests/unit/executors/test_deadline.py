@@ -1,7 +1,5 @@
 """Deadlines that share a timer still end their work in time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Finds the alerts that this installation can't send, because it lacks an extra."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

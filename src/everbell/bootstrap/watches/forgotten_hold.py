@@ -3,8 +3,6 @@
 A hold outlasts processes, so the database records which addresses were notified.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import json

@@ -6,8 +6,6 @@ and ``doctor``, and start the task again. The engine's services are different: j
 so their crash stops the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -66,9 +64,7 @@ class SideTasks:
         pause_s = FIRST_PAUSE_S
         while True:
             try:
-                # It needs its own task: before Python 3.13, a crash in a `TaskGroup` leaves the
-                # task around that group `cancelling`.
-                return await asyncio.ensure_future(run())
+                return await run()
             except Exception:  # service loop: a side task must never stop the jobs
                 if supervisor.cancelling():  # an error of its cleanup replaced the cancellation
                     log.exception("the task `%s` has a bug in its cleanup", name)

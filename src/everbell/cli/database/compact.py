@@ -1,7 +1,5 @@
 """``everbell compact``."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 
@@ -14,6 +12,7 @@ from everbell.cli.output import print_record
 from everbell.cli.progress import progress
 from everbell.cli.server.init import open_api
 from everbell.config.secrets import require_secrets
+lazy from everbell.bootstrap.storage import compact_database, database_file
 
 
 @click.command(cls=Command)
@@ -22,8 +21,6 @@ def compact() -> None:
 
     It needs free disk space of about twice the new size.
     """
-    from everbell.bootstrap.storage import compact_database, database_file
-
     loaded = state().load_here("compact")
     left_behind.refuse_unused_default(loaded, warn)
     path = database_file(loaded)

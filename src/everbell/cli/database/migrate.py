@@ -1,7 +1,5 @@
 """``everbell migrate``: moves everything from one database to another."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -28,6 +26,7 @@ from everbell.ports.migration import Source, TargetState
 from everbell.shapes.times import iso
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.database.migration import Moved, move, plan
+lazy from everbell.bootstrap.migration import open_sides
 
 COLUMNS: list[Column] = [
     ("FROM", "from"),
@@ -94,8 +93,6 @@ def _checked(flag: str, url: str) -> str:
 
 
 async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
-    from everbell.bootstrap.migration import open_sides
-
     clock = SystemClock()
     new_id = SystemEntropy().token_bytes(16).hex()
     async with open_sides(loaded, source_url, target_url) as (source, target):
@@ -140,8 +137,6 @@ def _report_rows(report: Callable[[str], None], name: str, rows: int, total: int
 
 
 async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
-    from everbell.bootstrap.migration import open_sides
-
     async with open_sides(loaded, source_url, target_url) as (source, target):
         planned = await plan(source, target, SystemClock().now_us())
     source_state = planned.source

@@ -8,14 +8,12 @@ with its own tools, and ``--after-pg-restore`` only does the preparing.
 ``usecases.database.revocations`` what stays revoked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -48,15 +46,14 @@ from everbell.domain.errors import ConfigError, ConflictError, NotFoundError, St
 from everbell.domain.secrets.secrets import key_check, key_id
 from everbell.shapes.times import iso
 from everbell.system import SystemClock
-
-if TYPE_CHECKING:
-    from everbell.bootstrap.copies import RestoreTarget
-    from everbell.bootstrap.replaced import Replaced
-    from everbell.bootstrap.restoring import Restarts
-    from everbell.bootstrap.storage import database_copies
-    from everbell.usecases.context import Actor
-    from everbell.usecases.database.restoring import AgentCommand
-    from everbell.usecases.database.revocations import Access
+lazy from everbell.bootstrap import replaced, restoring
+lazy from everbell.bootstrap.copies import RestoreTarget, restore_target
+lazy from everbell.bootstrap.replaced import Replaced, with_database
+lazy from everbell.bootstrap.restoring import Restarts
+lazy from everbell.bootstrap.storage import database_copies
+lazy from everbell.usecases.context import LOCAL, Actor
+lazy from everbell.usecases.database.restoring import AgentCommand
+lazy from everbell.usecases.database.revocations import Access
 
 RESTORED: list[Column] = [
     ("BACKUP", "file"),
@@ -145,8 +142,6 @@ def restore(file: str | None, *, after_pg_restore: bool, with_secrets: bool, **g
 
 def _activate(options: _Options) -> None:
     """Let nodes start on the copy that an earlier restore has left."""
-    from everbell.bootstrap import replaced, restoring
-
     if options.held or options.skip:
         hint = "to pause the jobs of a copy, run `everbell hold all` first"
         raise UsageError("--hold and --skip need FILE or --after-pg-restore", hint=hint)
@@ -175,8 +170,6 @@ def _activate(options: _Options) -> None:
 
 def _prepare_postgres(options: _Options) -> None:
     """Prepare a restored PostgreSQL database for nodes, after showing what they would start."""
-    from everbell.bootstrap import restoring
-
     loaded = state().load_here("restore", own=True)
     if not loaded.settings.database.url.startswith("postgres"):
         raise UsageError("the database isn't PostgreSQL", hint="use `everbell restore FILE`")
@@ -205,10 +198,6 @@ def _prepare_postgres(options: _Options) -> None:
 
 def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
     """Replace the database with a backup, after showing what nodes would start from it."""
-    from everbell.bootstrap import restoring
-    from everbell.bootstrap.copies import restore_target
-    from everbell.bootstrap.storage import database_copies
-
     loaded = state().load_here("restore", own=True)
     backup = Path(file).expanduser().absolute()
     database = restore_target(loaded)
@@ -299,8 +288,6 @@ def _require_directory(path: Path) -> None:
 
 def _install_secrets(loaded: Loaded, backup: Path, secrets: Secrets, now_us: int) -> None:
     """Install the backup's secrets. If the current .everbell differs, keep it under a new name."""
-    from everbell.bootstrap.storage import database_copies
-
     path = secrets_path(loaded.secrets_home)
     data = _secrets_of(backup).read_bytes()
     if presence.exists(path) and path.read_bytes() != data:
@@ -320,8 +307,6 @@ def _skipped_ids(of_backup: Loaded, restarts: Restarts, skip: Sequence[str]) -> 
 
     Raises NotFoundError, and UsageError if several projects have a job with a given name.
     """
-    from everbell.bootstrap import restoring
-
     skipped_ids = set(restarts.makers)
     for key, job_ids in asyncio.run(restoring.ids_by_key(of_backup, skip)).items():
         if not job_ids:
@@ -358,8 +343,6 @@ def _program_secrets(loaded: Loaded) -> Secrets | None:
 
     None = this isn't Django, a file or the environment has the key, or the database has no key.
     """
-    from everbell.bootstrap import restoring
-
     encryption_keys = state().encryption_keys()
     if not encryption_keys or load_secrets(loaded.secrets_home, os.environ):
         return None
@@ -505,21 +488,15 @@ def _show_agents(on_agents: Sequence[AgentCommand]) -> None:
 
 def _with_file(loaded: Loaded, path: Path) -> Loaded:
     """Return the same settings, with the SQLite file ``path`` as the database."""
-    from everbell.bootstrap.replaced import with_database
-
     return with_database(loaded, f"sqlite:///{path}")
 
 
 def _actor() -> Actor:
-    from everbell.usecases.context import LOCAL
-
     return msgspec.structs.replace(LOCAL, name=sudo_user() or LOCAL.name)
 
 
 def _read_previous(options: _Options, loaded: Loaded, backup: Path | None = None) -> Access | None:
     """Check and read the database of ``--replaces``; None = that option isn't given."""
-    from everbell.bootstrap import replaced
-
     if options.replaces is None:
         return None
     of_backup = None if backup is None else _with_file(loaded, backup)
@@ -528,8 +505,6 @@ def _read_previous(options: _Options, loaded: Loaded, backup: Path | None = None
 
 
 def _examine_replaced(loaded: Loaded, backup: Path, database: RestoreTarget) -> Replaced:
-    from everbell.bootstrap import replaced
-
     identity = asyncio.run(replaced.identity(_with_file(loaded, backup)))
     return asyncio.run(replaced.examine(loaded, identity, exists=database.exists()))
 
@@ -537,8 +512,6 @@ def _examine_replaced(loaded: Loaded, backup: Path, database: RestoreTarget) -> 
 def _carry_over(
     loaded: Loaded, secrets: Secrets, previous: Access | None, replaced: Access | None = None
 ) -> None:
-    from everbell.bootstrap import restoring
-
     revoked = asyncio.run(
         restoring.carry_over(
             loaded, secrets, _actor(), previous=previous, replaced=replaced, warn=note
@@ -559,8 +532,6 @@ def _prepare(
     replaced: Access | None = None,
 ) -> None:
     """Open the database as a node would, which upgrades its schema, and apply the options."""
-    from everbell.bootstrap import restoring
-
     with closing(open_api(loaded, secrets)) as api:
         api.call("holds_list")  # any call opens the database; the result isn't needed
     # Before --skip, whose changes would make a job look newer than in the replaced database.

@@ -1,7 +1,5 @@
 """``everbell export --crontab`` for this machine's cron: of one user, or of the system."""
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Sequence
 from typing import Any
@@ -18,6 +16,7 @@ from everbell.compat.crontab.machine_export import Machine, machine_crontab
 from everbell.core.importing import local_zone
 from everbell.domain.errors import UsageError
 from everbell.domain.machines.machines import commands_user
+lazy from everbell.bootstrap.node_labels import user_labels
 
 
 def print_crontab(api: Api, jobs: Sequence[dict[str, Any]], user: str | None) -> None:
@@ -41,6 +40,4 @@ def print_crontab(api: Api, jobs: Sequence[dict[str, Any]], user: str | None) ->
 
 def _configured_user(api: Api) -> str:
     """Return the user of commands on a node that would start here; "" = unknown."""
-    from everbell.bootstrap.node_labels import user_labels
-
     return commands_user(user_labels(state().load(notes=False).settings)) if api.is_local else ""

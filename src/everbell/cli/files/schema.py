@@ -4,8 +4,6 @@ It is derived from the API's job, and then widened. A file has short forms, and 
 supply any field of a job but its name, so few fields are required. ``--check`` finds the rest.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

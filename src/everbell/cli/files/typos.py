@@ -1,7 +1,5 @@
 """Finds the names in ``needs`` and ``then`` that are probably typos of another job in the files."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The part of ``everbell doctor`` about this machine's container engine."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pwd

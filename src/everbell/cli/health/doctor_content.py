@@ -1,12 +1,9 @@
 """The checks of ``everbell doctor`` for what the database holds: keys, jobs and failed work."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from everbell.bootstrap import left_behind
 from everbell.cli.base import state
@@ -48,10 +45,14 @@ from everbell.usecases.health.doctor import (
     is_alive,
     with_password_names,
 )
-
-if TYPE_CHECKING:
-    from everbell.config.loader import Loaded
-    from everbell.ports.checkup import Checkup
+lazy from everbell.bootstrap.reading import reading_services
+lazy from everbell.bootstrap.restoring import is_copy
+lazy from everbell.bootstrap.storage import open_read_only
+lazy from everbell.bootstrap.watches.alert_libraries import check_alert_libraries
+lazy from everbell.config.loader import Loaded
+lazy from everbell.ports.checkup import Checkup
+lazy from everbell.ports.store import JobFilter, Page
+lazy from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 
 
 def readable_secrets(loaded: Loaded) -> Secrets | None:
@@ -64,8 +65,6 @@ def readable_secrets(loaded: Loaded) -> Secrets | None:
 
 def check_content(loaded: Loaded, checkup: Checkup, now_us: int) -> Iterable[Finding]:
     """Check the content of a database. Only one with usable tables has been read."""
-    from everbell.bootstrap.restoring import is_copy
-
     yield from _key(loaded, checkup.secret_check)
     if asyncio.run(is_copy(loaded, checks_pages=False)):
         yield Finding(WARN, "database", COPY_PROBLEM, COPY_HINT.format(""))
@@ -161,9 +160,6 @@ def _readable_keys(loaded: Loaded) -> tuple[bytes, ...]:
 
 async def alert_libraries(loaded: Loaded) -> list[Finding]:
     """Find the alerts that this installation can't send. Raises StoreError."""
-    from everbell.bootstrap.storage import open_read_only
-    from everbell.bootstrap.watches.alert_libraries import check_alert_libraries
-
     async with open_read_only(loaded, checks_pages=False) as store:
         return await check_alert_libraries(store, _readable_keys(loaded))
 
@@ -173,9 +169,6 @@ async def _keys_of_values(loaded: Loaded) -> list[Finding]:
 
     The "keys of values" are the keys that decrypt the stored values of secrets.
     """
-    from everbell.bootstrap.storage import open_read_only
-    from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
-
     keys = _readable_keys(loaded)
     if not keys:
         return []
@@ -186,9 +179,6 @@ async def _keys_of_values(loaded: Loaded) -> list[Finding]:
 
 async def _named_users(loaded: Loaded) -> set[str]:
     """Return the users that the commands and scripts among the first jobs name."""
-    from everbell.bootstrap.storage import open_read_only
-    from everbell.ports.store import JobFilter, Page
-
     async with open_read_only(loaded, checks_pages=False) as store:
         jobs, _ = await store.list_jobs(JobFilter(enabled=True), Page(limit=1000))
     users = set()
@@ -200,9 +190,6 @@ async def _named_users(loaded: Loaded) -> set[str]:
 
 
 async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
-    from everbell.bootstrap.reading import reading_services
-    from everbell.bootstrap.storage import open_read_only
-
     async with open_read_only(loaded, checks_pages=False) as store:
         settings = loaded.settings
         misread = await misread_commands(store, state().host())

@@ -1,7 +1,5 @@
 """The part of ``everbell doctor`` about jobs that were imported from a crontab without a move."""
 
-from __future__ import annotations
-
 from everbell.compat.crontab.installed import installed_cron
 from everbell.compat.crontab.meanings import of_command
 from everbell.core.lookup import all_jobs

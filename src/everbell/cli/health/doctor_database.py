@@ -1,12 +1,11 @@
 """The checks of ``everbell doctor`` that the database and Redis can be reached, and are sound."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from importlib import metadata
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import apsw
 
 from everbell.bootstrap import left_behind
 from everbell.cli.health.doctor_checks import (
@@ -30,10 +29,17 @@ from everbell.usecases.health.doctor import (
     WARN,
     Finding,
 )
-
-if TYPE_CHECKING:
-    from everbell.config.loader import Loaded
-    from everbell.ports.checkup import Checkup
+lazy from everbell.bootstrap.command_clock import clock_for_offset
+lazy from everbell.bootstrap.known_databases import database_exists, is_new_cluster
+lazy from everbell.bootstrap.pooler_lease import pooler_lease_s
+lazy from everbell.bootstrap.storage import (
+    check_server,
+    database_checkup,
+    database_file,
+    redis_parts,
+)
+lazy from everbell.config.loader import Loaded
+lazy from everbell.ports.checkup import Checkup
 
 MANY_SPARE_BYTES = 50_000_000
 MANY_WAL_BYTES = 512 * 1024 * 1024
@@ -41,9 +47,6 @@ MANY_WAL_BYTES = 512 * 1024 * 1024
 
 def check_database(loaded: Loaded) -> Iterable[Finding]:
     """Check the database of the settings, and then its content."""
-    from everbell.bootstrap.known_databases import database_exists, is_new_cluster
-    from everbell.bootstrap.storage import database_checkup, database_file
-
     url = loaded.settings.database.url
     if url == "memory:":
         yield from _in_memory(loaded)
@@ -88,10 +91,6 @@ def _missing(loaded: Loaded, where: str) -> Finding:
 
 
 def _server(loaded: Loaded) -> Iterable[Finding]:
-    from everbell.bootstrap.command_clock import clock_for_offset
-    from everbell.bootstrap.pooler_lease import pooler_lease_s
-    from everbell.bootstrap.storage import check_server
-
     try:
         checkup = asyncio.run(check_server(loaded))
     except EverbellError as error:
@@ -132,7 +131,6 @@ def check_redis(loaded: Loaded) -> Iterable[Finding]:
     """Check that Redis answers, if the settings use it."""
     if not loaded.settings.redis.addr:
         return
-    from everbell.bootstrap.storage import redis_parts
 
     queues = loaded.settings.queues
 
@@ -206,8 +204,6 @@ def _foreign_tables(path: Path, checkup: Checkup) -> Iterable[Finding]:
 
 def _library() -> Iterable[Finding]:
     """Check the version of SQLite: an apsw from a distribution uses that of the system."""
-    import apsw
-
     version = apsw.sqlite_lib_version()
     if tuple(map(int, version.split("."))) < (3, 51, 3):
         text = f"SQLite {version} has a rare bug that can lose commits; 3.51.3 fixed it"

@@ -10,8 +10,6 @@ see that, we read the jobs into ``stored``, by uuid. A deleted job is None there
 if we didn't ask for it, or couldn't: on an agent's machine, for example, there is no database.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path

@@ -1,12 +1,9 @@
 """The checks of ``everbell doctor`` for the secrets, and for passwords that others can read."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from everbell.cli.base import state
 from everbell.config import git, published_key
@@ -26,9 +23,7 @@ from everbell.usecases.health.doctor import (
     WARN,
     Finding,
 )
-
-if TYPE_CHECKING:
-    from everbell.config.loader import Loaded
+lazy from everbell.config.loader import Loaded
 
 
 def is_open_to_others(path: Path) -> bool:

@@ -1,9 +1,9 @@
 """The part of ``everbell doctor`` about signing in to the dashboard."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
+
+lazy import cryptography
 
 from everbell.bootstrap.identity import identity_provider
 from everbell.config.extras import install_command
@@ -14,6 +14,7 @@ from everbell.core.credentials import all_people
 from everbell.ports.identity import Flow, ProviderUnavailable
 from everbell.system import SystemClock
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
+lazy from everbell.bootstrap.storage import open_read_only
 
 UNBLOCKING_CRYPTOGRAPHY = 50
 """From this version on, other threads continue while a password is hashed."""
@@ -47,10 +48,6 @@ def sign_in(settings: Settings) -> Iterable[Finding]:
 
 async def password_hashing(loaded: Loaded) -> list[Finding]:
     """Recommend a newer cryptography, if people sign in with passwords or are invited to."""
-    import cryptography
-
-    from everbell.bootstrap.storage import open_read_only
-
     version = cryptography.__version__
     if int(version.partition(".")[0]) >= UNBLOCKING_CRYPTOGRAPHY:
         return []

@@ -1,7 +1,5 @@
 """Stops an import that would run a crontab line or a timer twice: there, and as a job."""
 
-from __future__ import annotations
-
 import click
 
 from everbell.cli.messages import can_ask, plain, say

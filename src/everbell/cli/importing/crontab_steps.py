@@ -8,8 +8,6 @@ A *move* (``import machine --move``) also comments the imported lines out, and g
 tag ``MOVED_TAG``. A later import no longer sees those lines, but must leave their jobs alone.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from itertools import chain
@@ -35,11 +33,24 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.jobs.tags import MOVED_TAG, tag_facts
 from everbell.domain.machines.machines import commands_user
+lazy from everbell.compat.crontab.live import OWN_CRONTAB
+lazy from everbell.compat.crontab.reimport import follow_renames, renames_of
+lazy from everbell.importing import originals, record
+lazy from everbell.shapes.job_forms import JobIn
+lazy from everbell.usecases.files.exports import without_defaults
+lazy from everbell.usecases.importing.crontab_jobs import (
+    Fitted,
+    Remark,
+    about_variables,
+    fit,
+    new_alert,
+    no_alert,
+)
+lazy from everbell.usecases.importing.doubled_lines import doubled_lines
+lazy from everbell.usecases.importing.same_work import Defaults
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import JobJson, NodeJson
-    from everbell.usecases.importing.crontab_jobs import Fitted, Remark
-    from everbell.usecases.importing.same_work import Defaults
 
 misfire_option = click.option(
     "--misfire",
@@ -57,8 +68,6 @@ def cron_variables(dialect: Dialect, *, is_elsewhere: bool) -> CronEnvironment:
 
     ``is_elsewhere``: --run-on names another machine, whose files we can't read.
     """
-    from everbell.usecases.importing.crontab_jobs import about_variables
-
     environment = UNKNOWN if is_elsewhere else cron_environment()
     if dialect == "cron":
         say_remarks(*about_variables(environment, is_here=not is_elsewhere))
@@ -127,8 +136,6 @@ def fit_quietly(
     ``prune``. Raises ConflictError if the crontab seems to be imported under another path or user
     already, and ``take_over`` is None.
     """
-    from everbell.usecases.importing.crontab_jobs import fit  # --help can do without it
-
     # A job with `copy_of` is one machine's copy of a job that runs on each machine. It has no line.
     jobs = {job["name"]: job for job in stored if "copy_of" not in job}
     return fit(bodies, crontabs, jobs, owner, **options)
@@ -136,8 +143,6 @@ def fit_quietly(
 
 def defaults_on(host: str, nodes: Sequence[NodeJson]) -> Defaults:
     """Return the machine and the user of the jobs that name none, as seen from ``host``."""
-    from everbell.usecases.importing.same_work import Defaults
-
     # Such jobs run on any node, but never on an agent.
     servers = [node for node in nodes if "agent" not in node["roles"]]
     if host not in ({node["host"] for node in servers} or {state().host()}):
@@ -150,8 +155,6 @@ def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool)
 
     If so, it asks first, unless ``allowed`` is set. A dry run only warns. Raises UsageError, Abort.
     """
-    from everbell.usecases.importing.doubled_lines import doubled_lines
-
     doubled = doubled_lines(fitted)
     if doubled is None:
         return False
@@ -165,8 +168,6 @@ def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool)
 
 def _how_to_move(file: str, places: Sequence[str]) -> str:
     """Return the steps with which the lines in ``places`` leave cron, and none is lost."""
-    from everbell.compat.crontab.live import OWN_CRONTAB
-
     move = "everbell import machine --move"
     if os.geteuid() == 0:
         return f"`{move}` imports this machine's crontabs, and switches their lines off"
@@ -212,10 +213,6 @@ def jobs_of_commented_lines(stored: Sequence[JobJson], owner: Owner) -> set[str]
     }
     if not names:
         return set()
-    from everbell.importing import (
-        originals,  # --help can do without them
-        record,
-    )
 
     # The tag only says that a job was moved. The record of the move lets us find its line today.
     moves = [move for move in record.load() if any(job.uuid in names for job in move.jobs)]
@@ -231,10 +228,6 @@ def moved_jobs(
     ``--prune`` removes the owner's jobs that aren't in the request. That would include a moved job,
     whose line is a comment, and its command would then run nowhere.
     """
-    from everbell.compat.crontab.reimport import follow_renames, renames_of
-    from everbell.shapes.job_forms import JobIn
-    from everbell.usecases.files.exports import without_defaults
-
     # Without a `project`, the lines go to "default", but we search all projects for moved jobs.
     # Leave out a job that `lines` already has, which takes the same name and the same project.
     query = {"owner": str(owner), "tag": MOVED_TAG}
@@ -253,8 +246,6 @@ def moved_jobs(
 
 def add_alerts(api: Api, alerts: Sequence[dict[str, Any]], body: Mapping[str, Any]) -> None:
     """Create the alerts that MAILTO asks for, and warn about each one that is refused."""
-    from everbell.usecases.importing.crontab_jobs import new_alert, no_alert
-
     for alert in alerts:
         try:
             api.call("jobs_apply", body={**body, "jobs": [alert]})

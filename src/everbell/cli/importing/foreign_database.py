@@ -1,10 +1,12 @@
 """Reads the database of another scheduler."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Any
+lazy import asyncio
+lazy import sqlite3
+
+lazy import asyncpg
 
 from everbell.config.addresses import check_postgres_address
 from everbell.config.passwords import without_password
@@ -14,8 +16,6 @@ from everbell.domain.errors import UsageError
 def read_rows(source: str, query: str) -> list[dict[str, Any]]:
     """Return the rows of a SQLite or PostgreSQL database. Raises UsageError."""
     if not source.startswith("postgres") or ":" not in source:
-        import sqlite3
-
         try:
             with contextlib.closing(
                 sqlite3.connect(f"{Path(source).absolute().as_uri()}?mode=ro", uri=True)
@@ -25,9 +25,6 @@ def read_rows(source: str, query: str) -> list[dict[str, Any]]:
         except sqlite3.Error as error:
             hint = "name the scheduler's database"
             raise UsageError(f"can't read {without_password(source)}: {error}", hint=hint) from None
-    import asyncio
-
-    import asyncpg
 
     async def fetch() -> list[dict[str, Any]]:
         # A cached statement would stay in a session that a pooler shares with other programs.

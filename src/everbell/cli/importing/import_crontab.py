@@ -1,7 +1,5 @@
 """``everbell import crontab``: turns the lines of crontabs into jobs."""
 
-from __future__ import annotations
-
 import functools
 import shlex
 from collections.abc import Callable, Mapping, Sequence
@@ -31,10 +29,11 @@ from everbell.domain.errors import UsageError
 from everbell.domain.jobs.definition import Definition
 from everbell.importing.source_files import CrontabReader
 from everbell.system import SystemClock
+lazy from everbell.cli.importing.watch_crontab import watch
+lazy from everbell.usecases.importing.crontab_jobs import Fitted
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import PlanJson, Response
-    from everbell.usecases.importing.crontab_jobs import Fitted
 
 _CRONTAB = Layout(
     {
@@ -310,8 +309,6 @@ def _watch(
     dry_run: bool,
     prune: bool,
 ) -> None:
-    from everbell.cli.importing.watch_crontab import watch
-
     if prune:
         raise UsageError("--watch and --prune can't be combined")
     if not tables[0].entries:

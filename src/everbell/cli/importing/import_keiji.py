@@ -1,7 +1,5 @@
 """``everbell import keiji``: turns the tasks in keiji's database into jobs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click
@@ -17,6 +15,7 @@ from everbell.cli.messages import note, say
 from everbell.cli.output import print_json
 from everbell.config.limited_files import CONFIGURATION
 from everbell.domain.errors import UsageError
+lazy from everbell.compat import keiji as importer
 
 
 @click.command(cls=Command)
@@ -29,8 +28,6 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
 
     Jobs keep the IDs of their tasks, so that keiji's programs can still control them.
     """
-    from everbell.compat import keiji as importer
-
     file = Path.home() / importer.SETTINGS
     settings = (
         importer.read_settings(read_text(str(file), CONFIGURATION)) if presence.exists(file) else {}

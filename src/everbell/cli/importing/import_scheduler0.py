@@ -1,7 +1,5 @@
 """``everbell import scheduler0``: takes over the projects, jobs and API keys of Scheduler0."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,6 +17,7 @@ from everbell.cli.output import count, print_json
 from everbell.client.errors import Conflict, Invalid
 from everbell.core.importing import local_zone
 from everbell.domain.errors import UsageError
+lazy from everbell.compat.scheduler0 import database as importer
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import PlanJson
@@ -37,8 +36,6 @@ def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
 
     Importing the same directory again changes nothing.
     """
-    from everbell.compat.scheduler0 import database as importer
-
     databases = [
         file for pattern in importer.FILES for file in sorted(Path(directory).glob(pattern))
     ]

@@ -4,8 +4,6 @@ No field of a job names its timer. But the import named the job after it, and th
 still has that *first name* after a rename.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The options that ``job create`` and ``job edit`` share: those that define a job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``everbell job get``."""
 
-from __future__ import annotations
-
 from shlex import join
 from typing import TYPE_CHECKING, Any
 
@@ -36,9 +34,10 @@ from everbell.cli.output import (
 from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.times import duration_text
+lazy from everbell.cli.api import Api
+lazy from everbell.compat.systemd.conditions import tested_by
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
     from everbell.shapes.responses import ActionJson, JobJson, JobStatusJson
 
 _PLAIN_COLUMNS = sorted((field.column, field.path) for field in JOB_FIELDS if field.column)
@@ -163,8 +162,6 @@ def _settings_in_words(job: JobJson) -> dict[str, Any]:
 
 def _action(action: ActionJson) -> str:
     """Return an action in one line: what it runs, then its other settings."""
-    from everbell.compat.systemd.conditions import tested_by
-
     if conditions := tested_by(action):
         return f"systemd's {', '.join(conditions)}"
     rest: dict[str, Any] = {

@@ -1,7 +1,5 @@
 """``everbell job delete-finished``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

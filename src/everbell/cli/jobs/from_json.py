@@ -1,7 +1,5 @@
 """``everbell job import``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """``@FILE`` among the exclusions of a job, as in ``--exclude @holidays.ics``: its dates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import date
 from functools import cache
@@ -16,6 +14,8 @@ from everbell.domain.errors import UsageError
 from everbell.domain.fields import MAX_EXCLUSIONS
 from everbell.domain.jobs.holidays import coming_exclusions, day_of
 from everbell.system import SystemClock
+lazy from everbell.compat.calendars import CalendarError, NoEventsError, read_holidays
+lazy from everbell.compat.crontab.files import decoded
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import JobJson
@@ -51,9 +51,6 @@ class CalendarFiles:
             job["exclude"] = self.expand(job["exclude"])
 
     def _entries(self, name: str) -> list[str]:
-        from everbell.compat.calendars import CalendarError, NoEventsError, read_holidays
-        from everbell.compat.crontab.files import decoded
-
         if "://" in name:
             raise UsageError("a calendar is read from a file, not a URL", hint="download it first")
         file = name if name == "-" else str(self._directory / Path(name).expanduser())

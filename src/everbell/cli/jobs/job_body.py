@@ -1,7 +1,5 @@
 """Turns the options of ``job create`` and ``job edit`` into the fields of a request."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, get_args
 
@@ -13,6 +11,9 @@ from everbell.domain.errors import UsageError
 from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.jobs.policies import ThenOn
 from everbell.domain.times import counts_from_now, duration_text, parse_duration
+lazy from everbell.domain.advice.without_shell import without_shell_warning
+lazy from everbell.domain.schedule.parse import zone_of_start
+lazy from everbell.domain.shell.words import split_words
 
 
 def job_body(
@@ -72,9 +73,6 @@ def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
         return {"kind": "http", "url": url, "method": "GET"}
     if command is None:
         return None
-    # --help can do without these.
-    from everbell.domain.advice.without_shell import without_shell_warning
-    from everbell.domain.shell.words import split_words
 
     try:
         argv = split_words(command)
@@ -143,7 +141,6 @@ def _time(text: str, options: dict[str, Any], option: str) -> str:
     """Return a relative time, such as ``tomorrow 09:00``, as an absolute one."""
     if _ISO.fullmatch(text.strip()):
         return text
-    from everbell.domain.schedule.parse import zone_of_start  # --help can do without schedules
 
     schedule_zone = zone_of_start(options.get("schedule") or "")
     zone = schedule_zone or options.get("tz") or options["zone"]()

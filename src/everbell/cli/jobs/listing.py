@@ -1,7 +1,5 @@
 """``everbell job list``."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +28,7 @@ from everbell.cli.output import (
 )
 from everbell.core.importing import local_zone
 from everbell.domain.jobs.tags import AT_BOOT, tag_facts
+lazy from everbell.domain.schedule.own_bounds import text_in_use
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import JobJson
@@ -85,9 +84,6 @@ def _in_zone(job: JobJson, zone: str) -> dict[str, Any]:
     """Return the fields with which a table shows a job's times and schedule in ``zone``."""
     text = job["schedule"] or ""
     if override := job["override"]:
-        # Imported only here, because the schedules take long to load, and most lists need none.
-        from everbell.domain.schedule.own_bounds import text_in_use
-
         text = f"{text_in_use(text, override)} (override)"
     schedule = " ".join(local_time(word, zone) for word in text.split())
     return {"schedule": schedule, "timezone": zone, "own_timezone": job["timezone"]}

@@ -1,7 +1,5 @@
 """The options of ``job create`` and ``job edit`` for the OAuth client of a callback."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

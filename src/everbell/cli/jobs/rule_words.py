@@ -1,12 +1,13 @@
 """Describes the rules of a job in words, from their form in the API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from everbell.cli.output import count
 from everbell.domain.times import duration_text
+lazy from everbell.domain.attempts.expect import in_words
+lazy from everbell.domain.attempts.retry_words import waits_in_words
+lazy from everbell.domain.jobs.policies import Expect, Retry
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import NeedsJson
@@ -17,19 +18,11 @@ def _needs(needs: NeedsJson) -> str:
 
 
 def _expected(rules: Mapping[str, Any]) -> str:
-    # Imported here: short commands don't need the rules of jobs.
-    from everbell.domain.attempts.expect import in_words
-    from everbell.domain.jobs.policies import Expect
-
     names = Expect.__struct_fields__
     return in_words(Expect(**{name: rules.get(name.removesuffix("_s")) for name in names}))
 
 
 def _retries(rule: Mapping[str, Any]) -> str:
-    # Imported here: short commands don't need the rules of jobs.
-    from everbell.domain.attempts.retry_words import waits_in_words
-    from everbell.domain.jobs.policies import Retry
-
     retry = Retry(**{name: rule[name.removesuffix("_s")] for name in Retry.__struct_fields__})
     if not retry.max or not retry.on:
         return "never"

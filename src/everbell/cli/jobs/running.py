@@ -1,7 +1,5 @@
 """``everbell job run``."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -26,9 +24,12 @@ from everbell.cli.values import DURATION, for_server, read_data, read_pairs, tim
 from everbell.domain.errors import UsageError
 from everbell.domain.runs.states import WAITING
 from everbell.system import SystemClock
+lazy from everbell.cli.api import Api
+lazy from everbell.cli.runs.run_output import follow_run
+lazy from everbell.domain.run_input import keyword_arguments
+lazy from everbell.domain.runs.waiting import UNCLAIMED_S
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
     from everbell.shapes.responses import RunJson
 
 
@@ -68,8 +69,6 @@ def run(
     **options: Any,
 ) -> int | None:
     """Run a job now, or later. Parameters apply to this run only."""
-    from everbell.cli.runs.run_output import follow_run
-
     api = connect(state(), timeout=timeout, changes=True)
     job = get_job(api, key, project)
     body = _run_body(options, job["action"]["kind"])
@@ -111,8 +110,6 @@ def _wait_for_start(api: Api, run_id: str, timeout_s: float | None) -> None:
     Python function, the server may only know that after ``UNCLAIMED_S``, so we wait that long
     first.
     """
-    from everbell.domain.runs.waiting import UNCLAIMED_S
-
     if timeout_s is not None and timeout_s < 2 * UNCLAIMED_S:
         return  # the message at the timeout names the cause
     clock = SystemClock()
@@ -129,8 +126,6 @@ def _wait_for_start(api: Api, run_id: str, timeout_s: float | None) -> None:
 
 def _run_body(options: dict[str, Any], kind: str) -> dict[str, Any]:
     """Return the parameters for one run of a job with this kind of action. Raises UsageError."""
-    from everbell.domain.run_input import keyword_arguments
-
     body: dict[str, Any] = {}
     if options.get("data") is not None:
         body["data"] = read_data(options["data"])

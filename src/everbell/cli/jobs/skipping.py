@@ -1,7 +1,5 @@
 """``everbell job skip-next``, ``run-instead`` and ``unskip``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Literal
 
 import click

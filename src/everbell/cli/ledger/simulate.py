@@ -1,7 +1,5 @@
 """``everbell simulate``: shows what would happen during an outage."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """``everbell verify``: checks that no scheduled run was lost or doubled."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import datetime
 from pathlib import Path
@@ -31,9 +29,10 @@ from everbell.cli.values import (
     ExistingFile,
 )
 from everbell.domain.errors import UsageError
+lazy from everbell.bootstrap.standalone import open_backup_api
+lazy from everbell.cli.api import Api, in_process
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
     from everbell.shapes.responses import (
         FindingJson,
     )
@@ -159,9 +158,6 @@ def _limited(findings: list[FindingJson]) -> list[FindingJson]:
 
 
 def _open_file(file: Path) -> Api:
-    from everbell.bootstrap.standalone import open_backup_api
-    from everbell.cli.api import Api, in_process
-
     cli_state = state()
     if cli_state.server:
         raise UsageError("--database and --server can't be combined", hint="use one of them")

@@ -1,7 +1,5 @@
 """``everbell why``: explains why a job ran, or didn't."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """``everbell backfill``: runs a job or its pipeline for past times, or cancels those runs."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, get_args
 from zoneinfo import ZoneInfo
@@ -17,9 +15,9 @@ from everbell.domain.amounts import some
 from everbell.domain.errors import UsageError
 from everbell.domain.fields import BACKFILL_RUNS, BackfillPart
 from everbell.domain.times import is_whole_day
+lazy from everbell.cli.api import Api
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
     from everbell.shapes.responses import BackfillCancelJson, BackfillJson, JobJson, Response
 
 SLOTS: list[Column] = [

@@ -1,7 +1,5 @@
 """The question about the API keys that a removed person or a revoked key has made."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``everbell person``: people who sign in to the dashboard with a password."""
 
-from __future__ import annotations
-
 import shlex
 from typing import TYPE_CHECKING
 
@@ -14,9 +12,9 @@ from everbell.cli.output import Column, print_answer
 from everbell.cli.rights.made_keys import made_keys_option, remove_and_decide
 from everbell.cli.rights.sign_in import print_link
 from everbell.domain.rights.access import ROLES
+lazy from everbell.cli.api import Api
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
     from everbell.shapes.responses import PersonJson, Response
 
 COLUMNS: list[Column] = [

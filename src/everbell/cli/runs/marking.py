@@ -1,7 +1,5 @@
 """``everbell run mark-done``: records that scheduled work was done by hand."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from everbell.cli.base import state

@@ -5,18 +5,16 @@ passed on to Everbell. A program that embeds the command line, such as ``manage.
 passes an ``OutboxState``.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
 from everbell.cli.base import State, state
 from everbell.cli.connection import get_job, get_project
 from everbell.domain.errors import NotFoundError
+lazy from everbell.cli.api import Api
+lazy from everbell.config.loader import Loaded
 
 if TYPE_CHECKING:
-    from everbell.cli.api import Api
-    from everbell.config.loader import Loaded
     from everbell.shapes.responses import JobJson, PageJson, Response, RunJson
 
 

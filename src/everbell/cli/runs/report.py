@@ -1,7 +1,5 @@
 """``everbell report``."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,18 +1,12 @@
 """``everbell run cancel --key-prefix``: cancels a job's runs by the start of their keys."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import click
 
 from everbell.cli.base import state
 from everbell.cli.messages import confirm
 from everbell.cli.output import count, print_answer
 from everbell.domain.runs.own_keys import check_key
-
-if TYPE_CHECKING:
-    from everbell.cli.api import Api
+lazy from everbell.cli.api import Api
 
 
 def cancel_prefix(api: Api, job_key: str, project: str | None, prefix: str, *, yes: bool) -> None:

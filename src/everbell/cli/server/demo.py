@@ -1,7 +1,5 @@
 """``everbell demo``: temporary nodes with sample jobs and a month of made-up history."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket
@@ -10,9 +8,10 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import asyncio
 
 import click
+from msgspec.structs import replace
 
 from everbell.cli.base import Command, state
 from everbell.cli.messages import note, say
@@ -22,9 +21,16 @@ from everbell.config.schema import Server
 from everbell.config.secrets import Secrets, create_secrets, require_secrets, save_cli_key
 from everbell.domain.errors import ConfigError, UsageError
 from everbell.domain.machines.machines import MAX_PORT
-
-if TYPE_CHECKING:
-    from everbell.usecases.context import Actor
+lazy from everbell.bootstrap.first_admin import create_first_admin
+lazy from everbell.bootstrap.running import run_node
+lazy from everbell.bootstrap.standalone import open_services
+lazy from everbell.cli.server.demo_jobs import MONTH_H, PROJECT, frequent_samples, samples
+lazy from everbell.domain.times import HOUR_US
+lazy from everbell.telemetry.logs import set_up
+lazy from everbell.usecases.context import LOCAL, Actor
+lazy from everbell.usecases.projects import projects
+lazy from everbell.usecases.rights import sessions
+lazy from everbell.usecases.server.samples import add, earlier
 
 DEMO_PORT = Server().port
 MAX_NODES = 9
@@ -39,7 +45,7 @@ shutdown_grace = 3.0
 """
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, is_long_running=True)
 @click.option(
     "--port",
     metavar="N",
@@ -86,14 +92,6 @@ def _choose_port(port: int | None) -> int:
 
 
 def _run(home: Path, port: int, nodes: int) -> int:
-    import asyncio
-
-    from msgspec.structs import replace
-
-    from everbell.bootstrap.running import run_node
-    from everbell.telemetry.logs import set_up
-    from everbell.usecases.context import LOCAL
-
     (home / "everbell.toml").write_text(_CONFIG.format(port=port), encoding="utf-8")
     # The environment is ignored: a variable for another node must not lead to its database.
     env = {"EVERBELL_NODE_NAME": "node-1"} if nodes > 1 else {}
@@ -145,14 +143,6 @@ def _show_cluster(address: str, pid: int) -> None:
 
 async def _fill(loaded: Loaded, secrets: Secrets, actor: Actor, nodes: int) -> tuple[int, str]:
     """Create the database with its history; return the number of jobs, and a link that signs in."""
-    from everbell.bootstrap.first_admin import create_first_admin
-    from everbell.bootstrap.standalone import open_services
-    from everbell.cli.server.demo_jobs import MONTH_H, PROJECT, frequent_samples, samples
-    from everbell.domain.times import HOUR_US
-    from everbell.usecases.projects import projects
-    from everbell.usecases.rights import sessions
-    from everbell.usecases.server.samples import add, earlier
-
     address = loaded.settings.server.url
     async with open_services(loaded, secrets, create=True) as services:
         before_jobs = earlier(services, int((MONTH_H + 1) * HOUR_US))

@@ -1,7 +1,5 @@
 """The sample jobs of ``everbell demo``: those of a small shop. They only print and sleep."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from everbell.shapes.job import to_draft

@@ -4,8 +4,6 @@ A VPN's address or a `nofail` mount can appear after the service has started. Wi
 ends with exit code 2, like any invalid setting, and the unit never tries again after that code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -14,6 +12,8 @@ from collections.abc import Iterator
 
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreUnavailable
 from everbell.domain.times import US
+lazy from everbell.system import SystemClock
+lazy from everbell.usecases.machines.boot import this_boot
 
 BOOTING_US = 600 * US
 """After this time, the error is final again, so that a lost database triggers `OnFailure=`."""
@@ -38,9 +38,6 @@ def _may_appear(error: ConfigError) -> bool:
 
 
 def _is_service_of_booting_machine() -> bool:
-    from everbell.system import SystemClock
-    from everbell.usecases.machines.boot import this_boot
-
     if "NOTIFY_SOCKET" not in os.environ:
         return False
     boot = this_boot()

@@ -1,11 +1,10 @@
 """``everbell init``: sets up a directory with a configuration, secrets and a database."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple
+lazy import asyncio
 
 import click
 from msgspec.structs import replace
@@ -32,9 +31,11 @@ from everbell.config.secrets import (
 from everbell.config.template import switch_reminders_on, write_config, write_database
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.system import SystemEntropy
-
-if TYPE_CHECKING:
-    from everbell.cli.api import Api
+lazy from everbell.bootstrap.first_admin import ADMIN_SCOPES, create_first_admin
+lazy from everbell.bootstrap.known_databases import database_exists
+lazy from everbell.bootstrap.standalone import open_local_api, open_services
+lazy from everbell.cli.api import Api, in_process, sudo_user
+lazy from everbell.usecases.context import LOCAL
 
 
 def target_directory(directory: str | None) -> Path:
@@ -132,8 +133,6 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
     Raises ConfigError, DatabaseMissing, StoreError, ConflictError (``new``, but there is a
     database).
     """
-    from everbell.bootstrap.known_databases import database_exists
-
     # The configuration.
     config_file = _set_up_config(cli_state, home)
     path = config_file.path
@@ -225,16 +224,11 @@ def generate_secrets() -> Secrets:
 
 def open_api(loaded: Loaded, secrets: Secrets) -> Api:
     """Upgrade the database of some settings, and return its API; the caller closes it."""
-    from everbell.bootstrap.standalone import open_local_api
-    from everbell.cli.api import Api, in_process
-
     return Api(in_process(open_local_api(loaded, secrets, upgrade=note)))
 
 
 def create_admin_key(api: Api, name: str) -> CliKey:
     """Create a credential with all scopes."""
-    from everbell.bootstrap.first_admin import ADMIN_SCOPES
-
     body = {"name": name, "scopes": ADMIN_SCOPES}
     credential = api.call("credentials_create", body=body)["data"]
     assert credential["api_secret"] is not None
@@ -246,13 +240,6 @@ def create_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> CliKey | 
 
     With ``create``, a missing database is created first. Without it, that raises DatabaseMissing.
     """
-    import asyncio
-
-    from everbell.bootstrap.first_admin import create_first_admin
-    from everbell.bootstrap.standalone import open_services
-    from everbell.cli.api import sudo_user
-    from everbell.usecases.context import LOCAL
-
     actor = replace(LOCAL, name=sudo_user() or LOCAL.name)
 
     async def create_key() -> CliKey | None:

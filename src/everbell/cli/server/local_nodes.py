@@ -8,8 +8,6 @@ After a restart, the old node may live on beside the new one until its runs have
 *finishing*, and the new one is *current*.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -18,7 +16,7 @@ import threading
 from collections.abc import Sequence
 from concurrent.futures import Future
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, NotRequired, ReadOnly, TypedDict
 
 import click
 import msgspec
@@ -34,7 +32,6 @@ from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
 from everbell.domain.machines.machines import directory_label, has_directory
 
 if TYPE_CHECKING:
-    from typing import NotRequired, ReadOnly, TypedDict
 
     class NodeFacts(TypedDict):
         """The fields of the API's node that we use. A lock file shows only some of them."""

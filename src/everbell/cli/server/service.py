@@ -1,7 +1,5 @@
 """``everbell service install``: from an installed package to a running service."""
 
-from __future__ import annotations
-
 import os
 
 import click

@@ -1,7 +1,5 @@
 """What installing and uninstalling share: their steps, and facts about this machine."""
 
-from __future__ import annotations
-
 import enum
 import pwd
 import shutil

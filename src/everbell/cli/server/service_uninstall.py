@@ -1,7 +1,5 @@
 """``everbell service uninstall``: stops and removes a service, and gives cron its jobs back."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """The two systemd services, a node's and an agent's, and the text of their units."""
 
-from __future__ import annotations
-
 import hashlib
 from importlib import metadata
 from pathlib import Path

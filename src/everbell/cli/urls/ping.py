@@ -1,13 +1,12 @@
 """``everbell ping``: reports a job that runs outside of Everbell."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sys
 from threading import Thread
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
+lazy from http.client import HTTPException
+lazy from urllib import request
 
 import click
 
@@ -19,9 +18,12 @@ from everbell.cli.urls.ping_command import execute
 from everbell.domain.errors import EverbellError, UsageError
 from everbell.domain.urls.pings import MAX_TEXT
 from everbell.system import SystemEntropy
-
-if TYPE_CHECKING:
-    from everbell.client.errors import ClientError
+lazy from everbell.client import wire
+lazy from everbell.client.attempts import Attempts, Failure
+lazy from everbell.client.errors import AnswerLost, ApiError, ClientError, Unreachable, api_error
+lazy from everbell.client.operations import Repeat
+lazy from everbell.client.sync.transport import Transport
+lazy from everbell.tls import https_context
 
 TOKEN = re.compile(r"[0-9]+-[0-9a-f]{32}")
 TIMEOUT_S = 10.0
@@ -31,7 +33,7 @@ LOCAL = frozenset({"localhost", "127.0.0.1", "::1"})
 """Hosts that are never called through a proxy."""
 
 
-@click.command("ping", cls=TakesCommand)
+@click.command("ping", cls=TakesCommand, is_long_running=True)
 @click.argument("target", metavar="JOB|TOKEN|URL")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @project_option
@@ -67,8 +69,6 @@ def _url(target: str, project: str | None) -> str:
         hint = "`everbell job get NAME` shows it"
         raise UsageError(f"`{target}` is not a valid ping URL", hint=hint)
     if TOKEN.fullmatch(target):
-        from everbell.client import wire
-
         server = state().server_url or wire.DEFAULT_URL
         server = server.rstrip("/").removesuffix(wire.PREFIX)
         if "://" not in server:
@@ -100,11 +100,6 @@ def _send_by_proxy(url: str, text: bytes) -> str | None:
 
     Return None if it arrived, or else the problem, which is empty if there is no proxy for the URL.
     """
-    from http.client import HTTPException
-    from urllib import request
-
-    from everbell.tls import https_context
-
     parts = urlsplit(url)
     is_direct = parts.hostname in LOCAL or request.proxy_bypass(parts.netloc)
     if is_direct or parts.scheme not in request.getproxies():
@@ -127,12 +122,6 @@ def _send(
     url: str, text: bytes = b"", pauses_s: tuple[float, ...] | None = None
 ) -> ClientError | None:
     """Send a ping, again after each pause until it arrives; return the last error."""
-    from everbell.client import wire
-    from everbell.client.attempts import Attempts, Failure
-    from everbell.client.errors import AnswerLost, ApiError, Unreachable, api_error
-    from everbell.client.operations import Repeat
-    from everbell.client.sync.transport import Transport
-
     transport = Transport(TIMEOUT_S, None)
     # A ping isn't one of the client's API operations, so the client has no rule for retrying it.
     # This loop sends it again after any lost response, because a missing ping raises a false
@@ -171,8 +160,6 @@ def _send(
 
 def _run(target: str, project: str | None, command: tuple[str, ...]) -> int:
     """Run the command, report its start and its end, and return its exit code."""
-    from everbell.client.errors import ClientError
-
     try:
         url = _url(target, project)
     except (EverbellError, ClientError) as problem:

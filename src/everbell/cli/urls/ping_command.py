@@ -1,7 +1,5 @@
 """Runs the command of ``everbell ping JOB -- COMMAND``."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

@@ -1,7 +1,5 @@
 """Projects, credentials, people, sessions, nodes, agents, the audit log and health."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any, Literal

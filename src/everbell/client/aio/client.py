@@ -1,7 +1,5 @@
 """The client."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from types import TracebackType

@@ -1,10 +1,8 @@
 """Sends and repeats requests, reads lists page by page, and follows streams."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -17,7 +15,6 @@ from everbell.client.operations import OPERATIONS
 from everbell.client.records import Run
 from everbell.client.wire import End
 
-T = TypeVar("T")
 _TRANSIENT = frozenset(("store_unavailable", "store_error", "store_conflict", "not_ready"))
 _EVENT_STATUSES = {"unauthenticated": 401, "forbidden": 403, "not_found": 404}
 """An error event has only a code. Those that aren't listed are failures of the server."""
@@ -36,7 +33,7 @@ class AsyncCore:
         self.transport = transport
         self._on_note = on_note
 
-    async def data(self, ask: wire.Ask, kind: type[T]) -> T:
+    async def data[T](self, ask: wire.Ask, kind: type[T]) -> T:
         """Return the response's data as records. Raises ClientError."""
         records: T = wire.data(await self.reply(ask), kind)
         return records

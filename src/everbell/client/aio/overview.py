@@ -1,7 +1,5 @@
 """All jobs at once: status, checks, sums, the ledger, coming slots, and changes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing
 from datetime import datetime

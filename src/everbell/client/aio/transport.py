@@ -1,7 +1,5 @@
 """HTTP with aiohttp, and the clock and random numbers of the client."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -1,8 +1,6 @@
 # Generated from everbell/client/aio by scripts/gen_client.py; change that instead.
 """Projects, credentials, people, sessions, nodes, agents, the audit log and health."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any, Literal

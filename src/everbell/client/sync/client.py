@@ -1,8 +1,6 @@
 # Generated from everbell/client/aio by scripts/gen_client.py; change that instead.
 """The client."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from types import TracebackType

@@ -1,11 +1,9 @@
 # Generated from everbell/client/aio by scripts/gen_client.py; change that instead.
 """Sends and repeats requests, reads lists page by page, and follows streams."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import closing
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -18,7 +16,6 @@ from everbell.client.records import Run
 from everbell.client.sync.transport import Transport
 from everbell.client.wire import End
 
-T = TypeVar("T")
 _TRANSIENT = frozenset(("store_unavailable", "store_error", "store_conflict", "not_ready"))
 _EVENT_STATUSES = {"unauthenticated": 401, "forbidden": 403, "not_found": 404}
 """An error event has only a code. Those that aren't listed are failures of the server."""
@@ -37,7 +34,7 @@ class Core:
         self.transport = transport
         self._on_note = on_note
 
-    def data(self, ask: wire.Ask, kind: type[T]) -> T:
+    def data[T](self, ask: wire.Ask, kind: type[T]) -> T:
         """Return the response's data as records. Raises ClientError."""
         records: T = wire.data(self.reply(ask), kind)
         return records

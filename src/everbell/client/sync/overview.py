@@ -1,8 +1,6 @@
 # Generated from everbell/client/aio by scripts/gen_client.py; change that instead.
 """All jobs at once: status, checks, sums, the ledger, coming slots, and changes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Sequence
 from contextlib import closing
 from datetime import datetime

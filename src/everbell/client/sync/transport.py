@@ -1,7 +1,5 @@
 """HTTP by the standard library, with this client's clock and randomness. Thread-safe."""
 
-from __future__ import annotations
-
 import random
 import select
 import socket

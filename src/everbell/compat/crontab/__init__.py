@@ -4,8 +4,6 @@ Start with ``model`` for the records, ``parse`` for reading a crontab, and ``job
 entries into jobs. ``reimport`` matches an edited crontab with its jobs, and ``export`` writes one.
 """
 
-from __future__ import annotations
-
 from everbell.compat.crontab.export import crontab_text
 from everbell.compat.crontab.jobs import Choices, job_bodies
 from everbell.compat.crontab.model import Crontab, Entry, Finding, Source

@@ -5,8 +5,6 @@ BusyBox's crond.c. A machine without cron gets Debian's. The ``ignored_`` functi
 what cron runs. ``system`` means a crontab with a user column, as in /etc/cron.d.
 """
 
-from __future__ import annotations
-
 import pwd
 import re
 import stat

@@ -1,7 +1,5 @@
 """Finds the variables that this machine's cron gives each command, besides the crontab's own."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

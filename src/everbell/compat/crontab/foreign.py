@@ -1,7 +1,5 @@
 """Recognizes the files of other schedulers."""
 
-from __future__ import annotations
-
 import re
 
 from everbell.domain.hint_codes import command_only

@@ -4,8 +4,6 @@ A tag records which of the two happened. Only this module reads and writes these
 Jobs are dicts as in the API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

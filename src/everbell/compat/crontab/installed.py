@@ -1,7 +1,5 @@
 """Finds out which cron this machine has, without starting it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Literal

@@ -5,8 +5,6 @@ words. So the lines of a copy are live too, such as those that ``crontab -l`` pr
 we can't read has no live lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

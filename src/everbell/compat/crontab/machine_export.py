@@ -9,8 +9,6 @@ it was, below its variables. The job of an imported line has one of these forms 
 ``WITH_INPUT`` is a fixed script that pipes INPUT into ``SHELL -c COMMAND``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

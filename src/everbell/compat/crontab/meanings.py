@@ -3,8 +3,6 @@
 The rules may name a line that would have worked. That is harmless, because it stays in cron.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

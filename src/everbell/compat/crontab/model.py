@@ -1,7 +1,5 @@
 """The entries of a crontab, and findings about its lines."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

@@ -6,8 +6,6 @@ line in its place. ``similar`` recognizes it, so that it isn't taken for a new l
 ``system`` means that the crontab has a user column.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 

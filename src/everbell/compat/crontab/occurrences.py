@@ -14,8 +14,6 @@ above them, and which copy belongs to each job. An *occurrence* is the number of
 people add or remove a copy later, the variables decide. If they can't, the line is ``unclear``.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Literal

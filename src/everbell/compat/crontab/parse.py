@@ -5,8 +5,6 @@ add, with a finding for each. BusyBox and supercronic read some lines differentl
 dialects that the caller chooses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The rules for missed and overlapping runs that a crontab line was written for."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import PurePath

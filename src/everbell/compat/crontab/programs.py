@@ -1,7 +1,5 @@
 """Finds the programs that a crontab's line needs on its PATH."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 

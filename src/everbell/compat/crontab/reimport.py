@@ -9,8 +9,6 @@ Lines and jobs are both in the form of request bodies. Their ``argv`` is one of 
     ["/bin/sh", "-c", WITH_INPUT, SHELL, COMMAND, INPUT]    if the line has input after a `%`
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from itertools import product

@@ -1,7 +1,5 @@
 """Scheduler0: keys of its `config.yml`, and the job fields that its clients send."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """Scheduler0's own database, and how its jobs become Everbell's."""
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence

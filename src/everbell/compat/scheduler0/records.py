@@ -1,7 +1,5 @@
 """Projects, executions, credentials and the health check of Scheduler0's clients."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections import Counter

@@ -3,8 +3,6 @@
 Clients send the header ``X-Account-ID``. The modules beside this one declare their routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Finds the account that a directory of user units belongs to, and reads with its rights."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Translates the calendar expressions of systemd (``Mon..Fri 02:00``) into cron expressions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta

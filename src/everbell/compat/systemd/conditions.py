@@ -5,8 +5,6 @@ the run. If it can't test the condition, it exits with 2, which fails the run. W
 that merely isn't allowed to see the path would be skipped forever, and never fail.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """Says what will happen without each setting of a unit that a job can't have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from everbell.compat.systemd.units import Unit

@@ -8,8 +8,6 @@ Units belong either to the system's systemd or to a user's own (``systemctl --us
 name, or ``root``. A service of the system can name another user with ``User=``.
 """
 
-from __future__ import annotations
-
 import glob
 import pwd
 import re

@@ -1,7 +1,5 @@
 """The syntax of unit files: settings, quoted words, time spans and files of variables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

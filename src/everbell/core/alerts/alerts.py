@@ -16,8 +16,6 @@ has stored the value, and else the value that is already there. A *scope* names 
 All functions raise StoreError.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -21,8 +21,6 @@ of a key wins: it returns None if it has stored the value, and else the value th
 All functions raise StoreError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import msgpack

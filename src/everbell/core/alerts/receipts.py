@@ -15,8 +15,6 @@ Release 1.4 stored one receipt named ``ALL_MAIL`` for all mail addresses togethe
 All functions raise StoreError.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@
 - A backfill lets its job's scheduled run go first, because today's work is the more urgent.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.core.pipelines.deadlines import waits_until_us

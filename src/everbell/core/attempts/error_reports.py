@@ -8,8 +8,6 @@ them from a text. An exception can hold a secret in its message, its cause or th
 frames. So for such a run, a substitute is reported: an exception with only a name and a clean text.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import traceback

@@ -8,8 +8,6 @@ A job with ``mode="subprocess"`` runs in a child process. That process receives 
 the hooks, and finds them in its own ``DECLARED`` after it has imported the application.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Generator, Sequence

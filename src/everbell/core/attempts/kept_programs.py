@@ -4,8 +4,6 @@ The idle programs of a successful run continue until the job's next run. The exe
 it starts that run itself. Only the database shows a next run elsewhere, or a job's deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from everbell.domain.job import Job

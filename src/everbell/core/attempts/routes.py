@@ -10,8 +10,6 @@ comparing *outlines*: the names of a callable's layers, such as
 ``["logged.<locals>.wrapper", "clean"]`` for a function ``clean`` under ``@logged``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import inspect

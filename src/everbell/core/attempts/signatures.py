@@ -5,8 +5,6 @@ be missing in production, be slow to load, or close an import cycle. ``inspect.s
 annotations in every format, even for ``Format.STRING``, so it only gets copies that have none.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from annotationlib import Format, call_annotate_function

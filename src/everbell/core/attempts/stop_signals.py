@@ -8,8 +8,6 @@ shutdown handlers have closed what it uses. In both cases, the attempt counts as
 instead of failed, and the run is repeated if its job allows that.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from everbell.ports.clock import Clock

@@ -1,7 +1,5 @@
 """Lets a run wait for a later release if this one can't read its parameters."""
 
-from __future__ import annotations
-
 import logging
 
 from everbell.domain.run import Run

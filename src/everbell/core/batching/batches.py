@@ -1,7 +1,5 @@
 """Collects the requests of concurrent tasks, and answers many of them with one call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -18,8 +16,6 @@ class _Queue[Request, Answer]:
 
     waiting: dict[asyncio.Future[Answer], Request] = field(default_factory=dict)
     """The requests that no call has taken yet."""
-    loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
-    """Kept here, because each lookup of the running loop makes a system call in Python 3.11."""
     callers: int = 0
     worker: asyncio.Task[None] | None = None
 
@@ -41,7 +37,7 @@ class Batches[Request, Answer]:
         if queue is None:
             queue = _Queue()
             self._queues[group] = queue
-        answer: asyncio.Future[Answer] = queue.loop.create_future()
+        answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         queue.waiting[answer] = request
         queue.callers += 1
         if queue.worker is None or queue.worker.done():

@@ -4,8 +4,6 @@ A store serves its callers in order. If a thousand runs each asked it directly, 
 run loop would wait behind all of them. Here they wait in front of the store instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from inspect import iscoroutinefunction
 from typing import Any

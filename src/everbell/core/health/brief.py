@@ -13,8 +13,6 @@ none of its work is old enough to be overdue. They leave out the rows of the mis
 unfinished runs, which don't change those answers. For other jobs, callers read the full facts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.core.health.health import RESULTS, ROWS

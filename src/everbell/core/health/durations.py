@@ -5,8 +5,6 @@ A success that is far shorter than usual may have skipped its work, so an alert 
 rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

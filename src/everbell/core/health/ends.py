@@ -7,8 +7,6 @@ job can end together. Without sharing, each would read all the others, and each 
 record would make the other runs repeat their writes.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -9,8 +9,6 @@ after its end has expired, and excuses nothing.
 All functions and methods raise StoreError.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import NamedTuple
 

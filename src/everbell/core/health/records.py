@@ -12,8 +12,6 @@ updates and deletes records. A write only succeeds if the record is still as it 
 All functions raise StoreError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

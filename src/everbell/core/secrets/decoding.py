@@ -9,8 +9,6 @@ If a sure part is missing, the output doesn't have the value. The reverse isn't 
 copy and the parts both drop the bytes that are ambiguous, such as backslashes.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ JSON writes ``/`` as ``\/``, a URL as ``%2F``, and HTML as ``&#47;``. ``search``
 them for each character of a secret. docs/how-to/secrets.md lists them for users.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

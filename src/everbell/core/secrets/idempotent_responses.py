@@ -5,8 +5,6 @@ request is repeated. To seal it is to encrypt it. The first of ``keys`` is the c
 others only decrypt what was stored before a change of keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.secrets.idempotent_responses import RequestAnswer, seal_answer

@@ -13,8 +13,6 @@ The secret ``pa/ssword`` must also be masked where a program prints ``pa%2Fsswor
 Nothing is compiled for a value: a regular expression for a private key would stall the event loop.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -5,8 +5,6 @@ value. ``Preparation`` calls ``SecretReader.fill`` for each attempt, and receive
 the real values, together with a ``Redaction`` that hides them in the run's output.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """How the pages of the jobs show times, states and schedules."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 from typing import Any

@@ -3,8 +3,6 @@
 ``domain.jobs.carry_over`` decides what happens to them, and explains *pin* and *occurrence*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 from zoneinfo import ZoneInfo

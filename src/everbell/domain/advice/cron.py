@@ -1,7 +1,5 @@
 """Warns about cron expressions that are valid, but often not what was meant."""
 
-from __future__ import annotations
-
 import re
 
 from everbell.domain.fields import WEEKDAYS

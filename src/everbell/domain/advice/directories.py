@@ -3,8 +3,6 @@
 It is about the paths that are probably a mistake. ``jobs.directory_needs`` has the refused ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from itertools import pairwise

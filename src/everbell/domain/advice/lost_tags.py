@@ -3,8 +3,6 @@
 ``job edit --tag`` replaces all tags, so a user can easily drop one such as ``mail-output``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from shlex import quote
 

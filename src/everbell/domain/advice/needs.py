@@ -5,8 +5,6 @@ needs ``export`` at 02:00, it therefore uses yesterday's export, although the us
 the one five minutes later. Clock changes and excluded dates can have the same effect on some days.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from datetime import UTC, datetime

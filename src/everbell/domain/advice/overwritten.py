@@ -1,7 +1,5 @@
 """Warns of an edit that a Python program undoes when it stores its job again. Pure."""
 
-from __future__ import annotations
-
 from everbell.domain.job import Job
 from everbell.domain.jobs.changes import changed_fields
 from everbell.domain.jobs.declared import declaring_program, with_lasting_edits

@@ -7,8 +7,6 @@ A hint keeps the whole meaning, or offers no schedule. So a row may remove only 
 translates: any other word must stay, and make the result invalid.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The list of rules that every interface applies to a new or changed job. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The notes about a saved job that uses values of its runs, such as ``${run.slot}``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from everbell.domain.hint_codes import joined_text, restated

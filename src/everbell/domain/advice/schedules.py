@@ -12,8 +12,6 @@ runs on each machine has the slots of its copies, instead of none. Without ``pin
 schedule as written, and not the single runs that earlier edits kept at their old times.
 """
 
-from __future__ import annotations
-
 from datetime import MAXYEAR, datetime, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Why a command or script may have printed nothing: a redirection, or Python's buffer. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

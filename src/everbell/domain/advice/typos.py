@@ -1,7 +1,5 @@
 """Tells a misspelled word of a schedule from a word with another meaning. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from difflib import SequenceMatcher
 

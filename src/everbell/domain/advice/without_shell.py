@@ -1,7 +1,5 @@
 """Warns of shell syntax in a command that no shell reads. Pure."""
 
-from __future__ import annotations
-
 from itertools import filterfalse
 
 from everbell.domain.jobs.action_rules import SECRET_REFERENCE

@@ -6,8 +6,6 @@ expires. The two cases differ afterwards: a crashed process is silent, whereas w
 admitted process (its *session*) keeps sending requests.
 """
 
-from __future__ import annotations
-
 from everbell.domain.agents.agents import is_online
 from everbell.domain.cluster.node import Node
 from everbell.domain.health.server import ServerProblem

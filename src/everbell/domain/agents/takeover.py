@@ -10,8 +10,6 @@ of silence, such a run is therefore given up shortly before the next slot, if an
 run that slot.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ things got worse: a stalled job (its work is overdue) fails, or a failing job is
 off after repeated failures).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from everbell.domain.job import Job

@@ -5,8 +5,6 @@ only add a service with a fixed host, or with a pattern that allows only the ser
 For self-hosted push servers, see ``push``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Each function ``fits_...`` returns whether a service takes a message with this title and text.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -4,8 +4,6 @@ An alert selects its events by the names in ``AlertOn``, which are also stored. 
 more kinds apart. For example, a stalled job is stored as ``missed``, but reads "backup is stalled".
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The order of an alert's messages: failures and recoveries arrive as they happened. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent

@@ -1,7 +1,5 @@
 """When an alert's daily reminder is due, and how the store remembers it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import date, datetime, time, timedelta
 from typing import NamedTuple

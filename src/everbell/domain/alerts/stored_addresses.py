@@ -1,7 +1,5 @@
 """Keeps an address of ntfy in the form in which release 1.12 has stored it. Pure."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.jobs.actions import NotifyAction

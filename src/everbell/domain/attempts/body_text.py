@@ -1,7 +1,5 @@
 """Turns the body of a request or a response into UTF-8, as its headers declare. Pure."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import zlib

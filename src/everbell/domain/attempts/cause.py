@@ -1,7 +1,5 @@
 """Chooses the line of a failed program's output that says what went wrong."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import pairwise

@@ -3,8 +3,6 @@
 For example, with ``--min-duration 5s``, a backup that exits with 0 after one second has failed.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Iterator

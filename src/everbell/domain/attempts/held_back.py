@@ -5,8 +5,6 @@ of 1 MiB, the log of a running job stops after 512 KiB, usually in the middle of
 explanation, the job would seem to be stuck there.
 """
 
-from __future__ import annotations
-
 from everbell.domain.runs.states import ACTIVE, State
 
 _UNTIL_THE_END = (

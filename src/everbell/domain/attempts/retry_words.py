@@ -1,7 +1,5 @@
 """The waits between the attempts of a run, in words."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from everbell.domain.attempts.retries import delay_without_jitter_s

@@ -1,7 +1,5 @@
 """Parses the ``#!`` line of a script as the kernel does."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

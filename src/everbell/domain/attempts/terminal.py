@@ -1,7 +1,5 @@
 """What a terminal shows of a line that a program draws several times."""
 
-from __future__ import annotations
-
 import re
 
 _INVISIBLE = re.compile(rb"(?:\x1b\[[0-?]*+[ -/]*+[@-~]?|\x1b\Z|[ \t])*+")

@@ -4,8 +4,6 @@ Each node logs its own warnings, and the list of nodes shows them. A *finishing*
 its runs after a restart. It is about to leave, so it neither has nor causes a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from everbell.domain.cluster.node import Node

@@ -1,7 +1,5 @@
 """Whether drains leave a node that takes runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from everbell.domain.cluster.node import LIVING, Node

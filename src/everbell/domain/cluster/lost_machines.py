@@ -8,8 +8,6 @@ they are never lost, and replace no server. A node has *crashed* if it died whil
 drained nor stopping. Each start of a server adds a row with the same name, here called a *life*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from everbell.domain.agents.agents import is_online

@@ -1,7 +1,5 @@
 """A node, as its heartbeats describe it."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from everbell.domain.record import Record

@@ -30,8 +30,6 @@ The formula:
 - Shards without load are assigned by number, so that new jobs are spread too.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import product

@@ -1,7 +1,5 @@
 """What it means if several servers of one database accept writes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.errors import StoreUnavailable

@@ -5,8 +5,6 @@ loaded it can run them. The job's action names it in ``app``. For the program "s
 has a label that begins with ``everbell.program=shop:``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The machines that keep copies of a replicated database."""
 
-from __future__ import annotations
-
 from everbell.domain.record import Record
 
 

@@ -8,8 +8,6 @@ One combined weight wouldn't do: a node with all computing jobs and a node with 
 have the same weight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -6,8 +6,6 @@ only node runs by 10:00. A hold "for five minutes" must then end at 10:05. If a 
 latest time of the nodes that can end it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

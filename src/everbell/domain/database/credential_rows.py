@@ -4,8 +4,6 @@ The table, the secrets file, the records of a restore and the audit log's digest
 form, so its fields and their order must never change. Other code uses the four records.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import asdict

@@ -4,8 +4,6 @@ The original of a backup may still be running. A node on a second database would
 again, and call the heartbeat URL in the original's name. So no node starts on a *copy*.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from everbell.domain.record import Record

@@ -1,7 +1,5 @@
 """Converts definitions to and from JSON for the database. A damaged row doesn't raise an error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any

@@ -1,7 +1,5 @@
 """The warning about side tasks, such as the checks for alerts, that a bug has crashed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 CRASH_SHOWN_S = 24 * 3600.0

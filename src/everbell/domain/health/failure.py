@@ -1,7 +1,5 @@
 """Finds a job's *failure*: its latest runs failed, or it is parked or quarantined. Pure."""
 
-from __future__ import annotations
-
 from shlex import quote
 
 from msgspec.structs import replace

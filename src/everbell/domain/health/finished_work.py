@@ -3,8 +3,6 @@
 ``domain.health.health`` explains *result*, *intended* and *dropped*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from shlex import quote
 

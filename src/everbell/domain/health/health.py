@@ -13,8 +13,6 @@ A job is *parked* when it was switched off after repeated failures, and *quarant
 can read its definition.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.health.facts import Facts, Problem

@@ -1,7 +1,5 @@
 """Decides when a run takes much longer than usual, or has ended much sooner."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median
 

@@ -4,8 +4,6 @@ Only a success or a person ends a failure; deleting old history must not. So ``t
 the runs that show a problem into the record.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.health.facts import Facts, HealthRecord

@@ -1,7 +1,5 @@
 """What a job runs: a record for each kind of action. ``kinds`` describes how they differ."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ that the key lacks, one job's call would be sent with the other's password, for 
 takes every field, including any new one, except those that are listed here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from operator import attrgetter
 

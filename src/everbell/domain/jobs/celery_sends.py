@@ -1,7 +1,5 @@
 """Recognizes the jobs that send tasks to Celery's workers. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

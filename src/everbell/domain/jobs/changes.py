@@ -1,7 +1,5 @@
 """Compares two definitions field by field, undoes such a change, and shows it as a text diff."""
 
-from __future__ import annotations
-
 import difflib
 import json
 import operator

@@ -4,8 +4,6 @@ A new *trap* that a person writes is refused. An import, an export or a restore 
 because those jobs have run like that for years. Their plan and `doctor` list them, with the edit.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Hashable, Iterator, Sequence
 from typing import Literal, NamedTuple

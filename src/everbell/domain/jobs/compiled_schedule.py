@@ -1,16 +1,17 @@
 """Builds a job's schedule from the fields of its definition."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+lazy from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-
-if TYPE_CHECKING:
-    from everbell.domain.schedule import Schedule
 from everbell.domain.jobs.definition import Definition
+lazy from everbell.domain.schedule import Schedule, parse_schedule
+lazy from everbell.domain.schedule.base import EPOCH, aware
+lazy from everbell.domain.schedule.intervals import EverySchedule
+lazy from everbell.domain.schedule.ordinals import as_stored
+lazy from everbell.domain.schedule.own_bounds import split_bounds
+lazy from everbell.domain.schedule.pinned import Exchange, PinnedSchedule
 
 
 def compile_schedule(
@@ -35,7 +36,6 @@ def compile_schedule(
 
     if not definition.pins:
         return schedule
-    from everbell.domain.schedule.pinned import Exchange, PinnedSchedule
 
     pins = (
         Exchange(pin.at_us, pin.calendar_us, pin.is_shared, pin.is_period_start)
@@ -59,11 +59,6 @@ def with_own_bounds(definition: Definition) -> Definition:
     text = definition.schedule or ""
     if "starting" not in text.lower() and "until" not in text:
         return definition
-    from zoneinfo import ZoneInfo
-
-    from everbell.domain.schedule.base import EPOCH, aware
-    from everbell.domain.schedule.intervals import EverySchedule
-    from everbell.domain.schedule.own_bounds import split_bounds
 
     bounds = split_bounds(text)
     if not bounds.has_bounds:
@@ -108,10 +103,6 @@ def _parse(
     *,
     by_final_time: bool = False,
 ) -> Schedule:
-    # Imported here: settings and short commands need this module, but no schedules.
-    from everbell.domain.schedule import parse_schedule
-    from everbell.domain.schedule.ordinals import as_stored
-
     return parse_schedule(
         as_stored(definition.active_schedule or ""),
         definition.timezone,

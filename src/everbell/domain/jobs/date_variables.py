@@ -4,8 +4,6 @@ Every program receives them. A job that names one does the work of one day or pe
 run each slot. Saving a job records the names in ``Definition.date_variables``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

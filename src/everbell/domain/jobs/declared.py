@@ -1,7 +1,5 @@
 """Which edits of a job last, if a Python program stores the job again at each start. Pure."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.job import Job

@@ -1,7 +1,5 @@
 """A job's definition: what to run (action), when (schedule) and how (policies)."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any, Literal
 

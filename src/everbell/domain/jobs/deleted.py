@@ -1,7 +1,5 @@
 """What is kept of a deleted job, so that the deletion can be undone."""
 
-from __future__ import annotations
-
 from everbell.domain.record import Record
 from everbell.domain.times import DAY_US
 

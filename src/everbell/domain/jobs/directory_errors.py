@@ -1,7 +1,5 @@
 """Decides whether an error of a run comes from the empty directory in which it ran. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from everbell.domain.advice.directories import is_dot_path, possible_paths, runs_in_empty_directory

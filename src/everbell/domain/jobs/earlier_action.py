@@ -1,7 +1,5 @@
 """The actions that a job had before its edits, which ``job undo`` restores."""
 
-from __future__ import annotations
-
 from everbell.domain.record import Record
 
 KEPT_ACTIONS = 20

@@ -4,8 +4,6 @@ The command line and the dashboard are built from this table. A field's bounds, 
 stay in its record, such as ``Definition``. Plain data, because ``--help`` loads it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 from typing import Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Recognizes a list of holidays among the exclusions of a job, and when it runs out. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from datetime import date, timedelta
@@ -9,6 +7,7 @@ from datetime import date, timedelta
 from everbell.domain.fields import DAY_S, WEEKDAYS
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.times import US
+lazy from everbell.domain.schedule.own_bounds import split_bounds
 
 NOTICE = timedelta(days=60)
 """How long before a job's last holiday ``everbell doctor`` starts to warn."""
@@ -66,8 +65,6 @@ def running_out(definition: Definition, today: date) -> date | None:
     # schedule's text, as in `daily at 08:00 until 2027-03-31`.
     if definition.end_us is not None and day_of(definition.end_us) <= max(last, today):
         return None
-    # Imported only here, because the schedules take long to load, and `job list` needs none.
-    from everbell.domain.schedule.own_bounds import split_bounds
 
     own_last_day, _, _ = split_bounds(definition.schedule).until.partition("T")
     if own_last_day and own_last_day <= max(last, today).isoformat():

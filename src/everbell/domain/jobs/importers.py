@@ -1,7 +1,5 @@
 """Recognizes the owners under which jobs are copied from other schedulers and from labels."""
 
-from __future__ import annotations
-
 from everbell.domain.machines.containers import OWNER_PREFIX
 
 _TIMER_PREFIX = "systemd:"

@@ -4,8 +4,6 @@ It is the output of the last run that did work. For example, tonight's run was s
 or gave up waiting for another job. Yesterday's run then has the output, and is marked as *older*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The misfire policy of a job that names none. Pure."""
 
-from __future__ import annotations
-
 from everbell.domain.jobs.actions import Action, ContainerAction
 from everbell.domain.jobs.policies import Misfire, MisfirePolicy
 

@@ -8,8 +8,6 @@ To prevent that, the new version gets a *pin*: a stored exception saying that th
 ``at_us`` (Monday) instead of ``calendar_us`` (Tuesday).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The orders in which jobs are listed. Pure."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from everbell.domain.job import Job

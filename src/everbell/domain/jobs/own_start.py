@@ -3,8 +3,6 @@
 A schedule from run time can have ``starting`` and ``until`` after any text (see ``own_bounds``).
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError

@@ -3,8 +3,6 @@
 Never store the definition of such a job, and never run it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """How a job runs: what happens after missed slots, failures and clock changes, and what follows."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from everbell.domain.fields import (

@@ -1,7 +1,5 @@
 """What a command or a script starts: its command line, its interpreter and its shell texts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The time zone in which a job's schedule is read. Pure."""
 
-from __future__ import annotations
-
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule.parse import zone_in_prefix
 

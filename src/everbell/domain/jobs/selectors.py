@@ -1,7 +1,5 @@
 """How people select jobs by tags, in lists and in alerts: ``TAG``, or ``!TAG`` for the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ that argument depends on the job's command::
     sh -c 'dump | gzip'     ->  sh -c 'dump | gzip' --dry-run        reported as ``unread``
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile

@@ -4,8 +4,6 @@ The ``version`` of a run doesn't say that, because a queued run takes its job's 
 starts. It is only an upper bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.job import Job, JobVersion

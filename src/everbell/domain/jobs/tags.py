@@ -3,13 +3,10 @@
 Rules ask ``tag_facts``. Other code uses a tag's name only to set it, show it or list its jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from everbell.domain.jobs.definition import Definition
+lazy from everbell.domain.jobs.definition import Definition
 
 AT_BOOT = "@reboot"
 """The tag of a job without a schedule that runs when its machine starts."""

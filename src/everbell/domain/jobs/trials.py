@@ -6,8 +6,6 @@ later. In both cases, the last edit is compared with the schedule from before th
 *settled* schedule.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from everbell.domain.job import Job

@@ -6,8 +6,6 @@ is read. The same input always gives the same result, so a file that is applied 
 nothing. ``unclear_texts`` refuses the texts that have two meanings.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, time
 from zoneinfo import ZoneInfo

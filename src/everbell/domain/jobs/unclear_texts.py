@@ -3,8 +3,6 @@
 What a job already has is never refused. ``typed_schedule`` handles new texts with one meaning.
 """
 
-from __future__ import annotations
-
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace

@@ -9,8 +9,6 @@ every second. Call ``Account.slots`` and ``Account.page`` in turn, and finally `
 ``everbell verify`` and the simulation do that.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ due, the store returns a ``DueJob``, and ``planner.plan`` makes a ``Decision``, 
 missed, claim 02:00, and move the cursor to 03:00". The store then writes all of that at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Literal
 

@@ -5,8 +5,6 @@ period for the slot at 02:00. A wrong answer would make people repeat work that 
 we say nothing if a record may be missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.cluster.node import Node

@@ -1,7 +1,5 @@
 """What happened to a slot, in the one word that sums, filters and charts use. Pure."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from everbell.domain.record import Record

@@ -5,8 +5,6 @@
 *look-ahead*).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 

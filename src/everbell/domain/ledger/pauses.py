@@ -1,7 +1,5 @@
 """How long a node can sleep before it has more to decide. Pure."""
 
-from __future__ import annotations
-
 from everbell.domain.times import US
 
 ITERATIONS_PER_LOOK_AHEAD = 5

@@ -10,8 +10,6 @@ Many consecutive missed or skipped slots can share one row, a *range*. A range t
 future is deleted too, and its slots are decided again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple

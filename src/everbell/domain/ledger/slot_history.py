@@ -1,7 +1,5 @@
 """Finds the slots of a job at any time, by the schedules of all its versions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.errors import ScheduleError

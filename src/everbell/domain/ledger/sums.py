@@ -1,7 +1,5 @@
 """What the runs of one job add up to in a period, and how a report sorts that. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Words the facts and hints of ``everbell why``, from what ``explain_run`` has read."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ PAM refuses such an account, so cron and the user's own systemd stop running its
 were imported from those should stop too.
 """
 
-from __future__ import annotations
-
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.times import DAY_US
 

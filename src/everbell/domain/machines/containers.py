@@ -4,8 +4,6 @@ Labels on a container, such as ``everbell.dump.schedule``, can define jobs that 
 also reads the labels of Ofelia, another scheduler for containers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Annotated, Literal

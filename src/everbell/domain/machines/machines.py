@@ -10,8 +10,6 @@ Nodes also use labels to report facts about themselves, such as their user. Most
 reads those. An *agent*, which runs commands without access to the database, has labels too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Iterable

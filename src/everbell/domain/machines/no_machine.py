@@ -7,8 +7,6 @@ alerts and ``everbell doctor`` then give a reason, such as "no running node has 
 ``nodes`` has one row for each start of a node or an agent, so a name can have several rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from everbell.domain.agents.agents import (

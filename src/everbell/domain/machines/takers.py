@@ -1,7 +1,5 @@
 """Which machines would take a job's runs now. While none would, its slots stay undecided. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from everbell.domain.agents.agents import is_online

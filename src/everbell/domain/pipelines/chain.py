@@ -1,7 +1,5 @@
 """Chains: which jobs follow a run, the keys of their runs, and how long a chain can be."""
 
-from __future__ import annotations
-
 import hashlib
 
 from everbell.domain.jobs.definition import Definition

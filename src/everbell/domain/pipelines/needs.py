@@ -13,8 +13,6 @@ Needs only concern runs that do a slot's work: scheduled runs, backfills, runs t
 nor satisfy them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Sorts the jobs of a pipeline by their ``needs``. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from graphlib import CycleError, TopologicalSorter
 

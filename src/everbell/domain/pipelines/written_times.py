@@ -4,8 +4,6 @@ An export and its report are both written for 06:00, and jitter delays the expor
 report must wait for that run, and not use yesterday's. So a run counts at its *written* time.
 """
 
-from __future__ import annotations
-
 from everbell.domain.job import Job
 from everbell.domain.jobs.edited_job import readable_schedule, with_fields
 

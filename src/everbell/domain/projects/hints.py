@@ -1,7 +1,5 @@
 """The project in the commands that hints suggest. Pure."""
 
-from __future__ import annotations
-
 from shlex import quote
 
 DEFAULT_PROJECT = "default"

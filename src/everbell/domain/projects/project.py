@@ -1,7 +1,5 @@
 """A project, and the concurrency limits that its jobs share."""
 
-from __future__ import annotations
-
 from everbell.domain.record import Record
 
 

@@ -1,7 +1,5 @@
 """Measures how much of its allowance each project has used. Pure."""
 
-from __future__ import annotations
-
 
 class ProjectUse:
     """One token bucket for each project. Buckets start full, and refill within ``period_s``.

@@ -11,8 +11,6 @@ Runs are counted by *lane*: the runs of one project that call the same thing.
 *search of the queue*, in which the store claims queued runs for a node, as many as it has room for.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator

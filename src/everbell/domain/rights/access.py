@@ -1,7 +1,5 @@
 """Access rules: which role a person gets in the dashboard. Pure."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 Providers differ in how they say that an address is verified. One that isn't is never used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ When a person's sessions end, the keys that they created and the invitations tha
 work. The administrator gets a note that lists them. After a removal, the keys need a choice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Literal
 

@@ -1,8 +1,6 @@
 """What callers prove their identity with: API keys, people's passwords, sessions and agents."""
 
-from __future__ import annotations
-
-from typing import Literal, TypeVar
+from typing import Literal
 
 from everbell.domain.record import Record
 from everbell.domain.rights.levels import Scope
@@ -93,5 +91,3 @@ class AgentCredential(_Identity, frozen=True, kw_only=True):
 
 
 Credential = ApiKey | PersonCredential | SessionCredential | AgentCredential
-SameKind = TypeVar("SameKind", bound=Credential)
-"""For a function that returns the kind of credential that it was given."""

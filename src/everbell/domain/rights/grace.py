@@ -5,8 +5,6 @@ either secret may be the one in use: the new one may be deployed, or may never h
 another rotation with a grace is refused, and only one without a grace ends both secrets.
 """
 
-from __future__ import annotations
-
 from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import HintCode, coded_hint
 from everbell.domain.times import duration_text, iso

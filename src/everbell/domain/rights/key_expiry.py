@@ -1,7 +1,5 @@
 """Decides when to warn that an API key expires. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The scopes that a caller can have, and the rights that a job can require."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Literal
 

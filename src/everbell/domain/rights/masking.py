@@ -1,7 +1,5 @@
 """Hides headers, variables and the URLs of alerts from users who can't change the job."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

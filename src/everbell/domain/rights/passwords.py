@@ -1,8 +1,9 @@
 """The rules for passwords, and their hashes. Pure, but a hash takes tens of milliseconds."""
 
-from __future__ import annotations
-
 import unicodedata
+
+lazy from cryptography.exceptions import InvalidKey
+lazy from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
 from everbell.domain.errors import FieldProblem, ValidationError
 
@@ -42,8 +43,6 @@ def check(password: str, name: str) -> None:
 
 def hashed(password: str, salt: bytes, pepper: bytes) -> str:
     """Return the Argon2id hash with its parameters, which are OWASP's first choice."""
-    from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
-
     kdf = Argon2id(salt=salt, length=32, iterations=2, lanes=1, memory_cost=19_456, secret=pepper)
     return kdf.derive_phc_encoded(normal(password).encode())
 
@@ -55,9 +54,6 @@ def is_hash(stored: str) -> bool:
 
 def matches(password: str, stored: str, pepper: bytes) -> bool:
     """Return whether a password has this hash. Without a hash, it takes just as long."""
-    from cryptography.exceptions import InvalidKey
-    from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
-
     if not is_hash(stored):
         hashed(password, bytes(16), pepper)
         return False

@@ -18,8 +18,6 @@ A follower can appear or change later. Suppose that Ann, who lacks ``exec``, lin
 what the follower receives. A follower that takes more rights doesn't start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from everbell.domain.jobs.changes import changed_fields

@@ -3,8 +3,6 @@
 Times are seconds of a monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from functools import lru_cache
 from typing import Literal

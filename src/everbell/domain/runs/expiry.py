@@ -1,7 +1,5 @@
 """When a run leaves the history. Pure. ``stores.expiry`` has the same rule in SQL."""
 
-from __future__ import annotations
-
 from everbell.domain.fields import DAY_S
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import Run

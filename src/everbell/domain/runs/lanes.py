@@ -5,8 +5,6 @@ function. If a limit holds back one run of a lane, it holds back the others too,
 claims queued runs can skip the whole lane.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import zlib

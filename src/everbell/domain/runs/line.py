@@ -7,8 +7,6 @@ Thousands of jobs can be in the line, and it is asked before each start. So it i
 each search stops at its first result.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Recognises a *mark*, which says that a person has done a run's work by hand. Pure."""
 
-from __future__ import annotations
-
 from shlex import quote
 
 from everbell.domain.projects.hints import project_flag

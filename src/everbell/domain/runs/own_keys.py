@@ -5,8 +5,6 @@ is to cancel that run and its manual retries, and to dismiss its failure. Cancel
 ends its earlier runs that have continued beside the latest.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -9,8 +9,6 @@ therefore safe to type twice, or a day later, and ``advise`` chooses it wherever
 Otherwise the advice is ``backfill``, ``run retry`` or ``job run``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from shlex import quote
 from typing import Literal, NamedTuple

@@ -3,8 +3,6 @@
 Where a single SQL statement decides instead, the contract suite compares it with these functions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 

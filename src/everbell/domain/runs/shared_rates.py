@@ -4,8 +4,6 @@ A request starts only at a *tick*. Tick number k is k / rate seconds after the e
 agree on it. A *sender* is a node that takes callbacks. Each of n senders uses every n-th tick.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Decides which attempt of a run has the output to show. Pure."""
 
-from __future__ import annotations
-
 
 def latest_started_attempt(attempt: int, *, has_start: bool) -> int:
     """Return the number of a run's latest attempt that has started; 0 = none has.

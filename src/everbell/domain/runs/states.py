@@ -5,8 +5,6 @@ each group. The functions and indexes of the databases can't import them;
 ``tests/architecture/test_typed_facts.py`` compares those.
 """
 
-from __future__ import annotations
-
 from typing import Literal, get_args
 
 AttemptState = Literal[

@@ -5,8 +5,6 @@ state of its latest slot still matter. Summaries aren't part of the ledger: they
 can't be retried or verified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

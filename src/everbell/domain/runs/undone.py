@@ -5,8 +5,6 @@ Tuesday's success doesn't make up for Monday's failure. ``usecases.runs.owed.cou
 counting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from everbell.domain.job import Job

@@ -1,7 +1,5 @@
 """The base class of all schedules, and a wrapper that adds bounds and jitter."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 There are three masks, for seconds, minutes and hours. In each, bit n is set if the value n matches.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
 

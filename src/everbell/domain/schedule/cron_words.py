@@ -1,7 +1,5 @@
 """The fields of a cron expression as they were written, to build other spellings from."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import NamedTuple

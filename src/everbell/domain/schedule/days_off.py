@@ -7,8 +7,6 @@ Days are chosen before jitter delays a slot, so its day is that of its written t
 A ``day`` is a local date, as the number of days since 1970.
 """
 
-from __future__ import annotations
-
 from datetime import date, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Parses durations in Go's syntax, and times of day in 24-hour and 12-hour form."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 

@@ -1,7 +1,5 @@
 """Recognizes schedules whose times differ for each job, because they have ``H`` or ``~``. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

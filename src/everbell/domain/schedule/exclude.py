@@ -5,8 +5,6 @@ repeated hour is excluded both times, and a time that a clock change skips exclu
 times with an offset, and the two ends of ``from..to``, are exact points in time.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence

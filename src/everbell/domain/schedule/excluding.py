@@ -1,7 +1,5 @@
 """A schedule without the slots that its exclusion calendar covers."""
 
-from __future__ import annotations
-
 import re
 
 from everbell.domain.budget import check_budget

@@ -8,8 +8,6 @@ This is what ``everbell schedule explain`` shows. Two terms recur:
   the offsets just before and after it. Local times are UTC seconds plus an offset.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

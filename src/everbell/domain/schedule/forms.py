@@ -4,8 +4,6 @@
 text in the whole schedule, for error messages.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime

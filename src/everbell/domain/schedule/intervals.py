@@ -1,7 +1,5 @@
 """Schedules independent of local time: a fixed interval, and single points in time."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from typing import Any
 from zoneinfo import ZoneInfo

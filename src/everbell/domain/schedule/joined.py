@@ -1,7 +1,5 @@
 """Several schedules in local time, joined by semicolons."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from everbell.domain.schedule.base import LINT_FROM_US, MAX_US, Schedule

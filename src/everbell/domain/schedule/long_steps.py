@@ -1,7 +1,5 @@
 """Spells what a step means that is longer than its field, such as ``*/90`` as the minute."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A job ends on Sunday, and its run of Saturday moves to Monday. That run happens,
 its slots is on Monday. Moves keep the order of days, so one limit for each bound is enough.
 """
 
-from __future__ import annotations
-
 from datetime import date, datetime, time
 from zoneinfo import ZoneInfo
 

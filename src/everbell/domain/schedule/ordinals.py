@@ -6,8 +6,6 @@ a job must keep the slots that they had, so a stored text without the noun still
 weekday and last weekday of the month``.
 """
 
-from __future__ import annotations
-
 import re
 
 from everbell.domain.hint_codes import with_options

@@ -7,8 +7,6 @@ that day as a holiday. The new schedule alone would run it again on the 26th. So
 Here, the ``calendar`` is the schedule without pins. ``domain.jobs.carry_over`` decides on the pins.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from typing import NamedTuple
 from zoneinfo import ZoneInfo

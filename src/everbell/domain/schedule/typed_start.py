@@ -1,7 +1,5 @@
 """Reads ``starting 2027-03-27 09:00`` as people type it, and finds the day that it names."""
 
-from __future__ import annotations
-
 import re
 from datetime import date
 

@@ -10,8 +10,6 @@ time runs once, right after the gap, and a repeated time runs once. If its minut
 with ``*``, it follows elapsed time: it runs both times, and not for skipped times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any

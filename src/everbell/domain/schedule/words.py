@@ -1,7 +1,5 @@
 """Helpers for English text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 _UNITS = (

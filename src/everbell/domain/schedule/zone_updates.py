@@ -1,7 +1,5 @@
 """Recognizes a slot that was computed before the rules of its time zone were updated."""
 
-from __future__ import annotations
-
 from everbell.domain.schedule.base import Schedule
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.times import US

@@ -1,12 +1,11 @@
 """Time zones as tables of periods with a constant offset, and hints for unknown names."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime
 from functools import lru_cache
 from typing import NamedTuple
 from zoneinfo import ZoneInfo, available_timezones
+lazy from importlib import resources
 
 from everbell.domain.advice.typos import corrected
 from everbell.domain.errors import ScheduleError
@@ -179,8 +178,6 @@ def _load(name: str) -> Zone | None:
 @lru_cache(maxsize=1)
 def zone_names() -> tuple[str, ...]:
     """Return all IANA names, from the tzdata package's list (5 ms), or else by a search (50 ms)."""
-    from importlib import resources  # only hints and lists of zones need it
-
     try:
         listed = (resources.files("tzdata") / "zones").read_text(encoding="ascii").split()
     except ModuleNotFoundError, OSError:

@@ -5,8 +5,6 @@ This module decides about the names of jobs, on which scripts rely. So it leaves
 ``--password-file FILE``, ``--author=ann`` and ``-p"$PASSWORD"`` alone.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

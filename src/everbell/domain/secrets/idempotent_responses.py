@@ -1,7 +1,5 @@
 """Encrypts the stored responses to requests, which may have passwords and secret URLs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

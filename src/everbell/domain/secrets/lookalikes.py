@@ -1,7 +1,5 @@
 """Hides what looks like a password or a token in a text whose secrets aren't known. Pure."""
 
-from __future__ import annotations
-
 import re
 
 SEARCHED = 2000

@@ -1,21 +1,17 @@
 """Hashes, derived secrets and encryption, all based on the installation's secret key. Pure."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 import msgspec
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from everbell.domain.errors import RefusedError
 from everbell.domain.secrets.stored_secret import Secret
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 _WEBHOOK_CONTEXT = b"everbell/webhook/v1/"
 _VALUES_CONTEXT = b"everbell/secrets/v1"
@@ -91,8 +87,6 @@ def encrypt(key: bytes, label: bytes, text: str, nonce: bytes) -> bytes:
 
 def decrypt(key: bytes, label: bytes, sealed: bytes) -> str | None:
     """Return the text that ``encrypt`` got; None if the ciphertext is damaged."""
-    from cryptography.exceptions import InvalidTag
-
     try:
         return _cipher(key).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], label).decode()
     except InvalidTag, ValueError:
@@ -107,9 +101,6 @@ def key_id(key: bytes) -> str:
 
 @lru_cache(maxsize=16)
 def _cipher(key: bytes) -> AESGCM:
-    # Imported here: it takes 65 ms and 11 MB, which only nodes with secrets need.
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
     return AESGCM(hmac.new(key, _VALUES_CONTEXT, hashlib.sha256).digest())
 
 

@@ -1,7 +1,5 @@
 """Finds secrets in the arguments of a command that a shell reads as its program."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise

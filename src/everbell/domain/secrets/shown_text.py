@@ -1,7 +1,5 @@
 """Hides the passwords in the parts of an action that a plan shows, as CI logs keep them. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from everbell.domain.fields import MASK

@@ -1,7 +1,5 @@
 """Which secrets sign the callbacks of a project. Pure."""
 
-from __future__ import annotations
-
 from everbell.domain.record import Record
 from everbell.domain.secrets.secrets import derive_webhook_secret
 

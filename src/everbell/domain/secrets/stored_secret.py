@@ -1,7 +1,5 @@
 """A secret of a project, as it is stored."""
 
-from __future__ import annotations
-
 from everbell.domain.record import Record
 
 

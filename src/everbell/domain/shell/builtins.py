@@ -3,8 +3,6 @@
 A job's command starts without a shell, so such a word from a crontab is looked up as a program.
 """
 
-from __future__ import annotations
-
 import re
 
 _ASSIGNMENT = re.compile(r"[A-Za-z_][A-Za-z0-9_]*+=")

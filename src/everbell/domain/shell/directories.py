@@ -1,7 +1,5 @@
 """Recognizes commands that change their directory, such as `cd` or `tar -C`. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

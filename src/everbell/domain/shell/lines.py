@@ -4,8 +4,6 @@ It knows what dash, bash and BusyBox share, and skips over the usual extensions 
 full parser: at syntax that it can't judge, it reads on as well as it can, and says it is unsure.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import dropwhile

@@ -1,7 +1,5 @@
 """Reads the words of a shell's text, with their quotes and expansions, in linear time. Pure."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import NamedTuple

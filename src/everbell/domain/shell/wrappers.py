@@ -1,7 +1,5 @@
 """Finds the real program behind those that only start another, such as `sudo` or `nice`. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

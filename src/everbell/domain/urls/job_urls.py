@@ -10,8 +10,6 @@ URL, and ``start_url_number`` for a start URL. Raising the number, as
 must never get an earlier number back, not even if a user applies an old file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ when it begins, and ``/ping/TOKEN`` when it has succeeded. A ping doesn't name a
 early, late or repeated, so ``match`` has to work out its run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Literal, NamedTuple

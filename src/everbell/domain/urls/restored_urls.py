@@ -4,8 +4,6 @@ Other programs depend on a URL, and anyone who knows it can use it. So going bac
 version neither opens nor closes a start URL, and never revives a URL that was replaced.
 """
 
-from __future__ import annotations
-
 from shlex import quote
 
 from msgspec.structs import replace

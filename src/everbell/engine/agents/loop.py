@@ -8,8 +8,6 @@ Three tasks run side by side: one syncs, one waits for hints, and one waits for 
 down. ``bootstrap/agent.py`` builds the engine, and ``dispatch.py`` is the server's side.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

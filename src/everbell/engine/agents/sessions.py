@@ -10,8 +10,6 @@ must not replace its original. A process that isn't admitted is recorded, so tha
 report a second instance (``domain.agents.clones``).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 

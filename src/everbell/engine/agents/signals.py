@@ -4,8 +4,6 @@ A *signal* tells a waiting agent that there may be work, so that it syncs. A *bo
 run whose job names a label in ``run_on``. The dispatcher calls ``wait`` for each idle agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Sequence

@@ -7,8 +7,6 @@ worker for it now.
 ``engine/upkeep/recovery.py`` calls this module. The rules are in ``domain/agents/takeover.py``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

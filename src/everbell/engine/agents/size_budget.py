@@ -5,8 +5,6 @@ The agent's loop asks ``Sizing`` for the ``SizeBudget`` of each sync, and its at
 budget.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

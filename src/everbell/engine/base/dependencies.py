@@ -4,8 +4,6 @@
 engine as ``RunEvents``, so that they can ask and notify its other services without importing them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 

@@ -11,8 +11,6 @@ run loop passes in its decisions, and the finisher the results. ``engine/cluster
 reads the loads and reports them to the database.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping

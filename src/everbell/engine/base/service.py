@@ -4,8 +4,6 @@ A service does a step, pauses, and repeats. Another part of the node can *wake* 
 pause. ``until_available`` gives a single run the same patience with an unavailable database.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

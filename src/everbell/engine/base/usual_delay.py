@@ -5,8 +5,6 @@ waits for a second, as in the queue of a pooler, no knowledge is ever recent, an
 start. A suspension or a network fault delays a single exchange, and a slow database all of them.
 """
 
-from __future__ import annotations
-
 VARIATION = 2
 """An exchange may take this many times as long as the previous ones, and still be usual."""
 

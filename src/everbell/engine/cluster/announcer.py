@@ -5,8 +5,6 @@ announcement only saves that delay. An *offer* passes the keys of runs to one of
 Redis. A *notification* makes every other node poll now.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from everbell.domain.run import NewRun, RunKey

@@ -9,8 +9,6 @@ node stopped. A node that starts with this name gets the shard back first.
 leader: if several nodes renew the assignment at once, the database stores only one result.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping, Sequence

@@ -9,8 +9,6 @@ time, which doesn't count: with 28 s extra, the age stays 0 for 28 s. So every l
 same age, ``settings.lease``.
 """
 
-from __future__ import annotations
-
 from everbell.config.schema import NodeSettings
 from everbell.domain.times import US
 from everbell.ports.clock import Clock

@@ -4,8 +4,6 @@ An *offer* tells workers which queued runs they can claim. A *wake-up* tells oth
 database now. The *registry* is a list of running processes outside the database.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -15,8 +15,6 @@ until the shard's jobs have run here.
 Every node runs this service. Each step also passes the list of nodes to the node's other services.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

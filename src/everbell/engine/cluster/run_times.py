@@ -1,7 +1,5 @@
 """What a node knows of the *run time*, from which waits count (``domain/cluster/run_time.py``)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.cluster.node import Node

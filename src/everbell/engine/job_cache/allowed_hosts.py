@@ -3,8 +3,6 @@
 ``domain.projects.private_hosts`` explains which jobs are confined.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 from typing import NamedTuple

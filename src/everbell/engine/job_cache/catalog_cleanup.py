@@ -5,8 +5,6 @@ about all cached jobs, one page at a time. It reads no definitions. Every node r
 It also notices the new names of projects.
 """
 
-from __future__ import annotations
-
 from everbell.engine.base.service import Service
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock

@@ -14,8 +14,6 @@ have both. Suppose that a job has ``--run-on role=db``:
 - If no live machine has the label, the job's slots stay undecided.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 from everbell.domain.cluster.node import Node

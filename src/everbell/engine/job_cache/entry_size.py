@@ -1,7 +1,5 @@
 """Estimates how much memory a job takes in the cache of ``engine.job_cache.catalog``."""
 
-from __future__ import annotations
-
 import sys
 
 import msgspec

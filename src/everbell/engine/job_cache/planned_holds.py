@@ -12,8 +12,6 @@ each node keeps runs out of the window itself:
 - It returns a claimed run instead of starting it in a window.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

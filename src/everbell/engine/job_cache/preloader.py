@@ -8,8 +8,6 @@ A node with a whole core and a local database gains nothing. A node with half a 
 distant database, starts such a burst sooner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from typing import NamedTuple

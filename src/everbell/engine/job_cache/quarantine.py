@@ -8,8 +8,6 @@ switched off after repeated failures. A quarantine has no alert event or job fil
 it uses those named ``parked``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

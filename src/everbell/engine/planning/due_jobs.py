@@ -8,8 +8,6 @@ Jobs are divided into *shards*, which ``engine/cluster/placement.py`` assigns to
 reads the jobs of its own shards, and those of other shards only when their node has fallen behind.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from functools import partial

@@ -5,8 +5,6 @@ whether it can run a job, whether it has capacity, and whether the job's active 
 A ``SlotPlan`` has the ``Decision`` for one job, if one can be made now.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Collection

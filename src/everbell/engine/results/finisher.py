@@ -10,8 +10,6 @@ the run is no longer this node's, so the write is discarded. ``result_writer`` h
 the database refuses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -9,8 +9,6 @@ Runs that end on this node cause a check at once. For those that end elsewhere, 
 the waiting runs, one page at a time. A *round* is one pass through all pages.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 

@@ -10,8 +10,6 @@ Errors that say nothing about the content, such as an outage, pass through to th
 repeats the whole batch later, which is safe although a part of it may be stored already.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Sequence

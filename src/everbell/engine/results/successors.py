@@ -16,8 +16,6 @@ The rules here are written for one run. Runs that end together share each of the
 ``core.batching``. A cheap first check shows that most successes need no alert.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection, Sequence

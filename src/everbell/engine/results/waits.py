@@ -5,8 +5,6 @@ moves in two cases. After an *outage*, a time in which no node ran, the heartbea
 that time back. When a job's ``wait`` changes, ``needs.py`` applies the new value.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

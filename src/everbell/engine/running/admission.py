@@ -4,8 +4,6 @@
 the callbacks to a destination after several requests in a row have failed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

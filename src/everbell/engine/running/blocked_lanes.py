@@ -12,8 +12,6 @@ The node checks its limits periodically. It remembers each blockage briefly, to 
 started late (``wait_of``). It stores the blockages that last, for ``why`` in other processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ line before each start would make a start cost more with each waiting run. So th
 reads only the jobs that have changed, and finds other nodes' changes by an occasional full read.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import batched

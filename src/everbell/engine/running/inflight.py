@@ -9,8 +9,6 @@ run starts next.
 A node can claim the same run several times, as for a retry. Each claim has a larger *token*.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

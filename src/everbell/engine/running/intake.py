@@ -5,8 +5,6 @@ that names queued runs. It is only a hint: the node that takes an offer still ha
 in the database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from everbell.domain.run import RunKey

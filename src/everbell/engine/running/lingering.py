@@ -5,8 +5,6 @@ While it is listed, it counts as an active run for the job's overlap rule and sh
 loop adds it with ``keep``, and this service removes it when it has ended.
 """
 
-from __future__ import annotations
-
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.waiting import Lingering

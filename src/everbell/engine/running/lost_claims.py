@@ -16,8 +16,6 @@ committed after that, and would stay. So each search after a lost reply reports 
 decisions, which starts another correction if that time is in the future.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -5,8 +5,6 @@ If a callback or an alert's message fails on machine A, its retry may move to ma
 receiver of a message rejects B with a new error, that failure becomes retryable, so A tries again.
 """
 
-from __future__ import annotations
-
 from everbell.domain.job import Job
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Outcome

@@ -13,8 +13,6 @@ mail program. The run then goes back to the first machine. If the receiver of a 
 only the new machine, that failure becomes retryable.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 

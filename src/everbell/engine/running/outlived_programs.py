@@ -1,7 +1,5 @@
 """Stops the programs that a run has left on this node, once its job no longer needs them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from everbell.core.attempts.kept_programs import ProgramKeepers, outlived_runs

@@ -4,8 +4,6 @@ The run loop starts up to ``group_size`` callbacks, and then calls ``pause_after
 is counted in iterations of the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ how many runs of each lane fit on this node. One lane with 100,000 queued runs c
 batch, so such a lane is regularly *left out* of a batch, and the runs behind it get a turn.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 Every scheduler and worker runs this service. ``lost_claims.py`` does the comparison.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from everbell.engine.base.service import Service

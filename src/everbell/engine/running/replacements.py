@@ -5,8 +5,6 @@ must then be cancelled. That takes several writes, and a run may be locked or th
 down between them. So the node keeps a note, and repeats the cancellation until it is complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from everbell.domain.errors import NotFoundError

@@ -6,8 +6,6 @@ straight to its result in the database. Only a long run is *marked* as running i
 Every scheduler and worker runs this service. It sleeps while the node has no runs.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 

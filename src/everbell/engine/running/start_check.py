@@ -4,8 +4,6 @@ A node claims a slot half a second ahead, and usually keeps a retry during its b
 user may cancel the run, a hold may begin, or this node may lose the job's function.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from everbell.domain.database.stored import is_readable

@@ -4,8 +4,6 @@ Alerts are runs too, so such a node would otherwise stop all jobs without a word
 a limit, such as a free worker, don't count: the ledger has their cause, and their jobs report it.
 """
 
-from __future__ import annotations
-
 import logging
 
 from everbell.engine.base.service import IDLE_S, Service

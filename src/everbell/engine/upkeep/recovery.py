@@ -9,8 +9,6 @@ Every scheduler and worker runs this service. An *agent* runs commands on anothe
 only have lost its connection. So ``engine/agents/silent.py`` decides about its runs first.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

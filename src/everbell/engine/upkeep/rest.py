@@ -5,8 +5,6 @@ its next run is due, or when the database is written to. The heartbeat continues
 with a longer lease, which ends with the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -9,8 +9,6 @@ Several nodes may do this at once. Each reads a job's runs before its summaries,
 run in at least one of them, even if another node is already deleting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 

@@ -8,8 +8,6 @@ image. Only its *own* labels count, so that pulling an image can't add a job. Pa
 ``ofelia`` say which version of the scheduler Ofelia to read labels for; "" = none.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from http import HTTPStatus

@@ -4,8 +4,6 @@ Docker's API can't signal a command. So a second command, with the same user, lo
 hash in the environment of each process. The variable and the script call it a mark.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

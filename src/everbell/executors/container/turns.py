@@ -5,8 +5,6 @@ kill that job's command. So a restart waits until no other run uses the containe
 while it restarts. Only the runs of this process are known here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Refuses a callback to an address that ``domain.address_policy`` doesn't allow."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 

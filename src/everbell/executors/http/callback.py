@@ -1,7 +1,5 @@
 """Builds the body, headers and signature of callbacks."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Messages about failed requests."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Decides which callbacks go through the proxy."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from yarl import URL

@@ -1,7 +1,5 @@
 """Resolves host names of callbacks, and checks every address before connecting."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Reads from a response's headers how long a server wants us to wait."""
 
-from __future__ import annotations
-
 import email.utils
 from collections.abc import Mapping
 from datetime import UTC

@@ -13,8 +13,6 @@ and only that launcher may end them. The launch id alone proves nothing:
 - An earlier attempt may have left a program running on purpose, with ``keep_background``.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

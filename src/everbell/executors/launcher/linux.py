@@ -1,7 +1,5 @@
 """The calls that only Linux has."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

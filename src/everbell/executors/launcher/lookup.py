@@ -2,8 +2,6 @@
 
 # ruff: noqa: PTH113, PTH116, PTH118 - pathlib has no bytes, and would make the launcher larger
 
-from __future__ import annotations
-
 import os
 import stat
 

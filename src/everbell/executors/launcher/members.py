@@ -7,14 +7,14 @@ number, the *launch id*; 0 = a process belongs to no known run.
 read fails, we try again as each user that a program was started as.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource
 import signal
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
+
+lazy import psutil
 
 from everbell.executors.launcher import linux
 from everbell.executors.launcher.messages import LAUNCH_IDS, Ids
@@ -86,8 +86,6 @@ class Sessions:
 
     def members(self, launch_id: int) -> list[Member]:
         """Return the living processes of a run."""
-        import psutil  # imported here, because Linux doesn't need it
-
         members: dict[int, Member] = {}
         pending = [pid for pid in psutil.pids() if self._owner_by_session(pid) == launch_id]
         # The id of an empty session is free for any process of the machine. So forget the run's
@@ -113,8 +111,6 @@ class Sessions:
 
     def send(self, member: Member, number: int) -> None:
         """Send a signal to a process, unless it has ended or belongs to a protected user."""
-        import psutil
-
         with contextlib.suppress(psutil.Error):
             process = psutil.Process(member.pid)
             if process.create_time() == member.born:

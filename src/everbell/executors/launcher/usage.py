@@ -8,8 +8,6 @@ This runs in the loop of the launcher, the process that starts programs and pass
 So we take one sample at a time, in small steps, and rest after each.
 """
 
-from __future__ import annotations
-
 import math
 import resource
 import sys

@@ -4,8 +4,6 @@ The library calls ``requests.post``, and takes no session or TLS context. For ev
 connection, it only logs "A Connection error occurred".
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ If a job succeeds on Monday and fails on Tuesday and Wednesday, Wednesday's mess
 since" Tuesday, and its retry command begins with Tuesday too. This module finds such times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import dropwhile, takewhile
 from typing import NamedTuple

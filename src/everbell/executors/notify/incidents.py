@@ -1,7 +1,5 @@
 """Converts a message to the incidents of an on-call service: one for each job and problem."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent

@@ -3,8 +3,6 @@
 Old failures pile up until a person resolves them, and their runs leave the history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.core.health.records import read_record

@@ -6,8 +6,6 @@ A job's *incident* is its runs that failed or were missed since it last worked. 
 the options of one ``failed retry``. A job is *stalled* if its work is overdue.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from everbell.core.health.failures import Comparison

@@ -1,7 +1,5 @@
 """Says where a job's time limit is set, and in which unit, for messages about a timeout."""
 
-from __future__ import annotations
-
 from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.jobs.definition import Definition
 

@@ -4,8 +4,6 @@ They are *kept*: they continue after their run, as they would in a shell. But th
 or a port, so the job's next run first stops them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Selects the user for the processes of jobs, and checks what that user could do to the node."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Recognizes the errors of code that was written for a process of its own."""
 
-from __future__ import annotations
-
 import traceback
 
 REMEDY = 'give the job mode="subprocess"'

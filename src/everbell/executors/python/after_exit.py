@@ -10,8 +10,6 @@ inherits the node's pipes to the programs, so that they don't notice the exit be
 # After an install, a running node of the previous release starts this program from the new files.
 # So its path and the meaning of its arguments and pipes must stay for one release.
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

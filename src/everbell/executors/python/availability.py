@@ -8,8 +8,6 @@ Some functions only pass the call on. All jobs that run a Django command have th
 such as ``clearsessions``. A *search* for it may import modules, so it runs in a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Calls a function in this process, on the event loop or in a thread, with a time limit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextvars import copy_context
@@ -164,10 +162,7 @@ async def _guarded(call: Call, begun: Awaitable[Any], task: asyncio.Task[Any]) -
     cancelling = task.cancelling()
 
     def interrupt() -> None:
-        nonlocal own_cancels, cancelling
-        if not own_cancels:
-            # Before Python 3.13, a TaskGroup whose task has failed leaves a cancellation counted.
-            cancelling = task.cancelling()
+        nonlocal own_cancels
         own_cancels += 1
         task.cancel()
 

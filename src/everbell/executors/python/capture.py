@@ -1,7 +1,5 @@
 """Redirects what a function prints and logs to the output of its run, from any thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

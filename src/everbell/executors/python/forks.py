@@ -7,8 +7,6 @@ A node can also be a guest in another program, its *host*, such as a web server.
 forks should stay as they are, so we clean only those that a job's function may have caused.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

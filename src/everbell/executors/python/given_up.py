@@ -13,8 +13,6 @@ uses, as a label: each thread that they start inherits the blocked signal.
 
 # ruff: noqa: SLF001  (see ``_MISSING_NAME``)
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Calls a function in a new process, which can be killed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ A function may change the process while it runs, so the state is only compared w
 That includes async functions: their temporary change must not be taken for the original state.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Threads for synchronous functions. They start on demand, and don't delay the process's exit."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

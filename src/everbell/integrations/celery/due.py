@@ -8,11 +8,9 @@ What beat keeps in its file is in Everbell's database. The job's runs don't over
 node at a time uses it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -29,9 +27,6 @@ from everbell.integrations.host import Host
 from everbell.ports.observer import Change
 from everbell.usecases.ids import short_id
 from everbell.usecases.jobs import jobs
-
-T = TypeVar("T")
-
 
 _GAP_US = 1 * US
 """The least time between an extra run and its neighbors, so that they don't overlap."""
@@ -62,7 +57,7 @@ class AskedSchedule:
         self._first_run_at = first_run_at
         self._loaded_us = loaded_us
 
-    def send_if_due(self, send: Callable[[], T], *, is_extra: bool) -> T:
+    def send_if_due[T](self, send: Callable[[], T], *, is_extra: bool) -> T:
         """Call ``send`` and return its result, or raise Skip. Call it in the thread of a run."""
         run = context()
         if not is_extra and not is_of_slot(RunKey.parse(run.run_id)):

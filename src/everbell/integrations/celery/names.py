@@ -1,7 +1,5 @@
 """The names of entries' jobs. Celery names an unnamed entry after its call, with all arguments."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Applications add entries in handlers of two signals. Celery only logs a handler'
 calls a handler that is connected after its signal. Both would look like removed entries.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import importlib
@@ -13,6 +11,10 @@ import logging
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
+
+lazy from celery import Celery, _state
+lazy from celery.beat import Scheduler
+lazy from celery.signals import beat_init
 
 from everbell.integrations.celery.sending import BAD_URL, has_bad_url
 from everbell.integrations.declare import function_name
@@ -63,9 +65,6 @@ def read_again(failed: BeatSchedule, load: Callable[[], Any], source: str) -> Be
 
 
 def _read(celery: Any) -> BeatSchedule:
-    from celery import Celery
-    from celery.beat import Scheduler
-
     if not isinstance(celery, Celery):
         raise TypeError(f"{celery!r:.100} is not a Celery application")
     celery.set_current()  # each thread has its own, and handlers reach shared tasks through it
@@ -93,16 +92,12 @@ def _read(celery: Any) -> BeatSchedule:
 
 def beat_init_handlers() -> list[str]:
     """Return the names of the functions that beat calls when it starts."""
-    from celery.signals import beat_init
-
     handlers = beat_init._live_receivers(None)  # noqa: SLF001 - Celery has no public list
     return [function_name(handler).replace(":", ".") for handler in handlers]
 
 
 def _offer_as_default(celery: Any) -> None:
     """Make it the application of threads that have none, unless the program has a default."""
-    from celery import _state
-
     default = _state.default_app
     if default is None or default.main == "default":  # Celery's own, without any settings
         celery.set_default()

@@ -3,8 +3,6 @@
 Nothing depends on it: if Redis is lost, flushed or restarted, runs only start a little later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from everbell.config.schema import Queues, Redis

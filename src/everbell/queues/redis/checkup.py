@@ -1,7 +1,5 @@
 """Finds out whether a Redis server can do a node's work. The checks change no data."""
 
-from __future__ import annotations
-
 from redis.exceptions import ResponseError
 
 from everbell.config.schema import Queues, Redis

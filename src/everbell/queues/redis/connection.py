@@ -1,7 +1,5 @@
 """A connection to Redis that sends several commands in one write and reads their replies."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """The state of one Redis server, and reconnecting to it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

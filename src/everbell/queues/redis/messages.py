@@ -1,7 +1,5 @@
 """Queues for other programs, as Redis streams or lists."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from redis.exceptions import ResponseError

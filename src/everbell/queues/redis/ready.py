@@ -8,8 +8,6 @@ An offer is only a hint. If it is lost, workers still find the runs in the datab
 repeated, only one claim succeeds. So when Redis fails, this module simply drops offers.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """The list of live processes: a Redis set of their names, and a hash for each."""
 
-from __future__ import annotations
-
 import msgspec
 from redis.exceptions import ResponseError
 

@@ -5,8 +5,6 @@ database now. The message has no content besides its sender. Nodes also poll reg
 notification only causes a short delay, and errors are never passed to the caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A semaphore whose limit can change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Each host is tried separately. The driver has one time limit for all hosts, so a
 hide those after it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import ssl

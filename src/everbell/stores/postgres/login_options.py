@@ -4,8 +4,6 @@ The driver has no public function for that. It takes each option from the first 
 the URL up to its ``?``, the URL's parameters, the service that the URL names, and the environment.
 """
 
-from __future__ import annotations
-
 import configparser
 import getpass
 import itertools

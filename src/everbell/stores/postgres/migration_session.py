@@ -5,8 +5,6 @@ in ``meta`` says how far the move has come. A *digest* is the number of a table'
 rows and a sum of their hashes, which shows whether both databases have the same rows.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Any, Self

@@ -8,8 +8,6 @@ A ``Shape`` lists the copied columns of one table. Its ``part.name`` is the tabl
 ``part.table`` the one in SQLite, which keeps ``runs`` and ``ended_runs`` together in ``runs``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
 from typing import Any

@@ -1,9 +1,7 @@
 """Turns operations (functions of a transaction or a session) into methods of the store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, TypeVar
+from typing import Any, Concatenate
 
 from everbell.stores.common import CommonStore
 from everbell.stores.postgres.pool import Pool
@@ -11,8 +9,6 @@ from everbell.stores.postgres.queries.audit import with_entry
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import Operation
-
-T = TypeVar("T")
 
 
 class Connected(CommonStore):
@@ -27,11 +23,11 @@ class Connected(CommonStore):
         self._session = Session(pool)
         self._queries = self._session
 
-    async def _read_shared(self, operation: Operation[T], *, quick: bool) -> T:
+    async def _read_shared[T](self, operation: Operation[T], *, quick: bool) -> T:
         session = self._session if quick else self._queries
         return await session.read(operation, quick=quick)
 
-    async def _write_shared(
+    async def _write_shared[T](
         self,
         operation: Operation[T],
         *,

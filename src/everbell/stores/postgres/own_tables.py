@@ -7,8 +7,6 @@ its tables, and checks each connection before the first use.
 A restart, a failover and ``pg_upgrade`` keep the tables' object ids, and need no further check.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import re

@@ -4,8 +4,6 @@ Nodes log in as that owner, or with rights that it has granted. So they can't us
 administrator's login has created for itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The loops of an idle node poll at the same moments, so simultaneous calls alone 
 pool is *under load* if calls want more than its idle connections for a noticeable part of a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Checks the tables when a database is opened, and updates them while other nodes are running."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -1,7 +1,5 @@
 """The statements that an operation can run on its connection; ``session`` begins and commits."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

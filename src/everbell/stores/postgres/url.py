@@ -3,8 +3,6 @@
 The driver sends every parameter that it doesn't know to the server, as a setting.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Notifications between nodes with LISTEN and NOTIFY, on the session of ``presence``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from everbell.domain.errors import EverbellError

@@ -1,7 +1,5 @@
 """Lists the servers of a URL that accept writes. There should be only one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

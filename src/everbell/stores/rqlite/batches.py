@@ -16,8 +16,6 @@ purpose if their condition is true, and so roll back the transaction.
 The statements are in the modules ``decisions``, ``queued`` and ``ledger``.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Sequence

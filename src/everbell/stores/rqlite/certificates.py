@@ -4,8 +4,6 @@ Each node derives the same certificate authority from their shared secret, and s
 certificate. So there is nothing to copy, and a node with another secret is refused.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from pathlib import Path
 

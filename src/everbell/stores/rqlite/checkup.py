@@ -1,7 +1,5 @@
 """Checks the jobs and nodes in an rqlite cluster; changes nothing."""
 
-from __future__ import annotations
-
 from everbell.ports.checkup import Checkup
 from everbell.stores.checkup import examine
 from everbell.stores.rqlite.client import Client

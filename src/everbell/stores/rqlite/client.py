@@ -8,8 +8,6 @@ A reply is *clear* if it says what happened to the statements. Without one, they
 executed, and the client sends them again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

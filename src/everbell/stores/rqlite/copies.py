@@ -1,7 +1,5 @@
 """Copies the database of a cluster to an ordinary SQLite file, and back, while nodes use it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tempfile

@@ -12,8 +12,6 @@ those out, and ``decide`` reads the notes at the end.
 ``stores.sqlite.queries.claims`` applies the same rules in Python.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.ledger.decision import Decision, claimed

@@ -4,8 +4,6 @@ If rqlite can add a change to its Raft log but not to its database, it skips the
 message. Its copy then differs from the others, and as leader it would let runs start twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -1,7 +1,5 @@
 """Stores a heartbeat and reads its reply with one request."""
 
-from __future__ import annotations
-
 import apsw
 
 from everbell.domain.cluster.node import Node

@@ -13,8 +13,6 @@ Only the usual ends are stored here. For the others, such as that of a cancelled
 falls back to ``stores.sqlite.queries.ledger``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from everbell.domain.run import Run, RunKey

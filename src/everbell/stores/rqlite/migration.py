@@ -16,8 +16,6 @@ While nodes must not use a database, it is *frozen*: triggers refuse their write
 alone isn't enough, because a node that was suspended doesn't read it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from itertools import chain

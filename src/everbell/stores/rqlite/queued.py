@@ -9,8 +9,6 @@ Rules that must be the same as on SQLite are imported as fragments of SQL: ``con
 limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from everbell.domain.run import Run

@@ -15,11 +15,9 @@ with a LIMIT needs an ORDER BY without ties, unless it makes no difference which
 ``Client.query`` explains the read levels ``none``, ``weak`` and ``strong``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Literal, TypeVar, cast
+from typing import Any, Literal, cast
 
 import apsw
 
@@ -28,8 +26,6 @@ from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.statements import Result, Statement, statement
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.queries.audit import TOTAL_CHANGES
-
-T = TypeVar("T")
 
 TRIES = 100
 """How many times an operation is repeated because others changed what it had read."""
@@ -252,7 +248,7 @@ class Replay:
         # effect, because the files belong to rqlite.
         self.has_traces = False
 
-    async def call(
+    async def call[T](
         self,
         operation: Callable[[apsw.Cursor], T],
         *,
@@ -271,7 +267,7 @@ class Replay:
         """Close the connections."""
         await self._client.close()
 
-    async def _run(self, operation: Callable[[apsw.Cursor], T], level: str) -> T:
+    async def _run[T](self, operation: Callable[[apsw.Cursor], T], level: str) -> T:
         recording = Recording()
         with translated(self._client.where):
             for tried in range(TRIES):
@@ -287,7 +283,7 @@ class Replay:
         message = f"others kept changing what this operation needs ({self._client.where})"
         raise StoreUnavailable(message, hint="try again")
 
-    async def _replay(
+    async def _replay[T](
         self, operation: Callable[[apsw.Cursor], T], recording: Recording, level: str
     ) -> T:
         while True:

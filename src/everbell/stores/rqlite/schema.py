@@ -6,8 +6,6 @@
 - ``changes`` has the number that ``change_counter`` returns.
 """
 
-from __future__ import annotations
-
 from everbell.domain.database.migration import STATISTICS_TABLES, decode_move, refuse_if_moved
 from everbell.domain.database.upgrade import (
     READ_OLDEST_FORMAT,

@@ -1,7 +1,5 @@
 """Starts this node's rqlite, watches it, and stops it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

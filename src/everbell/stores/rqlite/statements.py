@@ -1,7 +1,5 @@
 """The JSON in which rqlite receives statements and returns their results."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import re

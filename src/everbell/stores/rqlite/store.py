@@ -1,7 +1,5 @@
 """The store on an rqlite cluster: the operations of SQLite's store, on replicated SQLite."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Collection, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Remembers since when members have been unreachable: rqlite only reports that they are."""
 
-from __future__ import annotations
-
 from everbell.domain.cluster.lost_machines import LostMachine
 from everbell.domain.cluster.replication import Replication
 from everbell.stores import rows

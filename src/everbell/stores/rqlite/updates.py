@@ -6,8 +6,6 @@ statements select the rows with a CROSS JOIN, which always starts from the items
 again. Each row conflicts with itself, and the ON CONFLICT clause changes it.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

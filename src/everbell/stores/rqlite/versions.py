@@ -1,7 +1,5 @@
 """What differs between the versions of rqlite."""
 
-from __future__ import annotations
-
 import re
 
 Version = tuple[int, ...]

@@ -1,7 +1,5 @@
 """Checks the health of a database file and the jobs in it; changes nothing."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -4,8 +4,6 @@ The *short form* of a definition leaves out the fields that have their default v
 current version needs no second copy of it, and gets the empty marker ``CURRENT`` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

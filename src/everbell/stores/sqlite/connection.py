@@ -9,8 +9,6 @@ has transferred its data to another one. That adds an offset to its schema versi
 ``moved.schema_of`` removes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Translates SQLite's errors into ours, with a hint for each."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

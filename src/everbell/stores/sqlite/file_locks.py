@@ -19,8 +19,6 @@ would delay all checkpoints.
 Outside Linux, on network file systems, and where a lock is unsupported, only SQLite's locks exist.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import itertools

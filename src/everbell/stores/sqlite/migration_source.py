@@ -7,8 +7,6 @@ far this has come.
 The functions ``migrate`` and ``migrations`` are about something else: upgrading the tables.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

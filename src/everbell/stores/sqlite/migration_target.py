@@ -9,8 +9,6 @@ A *move record* (``Move``) in the file says how far the move has come. The steps
 ``migrations`` is about something else: it returns the scripts that upgrade the tables.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The record of a move, after which a database is refused, and errors name the new one."""
 
-from __future__ import annotations
-
 import contextlib
 
 import apsw

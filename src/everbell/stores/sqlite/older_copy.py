@@ -1,10 +1,7 @@
 """Reads a database of an older version without changing it, through an upgraded copy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import apsw
 
@@ -12,7 +9,6 @@ from everbell.domain.errors import DatabaseOutdated, StoreUnavailable
 from everbell.stores.sqlite.file_locks import Connection
 from everbell.stores.sqlite.worker import Inline, Operation, Transaction
 
-T = TypeVar("T")
 Load = Callable[[], Awaitable[Connection]]
 """Returns a read-only connection to a new copy."""
 
@@ -37,7 +33,7 @@ class OlderCopy:
         self._until_s = 0.0
         self._loading = asyncio.Lock()
 
-    async def call(self, operation: Operation[T], *, plain: bool = False) -> T:
+    async def call[T](self, operation: Operation[T], *, plain: bool = False) -> T:
         """Run an operation. Raises DatabaseOutdated, StoreError."""
         try:
             return await (await self._current()).call(operation, plain=plain)

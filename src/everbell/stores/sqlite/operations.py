@@ -4,10 +4,8 @@ An operation of these stores is a plain function of a cursor. rqlite runs it too
 the rules at the top of ``stores.sql``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, Protocol, TypeVar
+from typing import Any, Concatenate, Protocol
 
 import apsw
 
@@ -15,8 +13,6 @@ from everbell.stores.common import CommonStore
 from everbell.stores.sql import Operation
 from everbell.stores.sqlite.queries.audit import with_entry
 from everbell.stores.sqlite.queries.shared import run_shared
-
-T = TypeVar("T")
 
 
 class Runner(Protocol):
@@ -26,7 +22,7 @@ class Runner(Protocol):
     """Whether the write-ahead log may still contain deleted data, such as a password. Setting this
     makes SQLite's writer thread empty the log soon."""
 
-    async def call(self, operation: Callable[[apsw.Cursor], T], *, plain: bool = False) -> T:
+    async def call[T](self, operation: Callable[[apsw.Cursor], T], *, plain: bool = False) -> T:
         """Run an operation. One that only reads can be ``plain``: without a transaction."""
         ...
 
@@ -46,11 +42,11 @@ class Connected(CommonStore):
         # list, so that all copies of the store share it.
         self._own_changes = [0]
 
-    async def _read_shared(self, operation: Operation[T], *, quick: bool) -> T:  # noqa: ARG002
+    async def _read_shared[T](self, operation: Operation[T], *, quick: bool) -> T:  # noqa: ARG002
         """Run a query that all databases share. ``quick`` makes no difference here."""
         return await self._reader.call(lambda cursor: run_shared(cursor, operation))
 
-    async def _write_shared(
+    async def _write_shared[T](
         self, operation: Operation[T], *, affects_claims: bool, erases: bool
     ) -> T:
         return await self._write(
@@ -59,7 +55,7 @@ class Connected(CommonStore):
             erases=erases,
         )
 
-    def _write(
+    def _write[T](
         self, operation: Callable[[apsw.Cursor], T], *, affects_claims: bool, erases: bool
     ) -> Awaitable[T]:
         """Run an operation that changes something, and store its audit entry with it, if any.

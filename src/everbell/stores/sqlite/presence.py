@@ -6,8 +6,6 @@ suspended process keeps its lock. If the file is missing, this user can't open i
 system doesn't support locks, the lease decides.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,8 +3,6 @@
 If a backup is killed, the next backup to the same place removes the directory that it has left.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -13,6 +11,8 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+
+lazy import psutil
 
 from everbell.stores.sqlite.connection import APPLICATION_ID
 
@@ -67,7 +67,6 @@ def _is_abandoned_copy(path: Path) -> bool:
     """Return whether a file is an Everbell database with a temporary name of an ended process."""
     if not (name_match := _OF_1_0.fullmatch(path.name)):
         return False
-    import psutil  # such files are rare
 
     if psutil.pid_exists(int(name_match[1])) or not (_is_own(path) and path.is_file()):
         return False

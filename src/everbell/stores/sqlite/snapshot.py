@@ -8,8 +8,6 @@ has those rows. For example, the part ``ended_runs`` has the ``source`` table ``
 ``where`` that selects the ended ones. A ``Shape`` is a part with its columns and their types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import reduce

@@ -1,14 +1,12 @@
 """The store on one SQLite file: one writer thread, one reader thread, many processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy
 from collections.abc import Callable, Collection, Hashable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, cast
+from typing import Literal, cast
 
 import apsw
 
@@ -38,10 +36,8 @@ from everbell.stores.sqlite.queries import (
 )
 from everbell.stores.sqlite.sql_store import SqlStore
 from everbell.stores.sqlite.worker import Inline, Transaction, Worker
-
-if TYPE_CHECKING:
-    from everbell.stores.sqlite.older_copy import OlderCopy
-    from everbell.stores.sqlite.write_watch import WriteWatch
+lazy from everbell.stores.sqlite.older_copy import OlderCopy
+lazy from everbell.stores.sqlite.write_watch import WriteWatch
 
 Synchronous = Literal["off", "normal", "full", "extra"]
 
@@ -122,8 +118,6 @@ class SqliteStore(SqlStore):
         try:
             db = opener() if inline else await in_thread(opener)
         except DatabaseOutdated as outdated:
-            from everbell.stores.sqlite.older_copy import OlderCopy
-
             older = OlderCopy(lambda: in_thread(open_read_only_file, name), name, outdated)
             return cls(older, older)
         if inline:
@@ -195,8 +189,6 @@ class SqliteStore(SqlStore):
             return cluster.change_counter(sql), own_changes, replaced_file
 
         with contextlib.suppress(ImportError, OSError):
-            from everbell.stores.sqlite.write_watch import WriteWatch
-
             self._watch = WriteWatch(database, lambda: self._writer.call(fingerprint))
         return self._watch
 

@@ -1,7 +1,5 @@
 """Waits for other processes that write to the same file, and reports which process blocks it."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -5,15 +5,13 @@ write-ahead log. A worker *has traces* while the log may still contain deleted d
 password.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue
 import threading
 from collections.abc import Callable
 from queue import Empty
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import apsw
 
@@ -28,8 +26,7 @@ from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.file_locks import DISTURBED_READ, Connection
 from everbell.stores.sqlite.waiting import BusyHandler
 
-T = TypeVar("T")
-Operation = Callable[[apsw.Cursor], T]
+type Operation[T] = Callable[[apsw.Cursor], T]
 
 LOG_WAIT_MS = 5
 """How long emptying the log normally waits for readers. It is short, because calls wait too."""
@@ -72,7 +69,7 @@ class Transaction:
         # At the start of a write, `take_write_lock` waits instead.
         return not self._is_beginning and self.waiting(tries)
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         """Run one operation in a transaction."""
         with self.db.in_use, translated(self.path) as watch:
             if not self._writes:
@@ -91,7 +88,7 @@ class Transaction:
             self.empty_log()
         return answer
 
-    def _run(self, operation: Operation[T], watch: translated) -> T:
+    def _run[T](self, operation: Operation[T], watch: translated) -> T:
         cursor = self.db.cursor()
         try:
             self._begin(cursor)
@@ -127,7 +124,7 @@ class Transaction:
         finally:
             self.db.in_use.acquire()
 
-    def run_unflushed(self, operation: Operation[T]) -> T:
+    def run_unflushed[T](self, operation: Operation[T]) -> T:
         """Like ``run``, but a power loss may undo it until a later transaction is flushed."""
         with self.db.in_use, translated(self.path):
             usual = self.db.pragma("synchronous")
@@ -138,7 +135,7 @@ class Transaction:
             with self.db.in_use:
                 self.db.pragma("synchronous", usual)
 
-    def run_plain(self, operation: Operation[T]) -> T:
+    def run_plain[T](self, operation: Operation[T]) -> T:
         """Run a reading operation without a transaction.
 
         Raises StoreCorrupt if the file or its log was moved or replaced. Other processes, which
@@ -245,7 +242,9 @@ class Worker:
         self._thread = threading.Thread(target=self._serve, name=name, daemon=False)
         self._thread.start()
 
-    async def call(self, operation: Operation[T], *, plain: bool = False, flush: bool = True) -> T:
+    async def call[T](
+        self, operation: Operation[T], *, plain: bool = False, flush: bool = True
+    ) -> T:
         """Run an operation in the thread, in a transaction unless ``plain``.
 
         Raises StoreUnavailable after ``close``; if ``plain``, also while another process blocks
@@ -363,7 +362,7 @@ class Inline:
         self._closed = False
         self.has_traces = False
 
-    async def call(self, operation: Operation[T], *, plain: bool = False) -> T:
+    async def call[T](self, operation: Operation[T], *, plain: bool = False) -> T:
         """Run an operation now. Raises StoreUnavailable after ``close``."""
         if self._closed:
             message = f"the database is closed: {self._transaction.path}"

@@ -1,7 +1,5 @@
 """Waits until a process writes to the database file. Linux reports each write to its log."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Hashable

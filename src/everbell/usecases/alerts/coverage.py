@@ -4,8 +4,6 @@ An alert is itself a job, with the action ``notify``. The filter ``without_alert
 that aren't alerts, whether or not an alert covers them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple

@@ -5,8 +5,6 @@ up to two messages: the first event, and a summary of the others (``SUMMARY``).
 Both runs have the period's start as their slot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple

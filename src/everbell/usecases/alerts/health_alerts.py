@@ -12,8 +12,6 @@ The same check updates each job's health *record*, which keeps the runs that sho
 they have left the history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

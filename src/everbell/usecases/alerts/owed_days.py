@@ -6,8 +6,6 @@ job still needs Monday's, that day stays undone until a person retries, marks or
 This search runs once a day, and has the bounds of ``usecases.runs.owed.counts``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.core.lookup import find_job

@@ -1,7 +1,5 @@
 """The public forms of nodes and the cluster, for every interface."""
 
-from __future__ import annotations
-
 from everbell.domain.cluster.replication import Replication
 from everbell.shapes.forms import show
 from everbell.shapes.records import (

@@ -7,8 +7,6 @@ To spread the load, jobs are divided into fixed groups, the *shards*, and each s
 one scheduler. A scheduler's *capacity* says how much of the load it should get.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 

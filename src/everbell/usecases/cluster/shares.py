@@ -4,8 +4,6 @@ Jobs are assigned to nodes in fixed groups, the *shards*. For each shard, the da
 *load* (seconds of work per hour) and its *uses* (CPU and memory).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 
 from everbell.domain.cluster.placement import shard_of

@@ -4,8 +4,6 @@ SQL can't do that, because it takes the secret key, or rules that exist only in 
 once for a database: at the first start of a node, or when a backup is restored.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Copies a whole database into another one, checks the copy, and marks the old one as moved."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.amounts import count

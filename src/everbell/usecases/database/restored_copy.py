@@ -1,7 +1,5 @@
 """Reads, sets and removes the mark of a restored copy; see ``domain.database.restore_relation``."""
 
-from __future__ import annotations
-
 from everbell.domain import meta_keys
 from everbell.domain.database.restore_relation import DatabaseIdentity
 from everbell.ports.job_filter import WHOLE

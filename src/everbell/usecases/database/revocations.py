@@ -12,8 +12,6 @@ To keep another kind of access, add a field to ``Access``, fill it in ``read``, 
 ``carry_over``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import get_args

@@ -1,7 +1,5 @@
 """Exports jobs as files: like the API's answers without default values, or as a crontab."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any

@@ -4,8 +4,6 @@ Applying a file keeps these changes. Without a word about them, a plan would cal
 that doesn't run as the file says.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """The public forms of long runs and stalled jobs, for every interface."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.core.health.failures import last_lines

@@ -7,8 +7,6 @@ waits for a hold or a limit isn't late in this sense.
 A *bound* job has ``run_on``, so it only runs on machines with that label.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.agents.agents import is_online

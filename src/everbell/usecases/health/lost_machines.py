@@ -1,7 +1,5 @@
 """Reports the machines that a cluster has lost, before a further loss stops its jobs."""
 
-from __future__ import annotations
-
 from shlex import quote
 from typing import NamedTuple
 

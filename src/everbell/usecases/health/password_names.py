@@ -1,7 +1,5 @@
 """Finds the jobs whose name reveals a password of their own command, for ``everbell doctor``."""
 
-from __future__ import annotations
-
 import shlex
 
 from everbell.compat.crontab.names import reveals_password

@@ -4,8 +4,6 @@ Examples are a full disk, a cluster without a scheduler, or an offline machine t
 can be known before any job has failed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

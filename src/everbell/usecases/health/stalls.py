@@ -4,8 +4,6 @@ The store first finds *suspects*, the jobs that may have a problem, up to ``JUDG
 then examine each of them.
 """
 
-from __future__ import annotations
-
 from everbell.core.health.health import JUDGED, Examiner
 from everbell.domain.health.facts import Problem
 from everbell.domain.job import Job

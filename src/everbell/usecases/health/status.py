@@ -5,8 +5,6 @@ This is the answer to ``everbell status``. A job *needs attention* if it has fai
 repeated failures, and *quarantined* if no node can read its definition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

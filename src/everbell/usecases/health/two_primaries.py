@@ -1,7 +1,5 @@
 """The server problem of a database in which several servers accept writes."""
 
-from __future__ import annotations
-
 from everbell.domain.cluster.primaries import describe
 from everbell.domain.health.server import ServerProblem
 from everbell.ports.primaries import Primaries

@@ -8,8 +8,6 @@ and records the result. Otherwise, only the alerts and the first few hundred job
 functions raise StoreError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

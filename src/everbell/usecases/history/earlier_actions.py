@@ -6,8 +6,6 @@ previous definition in a separate record. Those records are encrypted like secre
 are kept, and only those who can change the job can read them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Decides which lines would run twice after an import: under this machine's cron, and as a job."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from everbell.compat.crontab import live

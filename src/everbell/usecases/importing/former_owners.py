@@ -3,8 +3,6 @@
 An owner names a crontab by host, user and path. Lines and jobs are dicts as in the API.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import PurePath

@@ -3,8 +3,6 @@
 That job may have been created by hand, under any name. Lines and jobs are dicts as in the API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Reports which jobs have changed, so that pages and programs know when to read again."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator

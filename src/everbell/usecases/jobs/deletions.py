@@ -11,8 +11,6 @@ Only those who may read the audit log learn of these. The exception is a job who
 *kept* for ``undelete``, which lists its name and time for everyone in the project.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from shlex import quote
 

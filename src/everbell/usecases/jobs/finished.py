@@ -1,7 +1,5 @@
 """Deletes the one-time jobs that have nothing left to do."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import ForbiddenError, NotFoundError

@@ -3,8 +3,6 @@
 A long history takes many seconds. A job that waited for it would run beside its replacement.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

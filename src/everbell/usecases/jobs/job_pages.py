@@ -5,18 +5,16 @@ problems, such as a stalled run, only show when we examine a job. Each request e
 *suspects*, so a page must not go past the end of that batch.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.health.health import Examiner
 from everbell.domain.job import Job
 from everbell.domain.jobs.order import SortKey, sort_key
 from everbell.ports.job_filter import JobFilter, Page
 from everbell.ports.store import PAGE_BYTES
 from everbell.usecases.context import Actor, Services
-lazy from everbell.core.health.health import Examiner
 
 UNCOUNTED = "more jobs may match than page.total says; the pages in the order of ids have all"
 FINISHED_COUNTED = 2000

@@ -1,14 +1,14 @@
 """The public forms of jobs, for every interface."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from everbell import compat
+from everbell.core.last_runs import LastRuns, last_runs_of
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.edits import with_first_day_as_start
 from everbell.domain.jobs.status import JobStatus, start_us
 from everbell.domain.projects.project import Project
 from everbell.domain.rights.masking import masked
@@ -17,11 +17,10 @@ from everbell.shapes.job_forms import JobOut
 from everbell.shapes.job_status import JobStatusOut
 from everbell.shapes.times import iso
 from everbell.usecases.context import Actor, Services
-lazy from everbell.core.last_runs import LastRuns, last_runs_of
-lazy from everbell.usecases.projects.projects import by_ids
-lazy from everbell.usecases.rights import control
-lazy from everbell.usecases.runs.expired import known_days
-lazy from everbell.usecases.urls.job_urls import url_of
+from everbell.usecases.projects.projects import by_ids
+from everbell.usecases.rights import control
+from everbell.usecases.runs.expired import known_days
+from everbell.usecases.urls.job_urls import url_of
 
 
 async def jobs(
@@ -122,6 +121,5 @@ def _shown_definition(job: Job) -> Definition:
     """Return a job's definition in a form that gives another job the same dates."""
     if job.definition.first_day is None:
         return job.definition
-    from everbell.domain.jobs.edits import with_first_day_as_start  # it loads the schedules' parser
 
     return with_first_day_as_start(job.definition)

@@ -5,8 +5,6 @@ node that does so no longer knows that the job was parked, and would blame an ou
 that ends the parking stores the slots that the policy is sure to drop.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError

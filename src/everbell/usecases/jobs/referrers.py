@@ -4,8 +4,6 @@ A job can name another in three places: ``then`` starts it as a *follower* (each
 ``needs`` waits for it, and an alert's ``jobs`` reports on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

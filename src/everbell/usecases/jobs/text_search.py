@@ -1,7 +1,5 @@
 """Finds a text in jobs and in the output of runs. No index helps, so each call reads a part."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Warns that the retries of a job continue after the job is disabled."""
 
-from __future__ import annotations
-
 from shlex import quote
 
 from everbell.core.projects import read_hint_project

@@ -10,8 +10,6 @@ periods of the current schedule, and so send Monday in 24 *pieces*.
 In ``rows``, each slot has its runs by trigger id.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from itertools import pairwise

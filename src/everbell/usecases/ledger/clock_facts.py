@@ -1,7 +1,5 @@
 """What `why` adds if a difference of clocks makes runs late."""
 
-from __future__ import annotations
-
 from everbell.domain.agents.agents import is_online
 from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.run import Run

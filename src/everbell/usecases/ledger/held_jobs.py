@@ -1,7 +1,5 @@
 """Reads the jobs that holds pause. Callers check rights; all functions raise StoreError."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from everbell.domain.holds import Hold

@@ -4,8 +4,6 @@ One query for a month of runs could occupy the database for seconds. Instead we 
 parts: first the latest ten minutes, and then longer parts for as long as the queries stay fast.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 

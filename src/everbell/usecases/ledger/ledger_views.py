@@ -1,7 +1,5 @@
 """The public forms of the results of ``backfill``, ``why``, ``verify`` and ``simulate``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 
@@ -30,13 +28,13 @@ from everbell.shapes.records import (
     StallOut,
 )
 from everbell.shapes.times import iso, iso_in, zone_or_utc
-lazy from everbell.usecases.jobs.job_views import job_status
-lazy from everbell.usecases.ledger.backfill import Filled
-lazy from everbell.usecases.ledger.backfill_passes import Cancelled
-lazy from everbell.usecases.ledger.explain_run import SlotOutcome, Why
-lazy from everbell.usecases.ledger.simulate import JobResult, Simulated
-lazy from everbell.usecases.ledger.verify import Verified
-lazy from everbell.usecases.runs.run_views import run
+from everbell.usecases.jobs.job_views import job_status
+from everbell.usecases.ledger.backfill import Filled
+from everbell.usecases.ledger.backfill_passes import Cancelled
+from everbell.usecases.ledger.explain_run import SlotOutcome, Why
+from everbell.usecases.ledger.simulate import JobResult, Simulated
+from everbell.usecases.ledger.verify import Verified
+from everbell.usecases.runs.run_views import run
 
 
 def filled(results: Sequence[Filled]) -> BackfillOut:

@@ -15,8 +15,6 @@ gives a warning. If the cover has failed, the hour is still missing. If the edit
 All functions raise StoreError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

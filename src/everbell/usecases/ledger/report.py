@@ -1,7 +1,5 @@
 """Compares the runs of each job in a period with those in the period before."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

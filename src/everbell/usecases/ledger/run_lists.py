@@ -1,7 +1,5 @@
 """Shows lists of runs, with the cause of each run that waits."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET

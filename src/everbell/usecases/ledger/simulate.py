@@ -1,7 +1,5 @@
 """Simulates what an outage would do to jobs, with the planner and a virtual clock."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ Both can be slow on a large ledger. ``services.recent`` therefore keeps the last
 them in the background, so a result may be a little old, or not ready yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections import Counter, defaultdict

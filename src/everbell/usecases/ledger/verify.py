@@ -13,8 +13,6 @@ necessary if the job's last range ends late enough (``job.ranged_until_us``).
 limits the work of one request, which returns a cursor for the next.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType

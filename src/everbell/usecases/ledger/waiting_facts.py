@@ -1,7 +1,5 @@
 """Finds the older runs of a job that still wait for other jobs, which a later success hides."""
 
-from __future__ import annotations
-
 from everbell.domain.hint_codes import joined_text, see_run, with_hint
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import is_waiting

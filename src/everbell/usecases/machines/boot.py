@@ -1,7 +1,5 @@
 """Runs jobs with the tag ``@reboot`` once for each boot of a machine."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Collection, Sequence

@@ -9,8 +9,6 @@ disabled and tagged. If the label returns, the tag shows that it wasn't a person
 job, so it is enabled again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections import defaultdict

@@ -11,8 +11,6 @@ slots in between still run. ``retiring.py`` does both.
 The last two functions find jobs that have a problem with their machines, for warnings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ If ``report`` needs ``export``, each slot of ``report`` waits until the latest s
 has succeeded. A needed job must therefore have a schedule, and needs must not form a cycle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple

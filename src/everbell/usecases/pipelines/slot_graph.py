@@ -8,8 +8,6 @@ A downstream slot needs the latest upstream slot at or before its time. So Monda
 by the reports from its own time until just before Tuesday's export.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from datetime import UTC, datetime, tzinfo
 from functools import partial

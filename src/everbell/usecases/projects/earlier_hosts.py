@@ -5,8 +5,6 @@ edit them, and to add more jobs for the same hosts. We can't tell here whether a
 all names are listed.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Collection, Mapping
 

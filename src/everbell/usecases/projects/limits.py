@@ -1,7 +1,5 @@
 """Named limits on how many runs of a project's jobs are active at the same time."""
 
-from __future__ import annotations
-
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.fields import MAX_SHARED_LIMIT
 from everbell.domain.job import Job

@@ -1,7 +1,5 @@
 """Finds the credentials that end with a project."""
 
-from __future__ import annotations
-
 from everbell.core.credentials import all_of_kinds
 from everbell.domain.projects.project import Project
 from everbell.domain.rights.credentials import Credential

@@ -1,7 +1,5 @@
 """The public form of a project, for every interface."""
 
-from __future__ import annotations
-
 from everbell.domain.projects.project import Project
 from everbell.shapes.forms import show
 from everbell.shapes.records import (

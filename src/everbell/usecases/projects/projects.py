@@ -1,7 +1,5 @@
 """Projects: namespaces of jobs."""
 
-from __future__ import annotations
-
 import contextlib
 
 import msgspec

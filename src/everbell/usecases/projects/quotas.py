@@ -5,8 +5,6 @@ one within a second. ``add`` takes a fraction of the whole bucket. ``excess_s`` 
 until an overdrawn bucket is back at zero, and is negative while there is something left.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Sequence

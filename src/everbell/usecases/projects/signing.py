@@ -4,8 +4,6 @@ The secret isn't stored. It is derived from the server's key, the project's uuid
 replacing it means storing a new salt. A project has no salt until its first rotation.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import DatabaseOutdated, StoreConflict

@@ -9,8 +9,6 @@ takes the rights of its whole *chain* of followers, so a callback that is follow
 takes ``EXEC`` too. ``domain.rights.rights`` has this rule, and ``approval.py`` checks changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import cast

@@ -1,7 +1,5 @@
 """The public form of an API key, for every interface."""
 
-from __future__ import annotations
-
 import msgspec
 
 from everbell.domain.rights.credentials import ApiKey

@@ -3,8 +3,6 @@
 A session is valid only as long as the API key, password or access rule that it was started with.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from everbell.domain.errors import NotFoundError, no_such

@@ -1,7 +1,5 @@
 """Invites, changes and authenticates the people who sign in with a name and a password."""
 
-from __future__ import annotations
-
 import hmac
 from typing import NamedTuple
 

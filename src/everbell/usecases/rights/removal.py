@@ -5,8 +5,6 @@ unasked would stop applications, and keeping them unasked would leave a way back
 must choose, in the same request or in a later one.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from everbell.domain.errors import MadeKeysRemain, NotFoundError

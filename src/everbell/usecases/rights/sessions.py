@@ -15,8 +15,6 @@ Three types describe a user here: a ``Person`` is an identity from the provider 
 credential is stored, and an ``Actor`` has the rights that result from either.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Sequence
 from typing import Literal, NamedTuple

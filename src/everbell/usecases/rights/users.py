@@ -5,8 +5,6 @@ becomes a command, she could feed it through the URL, even after her account is 
 ``approval.py`` asks here whether such a user has ever existed, and if so replaces the URL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

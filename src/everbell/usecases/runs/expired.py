@@ -1,7 +1,5 @@
 """What can be said about a job whose runs are no longer in the history."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.core.ledger import deleted_until_us

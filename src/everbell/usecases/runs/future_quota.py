@@ -3,8 +3,6 @@
 Counting a million runs takes most of a second, so a request reads a stored upper bound instead.
 """
 
-from __future__ import annotations
-
 from everbell.usecases.context import Services
 
 PAUSE_PER_RUN_US = 20

@@ -1,7 +1,5 @@
 """Explains why the log of a running or lost attempt stops, to someone who reads it."""
 
-from __future__ import annotations
-
 from everbell.domain.attempts.held_back import held_back_note, live_bytes
 from everbell.domain.run import Run
 from everbell.domain.runs.states import FINAL

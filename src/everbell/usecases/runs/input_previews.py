@@ -1,7 +1,5 @@
 """Reads the inputs of a page of failed work with one query, and shortens them for a list."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Work that still runs, although its run has ended or its job was deleted."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.hint_codes import command_only, with_hint

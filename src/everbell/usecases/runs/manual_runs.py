@@ -1,7 +1,5 @@
 """Starts the runs that people request now, and asks first if one wouldn't do what they expect."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from shlex import quote
 

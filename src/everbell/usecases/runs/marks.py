@@ -4,8 +4,6 @@ A *mark* is a retry that has succeeded without running. So ``needs``, backfills 
 failed work need no rule of their own for it, and neither does a node of the previous release.
 """
 
-from __future__ import annotations
-
 from shlex import quote
 
 from msgspec.structs import replace

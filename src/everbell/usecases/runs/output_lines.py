@@ -1,7 +1,5 @@
 """The output of a run as lines, each with its number and time."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 

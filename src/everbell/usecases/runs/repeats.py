@@ -1,7 +1,5 @@
 """Keeps clients from repeating a request that has already queued or skipped a run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The public forms of runs, for every interface."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec
@@ -29,7 +27,7 @@ from everbell.shapes.records import (
 )
 from everbell.shapes.times import iso
 from everbell.usecases.context import Services
-lazy from everbell.usecases.runs.skipping import Skipped
+from everbell.usecases.runs.skipping import Skipped
 
 
 async def runs(services: Services, stored: Sequence[Run]) -> list[RunOut]:

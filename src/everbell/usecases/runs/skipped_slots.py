@@ -1,7 +1,5 @@
 """Finds the slot that a person means by "the next run", and the slots that people have skipped."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

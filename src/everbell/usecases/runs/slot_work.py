@@ -4,8 +4,6 @@ Consecutive missed or skipped slots can share one row of the history, a *range*.
 has no run of its own, until a backfill gives it one.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.core.runs import Work, read_work

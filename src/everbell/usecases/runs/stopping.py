@@ -1,7 +1,5 @@
 """Stops a job's active runs, within a second and on all nodes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ with input. With ``--include scheduled``, the *owed slots* follow (``scheduled_w
 or missed slots of recurring jobs that still need a run.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -6,8 +6,6 @@
 minute around that time, so that the user can choose a quieter one.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 A job's rhythm says whether its slots are seconds, minutes, hours or days apart.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The public form of a schedule's explanation, for every interface."""
 
-from __future__ import annotations
-
 from everbell.domain.schedule.explain import Slot
 from everbell.shapes.forms import show
 from everbell.shapes.records import (

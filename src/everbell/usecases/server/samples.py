@@ -4,8 +4,6 @@ The slots come from the jobs' real schedules, so the ledger adds up. The runs na
 ``sample``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import zlib

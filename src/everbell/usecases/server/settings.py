@@ -1,7 +1,5 @@
 """The settings of this node, without their secret values."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

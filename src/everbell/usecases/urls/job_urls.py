@@ -1,7 +1,5 @@
 """Finds the job of a ping URL or a start URL."""
 
-from __future__ import annotations
-
 import hmac
 from typing import Literal
 

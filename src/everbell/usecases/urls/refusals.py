@@ -1,7 +1,5 @@
 """The last request that a job's start URL has refused. Senders rarely repeat one, or show it."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

@@ -1,7 +1,5 @@
 """Starts a job for a request to its start URL."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The labels that pages show in place of an alert's URLs, which may contain tokens."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from urllib.parse import urlsplit

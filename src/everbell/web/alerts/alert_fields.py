@@ -1,7 +1,5 @@
 """The fields of an alert's form, and how their texts are read."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The forms that run a job or its pipeline for past times, and that cancel those runs."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from msgspec.structs import replace

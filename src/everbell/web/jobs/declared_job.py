@@ -3,8 +3,6 @@
 ``domain.jobs.declared`` decides what that is.
 """
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.job import Job

@@ -1,7 +1,5 @@
 """The list of deleted jobs, from which several can be undeleted at once."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from starlette.responses import Response

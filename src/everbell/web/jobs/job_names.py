@@ -1,7 +1,5 @@
 """Names several jobs in a question or a message."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.job import Job

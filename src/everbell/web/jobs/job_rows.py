@@ -1,7 +1,5 @@
 """The rows of the list of jobs. A page of them takes the same few queries as one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

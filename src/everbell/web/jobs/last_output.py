@@ -1,7 +1,5 @@
 """The section "Last output" of a job's page: the end of the output that its status names."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The tags that the list of jobs shows. A job's page and the search have all tags."""
 
-from __future__ import annotations
-
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.tags import AT_BOOT, MAILTO_PREFIX, MOVED_TAG, OUTPUT_TAG
 

@@ -4,8 +4,6 @@ The uuid decides ``H``, ``~`` and the jitter. The form carries it with a signatu
 URLs depend on it too, so a caller must not choose that of a deleted job.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from everbell.domain.errors import NotFoundError

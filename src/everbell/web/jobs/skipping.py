@@ -1,7 +1,5 @@
 """The forms that skip or move one planned run, and that undo this."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError

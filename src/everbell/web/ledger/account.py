@@ -1,7 +1,5 @@
 """The proof behind the 0: the schedules, computed again and compared with the ledger."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError

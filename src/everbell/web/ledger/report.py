@@ -1,7 +1,5 @@
 """The report: each job's runs in a period, beside the period before."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import msgspec

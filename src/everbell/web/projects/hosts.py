@@ -1,7 +1,5 @@
 """The private hosts of a project: their list and forms."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.usecases.projects import private_hosts, projects

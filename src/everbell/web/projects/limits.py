@@ -1,7 +1,5 @@
 """Shared limits, with the runs that are active and those that wait."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.errors import ConflictError

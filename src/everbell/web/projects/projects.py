@@ -1,7 +1,5 @@
 """Projects: their list and forms."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from starlette.responses import Response

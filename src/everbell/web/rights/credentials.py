@@ -1,7 +1,5 @@
 """API keys, and the sessions of the dashboard."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """The question about the API keys that a removed person or a revoked key has made."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """Signing in with OpenID Connect. A signed cookie has the state, so any node can finish."""
 
-from __future__ import annotations
-
 import hmac
 import logging
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Choosing and changing a password."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from everbell.domain.errors import AuthenticationError, NotFoundError, UserError

@@ -1,7 +1,5 @@
 """Inviting and removing people."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """Reads the person that a trusted reverse proxy has identified."""
 
-from __future__ import annotations
-
 import hmac
 import logging
 

@@ -5,8 +5,6 @@ a trusted reverse proxy that has authenticated them, and names them in the heade
 A cookie then holds the token of their session, whose *origin* records how they signed in.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hmac
 import logging

@@ -1,7 +1,5 @@
 """How lists of runs choose jobs: ``name`` is typed and matches only names, ``job`` is in links."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import UserError

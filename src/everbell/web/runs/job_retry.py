@@ -5,8 +5,6 @@ may have more undone work, such as Monday's export. If this run is all there is,
 once. Otherwise we redirect to the confirmation of a bulk retry, which shows what would run.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -5,8 +5,6 @@ and still need a run. Work with an *obstacle*, such as a disabled job, is left o
 *risk* is an obstacle that the user can accept by ticking a box.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import get_args
 

@@ -4,8 +4,6 @@ The API and the command line put a field's name in front of its problem, as in "
 A form shows the problem below the field, where it needs a subject of its own.
 """
 
-from __future__ import annotations
-
 from everbell.domain.errors import FieldProblem
 from everbell.web.shared.hints import worded
 from everbell.web.shared.words import sentence

@@ -1,7 +1,5 @@
 """Reads a form that was sent, and refuses one that is too large or isn't our own."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Collection
 

@@ -3,8 +3,6 @@
 A *step* is one slot of one job. Each step is in a row below the steps that it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import accumulate
 from statistics import fmean

@@ -1,7 +1,5 @@
 """Words the hints of errors and warnings for the dashboard, which has no commands or options."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 from urllib.parse import quote

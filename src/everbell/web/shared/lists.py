@@ -1,7 +1,5 @@
 """What the lists of alerts, secrets, limits, credentials and projects share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

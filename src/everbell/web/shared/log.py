@@ -1,7 +1,5 @@
 """Shows lines of output as text, with the colors of a terminal."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The pages behind the entry "Manage" of the navigation."""
 
-from __future__ import annotations
-
 from everbell.usecases.context import Actor
 
 

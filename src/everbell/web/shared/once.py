@@ -4,8 +4,6 @@ Each page has a random id, which its forms send. Together with the form's addres
 an idempotency key. A repetition changes nothing, and is led to the same page as the first request.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Carries the warnings about a sent form to the page that follows it, in a cookie."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import quote

@@ -7,8 +7,6 @@ comma, is shown and edited as JSON instead. A *table* is a JSON object, such as 
 The fields themselves are declared in ``web.jobs.job_fields`` and ``web.alerts.alert_fields``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple

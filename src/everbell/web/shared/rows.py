@@ -3,8 +3,6 @@
 A run's *mark* is its outcome in one word, such as ``ran``, ``late`` or ``failed``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

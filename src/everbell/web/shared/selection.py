@@ -1,7 +1,5 @@
 """The limit on the jobs that one form changes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from everbell.domain.errors import LimitError

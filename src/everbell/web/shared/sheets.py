@@ -1,7 +1,5 @@
 """Short forms that ask for a few values or a confirmation, as a page or in a dialog."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 

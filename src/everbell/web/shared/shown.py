@@ -4,8 +4,6 @@ A page can stay open for days. So a form sends a digest of the *facts* that it n
 of a key or the holds that it releases. If they have changed, the form is shown again.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

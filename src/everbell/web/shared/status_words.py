@@ -3,8 +3,6 @@
 ``domain.jobs.status`` decides both. Nothing here chooses among runs, slots or holds.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from everbell.domain.job import Job

@@ -8,8 +8,6 @@ A job that runs every minute has too many slots for a sign each. So runs that ar
 merge into a band, and a failure is drawn on top of that band, where it stays visible.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Converts between a schedule and the controls of "At times of day" in a job's form."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

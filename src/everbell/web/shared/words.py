@@ -1,7 +1,5 @@
 """Times, durations and numbers as the pages write them."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import datetime, tzinfo

@@ -1,7 +1,5 @@
 """The occurrences of the schedules that a life uses, computed with dateutil."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, time, timedelta
 from functools import lru_cache

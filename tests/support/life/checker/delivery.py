@@ -4,8 +4,6 @@ A life has two alerts with the same events. The one that never changes shows whi
 were; ``health`` judges it. The addresses of the other one must receive the same problems.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime, time, timedelta

@@ -4,8 +4,6 @@ At each moment a job must need attention, or may, or must not. The space between
 where the manual allows both.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """History is true: each version is what was acknowledged, and targets receive it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

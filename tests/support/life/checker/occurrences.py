@@ -1,7 +1,5 @@
 """Each occurrence is decided once, and runs unless a policy or a request explains why not."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field

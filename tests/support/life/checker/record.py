@@ -1,7 +1,5 @@
 """What could be seen from outside during a life. Times are seconds since the epoch."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Nothing crosses a right: no text reaches a stronger command, no hidden value a weaker user."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from support.life.checker.history import changed_fields

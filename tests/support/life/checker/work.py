@@ -1,7 +1,5 @@
 """Failed work is counted until it is done or dismissed, and is sent again only while it isn't."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

@@ -12,9 +12,7 @@ JOIN = ("node", "join", "a:7071,b:7071", "c:7071", "--address", "d:7071")
 @pytest.fixture(autouse=True)
 def started(monkeypatch):
     found = []
-    monkeypatch.setattr(
-        "everbell.cli.server.start.serve", lambda loaded: found.append(loaded.settings)
-    )
+    monkeypatch.setattr("everbell.cli.cluster.serve", lambda loaded: found.append(loaded.settings))
     return found
 
 

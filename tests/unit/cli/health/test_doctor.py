@@ -558,7 +558,7 @@ def test_a_shared_api_needs_a_lasting_certificate_with_its_key(cli, monkeypatch)
 
     # Other machines can reach the API, which has no TLS. The fake listener binds nothing.
     monkeypatch.setenv("EVERBELL_SERVER_HOST", "0.0.0.0")
-    monkeypatch.setattr("everbell.serving.server.listen", lambda _: socket.socket())
+    monkeypatch.setattr("everbell.cli.health.doctor_checks.listen", lambda _: socket.socket())
     assert doctor(cli).about("tls").levels() == ["warn"]
 
     # It gets a short-lived certificate.

@@ -1,7 +1,5 @@
 """Checks, chained jobs and limits of a job on the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

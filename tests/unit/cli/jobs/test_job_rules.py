@@ -1,7 +1,5 @@
 """What decides a job's slots, from the options of the command line to the stored job."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -147,7 +147,7 @@ def test_the_command_line_needs_no_right_to_change_the_user(cli, monkeypatch):
 )
 def test_an_import_warns_if_the_node_can_not_switch_users(cli, monkeypatch, node_user, warns):
     monkeypatch.setattr(
-        "everbell.bootstrap.node_labels.user_labels", lambda _: (f"user={node_user}",)
+        "everbell.cli.importing.importing.user_labels", lambda _: (f"user={node_user}",)
     )
 
     import_job(cli, "true")

@@ -4,8 +4,6 @@ The database stores values encrypted. The keys are in the file `.everbell`, whic
 reads. `cli.with_stdin(data, ...)` runs a command that has these bytes on its stdin.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

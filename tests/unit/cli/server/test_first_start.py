@@ -21,7 +21,7 @@ def started(monkeypatch):
         settings.append(loaded.settings)
         return 0
 
-    monkeypatch.setattr("everbell.bootstrap.running.run_node", run_node)
+    monkeypatch.setattr("everbell.cli.server.start.run_node", run_node)
     return settings
 
 

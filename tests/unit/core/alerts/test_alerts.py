@@ -8,8 +8,6 @@ The clock starts 0.5 s after BASE_US, a full hour. `small.script` has the second
 each attempt of a job; the last one repeats.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from datetime import datetime

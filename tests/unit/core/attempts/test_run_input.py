@@ -5,8 +5,6 @@ Time is virtual, and `passes(3)` lets 3 s pass. On the small cluster, each job r
 the request that each attempt received. A `Bench` is the run loop of one node, with a fake store.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.core.pipelines.chains import TEXT_BYTES, read_parent

@@ -6,8 +6,6 @@ A slot is a planned time of a job, and its period runs from the previous slot to
 each attempt; the last repeats, and an HTTP action counts as "check".
 """
 
-from __future__ import annotations
-
 import random
 from datetime import date, datetime
 from itertools import pairwise

@@ -5,8 +5,6 @@ which the alert reports as "missed". No node runs a job with `run_on="host=off"`
 its runs. `small.script` has the seconds and the outcome of each attempt; the last one repeats.
 """
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """What nodes of one cluster do not agree on."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -5,8 +5,6 @@ the id of its node. `place` makes the next owners from the previous ones. It onl
 call in which no node has joined or left. `ratio` divides the highest load of a node by the lowest.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter, defaultdict

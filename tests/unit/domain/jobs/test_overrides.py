@@ -1,7 +1,5 @@
 """The default schedule (from code) and the override (from people)."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -5,8 +5,6 @@ cursor (its first undecided slot) is at 0. A slot can be claimed 0.5 s early, an
 A *release* is the end of a hold, and chooses which held slots run: `skip`, `once` or `each`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.fields import DAY_S

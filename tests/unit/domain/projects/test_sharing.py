@@ -4,8 +4,6 @@ A *lane* has the runs of one project that call the same thing. A node is *contes
 has several projects.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.jobs.actions import CommandAction, HttpAction, PythonAction, QueueAction

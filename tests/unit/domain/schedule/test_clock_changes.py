@@ -1,7 +1,5 @@
 """Clock changes: tables by hand, and every night against the minute-by-minute reference."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 

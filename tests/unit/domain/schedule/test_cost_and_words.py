@@ -1,7 +1,5 @@
 """No text is expensive; and what schedules say about themselves."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from itertools import count
 

@@ -1,7 +1,5 @@
 """The examples of docs/reference/cron-dialect.md are true."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from pathlib import Path
 

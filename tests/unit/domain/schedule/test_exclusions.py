@@ -1,7 +1,5 @@
 """Exclusion calendars: which slots they remove, in which zone, and at what cost."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta
 from itertools import count
 from zoneinfo import ZoneInfo

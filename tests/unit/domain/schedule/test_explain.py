@@ -1,7 +1,5 @@
 """Explanations: what the next clock changes do to slots."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -4,8 +4,6 @@ An oracle may disagree only in a way that `known_difference` names. Even then, o
 those of the minute-by-minute reference, so that an error of an oracle can't hide one of ours.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import suppress

@@ -5,8 +5,6 @@ last instant before a slot. `slots_us(at, 8)` returns up to eight slots after `a
 `H` is a value that is chosen by a hash of `hash_key`, to spread jobs.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 

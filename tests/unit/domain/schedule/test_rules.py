@@ -1,7 +1,5 @@
 """The rules of the dialect, one table for each."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Jitter and a move off a day off change when a run starts, and never whether it happens."""
 
-from __future__ import annotations
-
 import random
 from datetime import datetime, timedelta
 from typing import Any

@@ -6,8 +6,6 @@ shard, and job 5 is in shard 5. Periods and durations are moving averages: each 
 30 % of the way.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.cluster.placement import SHARDS, UNKNOWN_S

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from everbell.domain.errors import StoreUnavailable
 from everbell.engine.base.service import Service
 from support.virtual.engine_bench import BASE_US, SimClock, passes, virtually

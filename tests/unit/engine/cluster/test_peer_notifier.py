@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.engine.base.dependencies import Transports

@@ -6,8 +6,6 @@ their loads every `REPORT_S` (10 s), and a change of a node's capacity counts af
 (15 s). Other changes take effect within a few seconds.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from unittest.mock import Mock

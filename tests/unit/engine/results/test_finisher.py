@@ -5,8 +5,6 @@ says otherwise. The fake store collects results in `finished`, and answers "busy
 `locked`. `unstored_jobs()` has the ids of the jobs whose results still wait in the finisher.
 """
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -5,8 +5,6 @@ each attempt, and `small.calls` records (job, kind, attempt). A *life* is the pr
 Its store calls the hook `_point` around each method, with "before:METHOD" and "after:METHOD".
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from everbell.domain.errors import StoreUnknownOutcome

@@ -5,8 +5,6 @@ at 08:00:02. `load` gets one (seconds, outcome) for each attempt. An *outage* is
 node starts runs; it doesn't count as waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -5,8 +5,6 @@ claims. Runs may start only while the last poll is *fresh*: at most a second old
 distrusted. It polls every 0.75 s while the node has no runs, and otherwise every 0.1 s.
 """
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

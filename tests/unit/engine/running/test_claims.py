@@ -5,8 +5,6 @@ fakes; `bench.start` gives it claims. `claims.lost.find` searches the database f
 node doesn't know. `small` is a whole node, and `small.given` lists the attempts that it began.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import functools

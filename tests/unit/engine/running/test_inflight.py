@@ -4,8 +4,6 @@ A *lane* has the runs of one project that call the same thing. The *backlog* is 
 another node should start. Times are in microseconds; virtual time starts at `BASE_US`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Whole nodes on virtual time: a queue whose blocked runs take many calls to read."""
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.engine.running.queued_runs import SCAN_PAUSE_FACTOR

@@ -4,8 +4,6 @@ Time is virtual. `small.script` gives a job one (seconds, outcome) for each atte
 `small.begun` records (job, seconds since the start). `lives[N]` is the process of node N.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Whole nodes on virtual time: a hold can make retries wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.jobs.policies import Retry

@@ -1,7 +1,5 @@
 """Whole nodes on virtual time, whose database goes back to an earlier state without an error."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

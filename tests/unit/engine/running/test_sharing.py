@@ -5,8 +5,6 @@ job's name and "work" for a command, or "check" for a callback. `small.at_work` 
 actions. The project `greedy` makes the load, and a *beat* is a job that is due every second.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -5,8 +5,6 @@
 The clock starts at `BASE_US`, and only `run_for` advances it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 

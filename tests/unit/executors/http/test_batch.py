@@ -1,7 +1,5 @@
 """The runs of a batch get their outcome, whatever happens to one of them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from yarl import URL

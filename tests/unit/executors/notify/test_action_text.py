@@ -1,7 +1,5 @@
 """What a message says about a job's command or URL."""
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.jobs.actions import CommandAction, ContainerAction, HttpAction, ScriptAction

@@ -5,8 +5,6 @@ lists the messages that arrived there. `A` and `B` are URLs, and `MAIL` is a mai
 example.com. The address `SECRET` is whatever the secret HOOK contains.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 

@@ -6,8 +6,6 @@ alert. An alert reports the first event of a period at once, and the others in a
 end. A period is 20 s with `per_hour=360`, and 10 s with 720. Quiet hours have only a summary.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from functools import partial

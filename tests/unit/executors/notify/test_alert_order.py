@@ -8,8 +8,6 @@ An alert groups events into periods, whose length follows from `per_hour`. It se
 event at once, and the others in a summary 2 seconds after the end. Quiet hours have only a summary.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.jobs.actions import NotifyAction

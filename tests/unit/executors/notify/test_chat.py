@@ -1,7 +1,5 @@
 """Chat services: their addresses can't name another host."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Mail: headers that no text can break, and the words of messages."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import smtplib

@@ -4,8 +4,6 @@
 `inline=True`, a store runs its SQL in the test's thread. The *checkup* is what `doctor` reads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """SQLite plans a statement once, and reads no more of the ledger than it needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

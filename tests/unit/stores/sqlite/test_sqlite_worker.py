@@ -1,7 +1,5 @@
 """Calls that wait together share a transaction, and an error stays with its own call."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

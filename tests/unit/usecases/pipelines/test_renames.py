@@ -1,7 +1,5 @@
 """Whole nodes on virtual time: chains continue when a job is renamed."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Marking a slot as done, on whole nodes in virtual time. Each story begins at 08:00 UTC."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

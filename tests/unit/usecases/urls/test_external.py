@@ -4,8 +4,6 @@
 grace of `GRACE_S`. A ping reports a success unless it names another kind.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.jobs.actions import ExternalAction

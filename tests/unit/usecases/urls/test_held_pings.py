@@ -7,8 +7,6 @@ without a ping by its *deadline* (the slot plus `grace_s`) normally fails. A hol
 The job from ``make`` is named `backup`. By default, it has a slot every ``SLOT_S`` seconds.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise, takewhile
 from typing import NamedTuple, get_args, get_type_hints

@@ -1,7 +1,5 @@
 """A ping after its slot's deadline, with whole nodes on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from everbell.domain.jobs.policies import Needs

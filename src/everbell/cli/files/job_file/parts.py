@@ -1,7 +1,5 @@
 """Divides the jobs of a large file into parts that each fit into a request."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the jobs of moved originals, and carries out ``everbell import machine --accept``."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

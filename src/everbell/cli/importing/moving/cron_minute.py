@@ -1,7 +1,5 @@
 """Waits for the part of a minute in which cron and Everbell can hand a line over safely."""
 
-from __future__ import annotations
-
 import time
 
 from everbell.cli.messages import say

@@ -1,7 +1,5 @@
 """Makes a moved job run or skip its original's last slot; ``importing.delayed_slots`` says why."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING

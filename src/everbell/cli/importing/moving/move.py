@@ -11,8 +11,6 @@ The crontabs and timers that jobs replace are the *originals*. No slot may run u
 The record is written ahead of the changes, so the next run can finish an interrupted move.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -9,8 +9,6 @@ failure is a first one again. The watcher therefore resolves itself before it fa
 reason.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

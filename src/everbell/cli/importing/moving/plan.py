@@ -15,8 +15,6 @@ previous moves. It knows which job each line or timer has become, even if that j
 whether a moved line is still commented out ("off"), active again ("returned"), or removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -39,10 +37,10 @@ from everbell.importing.earlier_moves import Earlier, under_new_host
 from everbell.importing.live_timers import Timer
 from everbell.importing.record import Original
 from everbell.importing.sources import Sources, Table
+lazy from everbell.usecases.importing.crontab_jobs import Remark
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import JobJson, PlanJson, Response
-    from everbell.usecases.importing.crontab_jobs import Remark
 
 
 def send_plan(

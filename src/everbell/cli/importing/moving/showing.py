@@ -1,7 +1,5 @@
 """Prints the warnings and notes below the plan of ``everbell import machine``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Literal
 
@@ -11,6 +9,7 @@ from everbell.compat.crontab import Crontab, Source
 from everbell.importing import rewritten
 from everbell.importing.batches import MovePlan
 from everbell.importing.notices import of_plan, of_single_lines
+lazy from everbell.usecases.importing import crontab_jobs
 
 
 def show(plan: MovePlan, job_warnings: Sequence[str]) -> list[dict[str, Any]]:
@@ -18,8 +17,6 @@ def show(plan: MovePlan, job_warnings: Sequence[str]) -> list[dict[str, Any]]:
 
     Returns the notices about the whole plan as findings for JSON output.
     """
-    from everbell.usecases.importing import crontab_jobs  # --help can do without it
-
     notices = [*of_plan(plan), *rewritten.problems(plan)]
     remarks = [crontab_jobs.Remark("warning", text) for text in job_warnings]
     remarks += crontab_jobs.joined_remarks(plan.remarks)

@@ -6,8 +6,6 @@ one to stop its command ("gone"), the job still runs it. So a move adds a job th
 doctor --moved`` as root. Its failures reach `status` and the alerts like any others.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """``manage.py list_unscheduled_commands``: the commands that people start."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management import load_command_class

@@ -1,7 +1,5 @@
 """``manage.py scheduled_jobs_runner``: runs the project's jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

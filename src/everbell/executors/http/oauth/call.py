@@ -1,7 +1,5 @@
 """Sends one request with one token, and reads from the response whether the token was refused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping
 from http import HTTPStatus

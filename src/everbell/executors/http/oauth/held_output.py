@@ -3,8 +3,6 @@
 Only the last response may be stored: ``expect`` searches the output, and chained jobs read it.
 """
 
-from __future__ import annotations
-
 from everbell.ports.executor import OutputSink
 
 

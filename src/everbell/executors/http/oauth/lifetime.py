@@ -1,7 +1,5 @@
 """An access token, and how long it may be used."""
 
-from __future__ import annotations
-
 import math
 
 from everbell.core.secrets.redaction import Redaction

@@ -1,7 +1,5 @@
 """Recognizes a body that refuses a login. Marketo, Slack and GraphQL APIs send one with a 200."""
 
-from __future__ import annotations
-
 import re
 
 SHORT_BYTES = 2048

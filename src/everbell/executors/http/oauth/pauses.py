@@ -9,8 +9,6 @@ call. Whether a refusal replaces the token depends on the caller's previous resp
 - There was none: all such callers share one pause, which doubles until a replacement helps.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Collection

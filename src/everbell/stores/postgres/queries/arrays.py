@@ -5,8 +5,6 @@ commas. ``run_values`` returns the values of one run in that order, whereas ``ru
 module returns the arrays for many runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Stores the entry of the audit log in the transaction of its change."""
 
-from __future__ import annotations
-
 from everbell.domain.audit import AuditEntry, targets_of
 from everbell.stores.audit import COLUMNS, entry_values
 from everbell.stores.postgres.queries import arrays

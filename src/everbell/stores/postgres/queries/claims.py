@@ -12,8 +12,6 @@ Most batches have one claim for each job, and nothing else. ``decide_slots_fast`
 it meets anything unusual, it stores nothing, and ``decide_slots`` gets the whole batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from everbell.domain.job import Job

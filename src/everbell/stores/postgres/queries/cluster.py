@@ -13,8 +13,6 @@ Both then write the spare lease, and the first one wins. If the heartbeat has re
 stays alive. If the other node has set it to 0, the heartbeat is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ node gets them first. A job that is bound to machines (``run_on``) counts as an 
 of each node with that label, whatever its shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from everbell.domain.cluster.placement import SHARDS

@@ -15,8 +15,6 @@ A result is *ordinary* if it has its start time, and its ``listing`` is "no". Th
 results by their *position* in the batch, because the answers need that order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import asyncpg

@@ -7,8 +7,6 @@ A *future run* is one that a user has requested for a later time. There may be a
 ``runs``, so the queries avoid reading them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

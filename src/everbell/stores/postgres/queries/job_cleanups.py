@@ -1,7 +1,5 @@
 """Deletes the history of a deleted job. The table ``job_cleanups`` lists the job until then."""
 
-from __future__ import annotations
-
 from everbell.stores.postgres.transaction import PostgresSql
 
 _DELETE_HISTORY = (

@@ -3,8 +3,6 @@
 That notification updates one row, so a burst of requests must not send it each time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.run import NewRun, Run

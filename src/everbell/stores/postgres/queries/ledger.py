@@ -3,8 +3,6 @@
 An *orphan* is an active run whose node is no longer alive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.run import Run, RunKey

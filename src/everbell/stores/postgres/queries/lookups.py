@@ -16,8 +16,6 @@ key. So each statement leaves the planner only one plan. ``schema.sql`` follows 
 The given keys are the rows ``a``, with the columns ``slot``, ``job`` and ``trigger``.
 """
 
-from __future__ import annotations
-
 from everbell.stores.dialect import POSTGRES
 
 _HAS_GIVEN_KEY = "(slot_us, job_id, trigger_id) = (a.slot, a.job, a.trigger)"

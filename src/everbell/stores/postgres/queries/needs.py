@@ -8,8 +8,6 @@ In the SQL, ``a`` is a row of the given arrays, and ``r`` a run. Both updates sk
 session has locked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.job import Job

@@ -9,8 +9,6 @@ lock may have another reason, for which output must not wait. So a deletion also
 lock. If that one is free, the chunks are stored without the row's lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

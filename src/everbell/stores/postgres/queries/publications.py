@@ -4,8 +4,6 @@ Logical replication doesn't create tables. A subscriber stops at the first row o
 lacks, and then doesn't receive the rows of the application's own tables either.
 """
 
-from __future__ import annotations
-
 from everbell.domain.times import DAY_US
 from everbell.stores.postgres.transaction import PostgresSql
 

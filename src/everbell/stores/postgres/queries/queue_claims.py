@@ -13,8 +13,6 @@ at a time must not hide the runs after them. So later pages leave out whatever i
   node has no capacity for more of them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from functools import partial

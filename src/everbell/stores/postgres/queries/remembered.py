@@ -1,7 +1,5 @@
 """Remembers values in one round trip. ``stores.remembered`` has the other operations on them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.ports.bulk import Remembered

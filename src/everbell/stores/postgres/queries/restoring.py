@@ -1,7 +1,5 @@
 """Prepares a database that PostgreSQL's own tools have restored."""
 
-from __future__ import annotations
-
 from everbell.stores import locks, restoring
 from everbell.stores.postgres.transaction import PostgresSql
 

@@ -9,8 +9,6 @@ is the time after which a job's slots are planned again. It can be before now, b
 one row for many skipped or missed slots, can begin in the real past.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.ledger.rewind import AHEAD_US, LEASE_MAX_US, Rewind

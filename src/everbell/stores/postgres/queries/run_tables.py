@@ -5,8 +5,6 @@
 spans both. So an insert into one table checks the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from everbell.domain.run import Run, RunKey

@@ -7,8 +7,6 @@ An *orphan* is an active run whose node has no valid lease. Another node reads t
 reaches a *verdict* on each: queue it again, or give it up as lost. ``recover`` stores these.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import apsw

@@ -1,7 +1,5 @@
 """Stores the entry of the audit log in the transaction of its change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import apsw

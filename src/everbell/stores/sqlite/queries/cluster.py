@@ -3,8 +3,6 @@
 The *epoch* is the version of that assignment. ``stores.cluster`` has the other operations on nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

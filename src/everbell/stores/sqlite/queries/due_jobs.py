@@ -8,8 +8,6 @@ that is bound to machines (``run_on``) counts as an own job of each node with th
 its shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import starmap
 from operator import attrgetter

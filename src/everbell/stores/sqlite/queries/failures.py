@@ -7,8 +7,6 @@ entry, which has the key of the first run. ``run_links`` connects each retry wit
 Here, to *list* a run means to insert its entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import apsw

@@ -5,8 +5,6 @@ and there may be a million of them, which other queries must avoid reading. ``Ru
 True to select only those, False to leave them out, and None to include them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import apsw

@@ -5,8 +5,6 @@ One transaction for all of them would block every other write for seconds. The t
 ``job_cleanups`` lists a deleted job until its last row is gone. No other job ever gets its id.
 """
 
-from __future__ import annotations
-
 import apsw
 
 from everbell.stores import rows

@@ -1,7 +1,5 @@
 """Runs the changes of ``stores.keyed_runs``. PostgreSQL adds a step to them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import apsw

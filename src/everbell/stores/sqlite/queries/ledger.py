@@ -8,8 +8,6 @@ An end is *plain* if its attempt has started and wasn't cancelled. That is the c
 nothing has to be read back from its row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -7,8 +7,6 @@ node *advances* the waiting run: it makes it due at once.
 ``needs.WAITS`` is the condition that a queued run is such a waiting run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import apsw

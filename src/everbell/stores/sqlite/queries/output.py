@@ -4,8 +4,6 @@ Output is stored in chunks, one in each row. The column ``start`` is the offset 
 byte in the output of its attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import apsw

@@ -13,8 +13,6 @@ A *lane* is the runs of a project that call the same thing, such as one server. 
 room for a lane, the queries skip it as a whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from itertools import islice, starmap
 from typing import Any, Literal, NamedTuple

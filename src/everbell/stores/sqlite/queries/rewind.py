@@ -11,8 +11,6 @@ moves back to ``:since``. A *range* is one row for several missed or skipped slo
 ``until_us``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

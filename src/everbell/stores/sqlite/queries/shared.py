@@ -4,8 +4,6 @@ They are ``async`` functions because PostgreSQL needs that. A cursor answers at 
 never wait, and run to their end in one step, in the thread that has the connection.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Coroutine, Sequence

@@ -3,8 +3,6 @@
 One row can stand for a range of slots, up to its ``until_us``. No other row may be within it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

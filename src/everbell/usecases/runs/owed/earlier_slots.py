@@ -6,8 +6,6 @@ don't matter, so the command reports "2 earlier runs", and how to run them with
 ``--include earlier``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from everbell.core.owed import Debtors

@@ -9,8 +9,6 @@ A slot is *open* if its work is undone or still under way. *Upstream* of a slot 
 it needs, directly or through others.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 

@@ -1,7 +1,5 @@
 """Which jobs a search for owed slots reads."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from everbell.core.pipelines.needed import needing
