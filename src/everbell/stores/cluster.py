@@ -47,12 +47,12 @@ async def extend_lease(sql: Sql, node_id: str, now_us: int, until_us: int, reaso
     A node whose event loop is blocked calls this from another thread. It becomes ``throttled``, so
     that it gets no new work.
     """
-    update = """
-        UPDATE nodes SET heartbeat_us = $2, lease_until_us = $3, reason = $4,
+    update = t"""
+        UPDATE nodes SET heartbeat_us = {now_us}, lease_until_us = {until_us}, reason = {reason},
             state = CASE state WHEN 'up' THEN 'throttled' ELSE state END
-        WHERE id = $1 AND state NOT IN ('dead', 'left') AND lease_until_us < $3
+        WHERE id = {node_id} AND state NOT IN ('dead', 'left') AND lease_until_us < {until_us}
     """
-    await sql.execute(update, node_id, now_us, until_us, reason)
+    await sql.execute(update)
 
 
 async def prune_nodes(sql: Sql, before_us: int, *, keeps_names: bool = False) -> int:
@@ -78,7 +78,7 @@ async def prune_other_nodes(
         DELETE FROM nodes WHERE {_HAS_ENDED} AND heartbeat_us < :before
         AND NOT ({is_still_needed})
         AND NOT (:keeps_names AND {is_last_of_name})
-        AND id NOT IN (SELECT g.node FROM {sql.dialect.given("node:text", ":kept")})
+        AND id NOT IN (SELECT g.node FROM {sql.dialect.given_old("node:text", ":kept")})
     """
     kept = rows.json_list([node_id] for node_id in kept_ids)
     return await sql.change(*named(delete, before=before_us, keeps_names=keeps_names, kept=kept))
@@ -86,36 +86,36 @@ async def prune_other_nodes(
 
 async def drain(sql: Sql, name: str, reason: str, now_us: int) -> bool:
     """See ClusterStore.drain."""
-    stored_reason = await sql.value("SELECT reason FROM drains WHERE name = $1", name)
+    stored_reason = await sql.value(t"SELECT reason FROM drains WHERE name = {name}")
     if stored_reason is None:
         await _require_name(sql, name)
     if stored_reason == reason:
         return False
     upsert = (
-        "INSERT INTO drains (name, reason, at_us) VALUES ($1, $2, $3)"
-        " ON CONFLICT (name) DO UPDATE SET reason = excluded.reason, at_us = excluded.at_us"
+        t"INSERT INTO drains (name, reason, at_us) VALUES ({name}, {reason}, {now_us})"
+        t" ON CONFLICT (name) DO UPDATE SET reason = excluded.reason, at_us = excluded.at_us"
     )
-    await sql.execute(upsert, name, reason, now_us)
+    await sql.execute(upsert)
     return True
 
 
 async def resume(sql: Sql, name: str) -> bool:
     """See ClusterStore.resume."""
-    if await sql.change("DELETE FROM drains WHERE name = $1", name):
+    if await sql.change(t"DELETE FROM drains WHERE name = {name}"):
         return True
     await _require_name(sql, name)
     return False
 
 
 async def _require_name(sql: Sql, name: str) -> None:
-    if await sql.value("SELECT 1 FROM nodes WHERE name = $1 LIMIT 1", name) is None:
+    if await sql.value(t"SELECT 1 FROM nodes WHERE name = {name} LIMIT 1") is None:
         raise no_such("node", name)
 
 
 async def dead_node_name(sql: Sql, node_id: str, now_us: int) -> str:
     """Return the name of a node. Raises NotFoundError, and ConflictError if it is alive."""
-    query = f"SELECT name, state, {sql.dialect.lease_until} FROM nodes WHERE id = $1"
-    row = await sql.row(query, node_id)
+    query = t"SELECT name, state, {sql.dialect.lease_until:sql} FROM nodes WHERE id = {node_id}"
+    row = await sql.row(query)
     if row is None:
         raise no_such("node", node_id)
     name, state, lease_until_us = row
@@ -126,12 +126,11 @@ async def dead_node_name(sql: Sql, node_id: str, now_us: int) -> str:
 
 async def remove_node(sql: Sql, node_id: str, now_us: int) -> None:
     """See ClusterStore.remove_node."""
-    await sql.lock("SELECT FROM nodes WHERE id = $1 FOR UPDATE", node_id)
+    await sql.lock(t"SELECT FROM nodes WHERE id = {node_id} FOR UPDATE")
     name = await dead_node_name(sql, node_id, now_us)
-    await sql.execute("DELETE FROM nodes WHERE id = $1", node_id)
+    await sql.execute(t"DELETE FROM nodes WHERE id = {node_id}")
     await sql.execute(
-        "DELETE FROM drains WHERE name = $1 AND NOT EXISTS (SELECT 1 FROM nodes WHERE name = $1)",
-        name,
+        t"DELETE FROM drains WHERE name = {name} AND NOT EXISTS (SELECT 1 FROM nodes WHERE name = {name})",
     )
 
 

@@ -43,7 +43,7 @@ async def find_credential(sql: Sql, api_key: str) -> Credential | None:
     """See DefinitionStore.find_credential."""
     if _UNSTORABLE.search(api_key):  # the text is from a request that isn't authenticated yet
         return None
-    row = await sql.row(f"{_SELECT} WHERE api_key = $1", api_key)
+    row = await sql.row(t"{_SELECT:sql} WHERE api_key = {api_key}")
     return None if row is None else _credential(row)
 
 
@@ -71,26 +71,11 @@ async def change_credential[SameKind: Credential](
     """See DefinitionStore.change_credential."""
     row = to_row(credential)
     changed = await sql.returning(
-        "UPDATE credentials SET secret_hash = $1, scopes = $2, expires_us = $3, archived = $4,"
-        " old_hash = $5, old_until_us = $6, creator_kind = $11, creator_name = $12,"
-        " creator_key_id = $13, creator_issuer = $14, creator_subject = $15"
-        " WHERE id = $7 AND secret_hash = $8 AND scopes = $9 AND archived = $10"
-        f" RETURNING {_COLUMNS}",
-        row.secret_hash,
-        " ".join(row.scopes),
-        row.expires_us,
-        row.archived,
-        row.old_hash,
-        row.old_until_us,
-        row.id,
-        was.secret_hash,
-        " ".join(was.scopes),
-        was.archived,
-        row.creator.kind,
-        row.creator.name,
-        row.creator.key_id,
-        row.creator.issuer,
-        row.creator.subject,
+        t"UPDATE credentials SET secret_hash = {row.secret_hash}, scopes = {' '.join(row.scopes)}, expires_us = {row.expires_us}, archived = {row.archived},"
+        t" old_hash = {row.old_hash}, old_until_us = {row.old_until_us}, creator_kind = {row.creator.kind}, creator_name = {row.creator.name},"
+        t" creator_key_id = {row.creator.key_id}, creator_issuer = {row.creator.issuer}, creator_subject = {row.creator.subject}"
+        t" WHERE id = {row.id} AND secret_hash = {was.secret_hash} AND scopes = {' '.join(was.scopes)} AND archived = {was.archived}"
+        t" RETURNING {_COLUMNS:sql}",
     )
     if not changed:
         await get_credential(sql, credential.id)  # raises another error if it doesn't exist

@@ -10,24 +10,24 @@ from everbell.stores.projects import require_project
 from everbell.stores.sql import Sql
 
 _COLUMNS = "job_id, uuid, project_id, name, deleted_us, key_id, sealed, is_confined"
-_DELETE_REPLACED = "DELETE FROM deleted_jobs WHERE job_id = $1 OR (project_id = $2 AND name = $3)"
 _INSERT = f"INSERT INTO deleted_jobs ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)"
-_DELETE_OLDEST = """
-    DELETE FROM deleted_jobs
-    WHERE project_id = $1 AND (deleted_us, job_id) <= (
-        -- The newest row beyond the limit, if there is one.
-        SELECT deleted_us, job_id FROM deleted_jobs WHERE project_id = $1
-        ORDER BY deleted_us DESC, job_id DESC LIMIT 1 OFFSET $2
-    )
-"""
 
 
 async def keep_deleted_job(sql: Sql, deleted: DeletedJob, most: int) -> None:
     """See DeletedJobStore.keep_deleted_job."""
     await require_project(sql, deleted.project_id)
-    await sql.execute(_DELETE_REPLACED, deleted.job_id, deleted.project_id, deleted.name)
+    delete = t"DELETE FROM deleted_jobs WHERE job_id = {deleted.job_id} OR (project_id = {deleted.project_id} AND name = {deleted.name})"
+    await sql.execute(delete)
     await sql.execute(_INSERT, *astuple(deleted))
-    await sql.execute(_DELETE_OLDEST, deleted.project_id, most)
+    delete_oldest = t"""
+        DELETE FROM deleted_jobs
+        WHERE project_id = {deleted.project_id} AND (deleted_us, job_id) <= (
+            -- The newest row beyond the limit, if there is one.
+            SELECT deleted_us, job_id FROM deleted_jobs WHERE project_id = {deleted.project_id}
+            ORDER BY deleted_us DESC, job_id DESC LIMIT 1 OFFSET {most}
+        )
+    """
+    await sql.execute(delete_oldest)
 
 
 async def find_deleted_jobs(sql: Sql, key: int | str, project_id: int | None) -> list[DeletedJob]:
@@ -63,4 +63,4 @@ async def list_deleted_jobs(sql: Sql, project_id: int | None, since_us: int) -> 
 
 async def erase_deleted_job(sql: Sql, job_id: int) -> None:
     """See DeletedJobStore.erase_deleted_job."""
-    await sql.execute("DELETE FROM deleted_jobs WHERE job_id = $1", job_id)
+    await sql.execute(t"DELETE FROM deleted_jobs WHERE job_id = {job_id}")

@@ -1,6 +1,17 @@
 """The parts of a statement in which SQLite and PostgreSQL differ. rqlite uses SQLite's."""
 
+from functools import cache
+from string.templatelib import Template
 from typing import NamedTuple
+
+
+@cache
+def _fields_of_list(columns: str) -> str:
+    fields = []
+    for position, column in enumerate(columns.split()):
+        name, _, kind = column.partition(":")
+        fields.append(f"CAST(value ->> {position} AS {kind or 'bigint'}) AS {name}")
+    return ", ".join(fields)
 
 
 class Dialect(NamedTuple):
@@ -22,7 +33,16 @@ class Dialect(NamedTuple):
     has_summaries: bool = True
     """False if a statement reads the tables of an earlier release, without ``run_summaries``."""
 
-    def given(self, columns: str, parameter: str = "$1") -> str:
+    def given(self, columns: str, lists_json: str) -> Template:
+        """Return the table ``g``, whose rows are the items of a JSON list of lists.
+
+        ``columns`` names the items of each inner list. They are numbers, unless their name is
+        followed by ``:text``, as in ``"slot job trigger:text"``.
+        """
+        source = "json_each" if self.is_sqlite else "jsonb_array_elements"
+        return t"(SELECT {_fields_of_list(columns):sql} FROM {source:sql}({lists_json})) g"
+
+    def given_old(self, columns: str, parameter: str = "$1") -> str:
         """Return the table ``g``, which reads a parameter that is a JSON list of lists.
 
         ``columns`` names the items of each inner list. They are numbers, unless their name is

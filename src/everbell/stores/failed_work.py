@@ -149,7 +149,7 @@ def _source(where: WorkFilter, parameters: Parameters) -> str:
 
 def _given_work(dialect: Dialect, parameter: str) -> str:
     """Return the failed work ``w`` whose keys are in a parameter, for use after FROM."""
-    keys = dialect.given(KEY_COLUMNS, parameter)
+    keys = dialect.given_old(KEY_COLUMNS, parameter)
     return f"{keys} {dialect.lookup('failed_work', 'w', has_key('w', GIVEN))}"
 
 
@@ -213,7 +213,7 @@ async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
     insert = f"""
         INSERT INTO runs ({rows.KEY}, project_id, version, state, cause, reason, due_us, input)
         SELECT {GIVEN}, w.project_id, g.version, 'queued', g.cause, g.reason, g.due, r.input
-        FROM {dialect.given(f"{LINK_COLUMNS} version cause:text reason:text due")}
+        FROM {dialect.given_old(f"{LINK_COLUMNS} version cause:text reason:text due")}
         {dialect.lookup("failed_work", "w", is_its_work)}
         {join_run(dialect, LAST_RUN)}
         WHERE {is_listed(dialect)} AND NOT {is_retrying(dialect)}
@@ -230,10 +230,10 @@ async def dismiss_failed(sql: Sql, keys: Sequence[RunKey], now_us: int) -> int:
     """Take this work off the list, unless it is dismissed already; return how much."""
     await lock_definitions(sql)
     update = (
-        "UPDATE failed_work SET dismissed_us = $2 WHERE dismissed_us IS NULL"
-        f" AND ({rows.KEY}) IN (SELECT {GIVEN} FROM {sql.dialect.given(KEY_COLUMNS)})"
+        t"UPDATE failed_work SET dismissed_us = {now_us} WHERE dismissed_us IS NULL"
+        t" AND ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {sql.dialect.given(KEY_COLUMNS, keys_json(keys))})"
     )
-    return await sql.change(update, keys_json(keys), now_us)
+    return await sql.change(update)
 
 
 async def dismiss_expired(sql: Sql, where: WorkFilter) -> int:
@@ -267,12 +267,12 @@ async def settled_work(sql: Sql, limit: int, after: RunKey | None = None) -> dic
     The cleanup of old history passes the closed work to ``forget_work``.
     """
     start = after or RunKey(0, 0)
-    query = f"""
-        SELECT {WORK}, {_as_column(_is_closed(sql.dialect))} FROM failed_work w
-        WHERE (job_id, slot_us, trigger_id) > ($1, $2, $3)
-        ORDER BY job_id, slot_us, trigger_id LIMIT $4
+    query = t"""
+        SELECT {WORK:sql}, {_as_column(_is_closed(sql.dialect)):sql} FROM failed_work w
+        WHERE (job_id, slot_us, trigger_id) > ({start.job_id}, {start.slot_us}, {start.trigger_id})
+        ORDER BY job_id, slot_us, trigger_id LIMIT {limit}
     """
-    page = await sql.rows(query, start.job_id, start.slot_us, start.trigger_id, limit)
+    page = await sql.rows(query)
     return {rows.key(row): bool(row[3]) for row in page}
 
 

@@ -31,10 +31,8 @@ async def add(sql: Sql, project_id: int, key: RunKey, amount: int) -> None:
     if not amount:
         return
     part = part_of(key) if amount > 0 else part_of(key) + _PARTS
-    insert = (
-        f"INSERT INTO future_counts (project_id, part, amount) VALUES ($1, $2, $3) {ADD_TO_PART}"
-    )
-    await sql.execute(insert, project_id, part, amount)
+    insert = t"INSERT INTO future_counts (project_id, part, amount) VALUES ({project_id}, {part}, {amount}) {ADD_TO_PART:sql}"
+    await sql.execute(insert)
 
 
 async def count_cancelled(sql: Sql, run: Run, now_us: int) -> None:
@@ -46,10 +44,10 @@ async def count_cancelled(sql: Sql, run: Run, now_us: int) -> None:
 async def future_bound(sql: Sql, project_id: int) -> FutureBound:
     """See FutureRunStore."""
     query = (
-        "SELECT CAST(coalesce(sum(amount), 0) AS bigint), coalesce(max(counted_us), 0)"
-        " FROM future_counts WHERE project_id = $1"
+        t"SELECT CAST(coalesce(sum(amount), 0) AS bigint), coalesce(max(counted_us), 0)"
+        t" FROM future_counts WHERE project_id = {project_id}"
     )
-    return FutureBound(*await sql.row(query, project_id))
+    return FutureBound(*await sql.row(query))
 
 
 async def measure_future_bound(sql: Sql, project_id: int, now_us: int) -> tuple[int, int]:
@@ -70,10 +68,10 @@ async def measure_future_bound(sql: Sql, project_id: int, now_us: int) -> tuple[
 
 async def correct_future_bound(sql: Sql, project_id: int, correction: int, counted_us: int) -> None:
     """See FutureRunStore."""
-    upsert = """
+    upsert = t"""
         INSERT INTO future_counts (project_id, part, amount, counted_us)
-        SELECT id, 0, $2, $3 FROM projects WHERE id = $1
+        SELECT id, 0, {correction}, {counted_us} FROM projects WHERE id = {project_id}
         ON CONFLICT (project_id, part)
         DO UPDATE SET amount = excluded.amount, counted_us = excluded.counted_us
     """
-    await sql.execute(upsert, project_id, correction, counted_us)
+    await sql.execute(upsert)

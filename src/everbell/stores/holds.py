@@ -85,12 +85,12 @@ async def list_holds(sql: Sql) -> list[Hold]:
 
 async def list_releases(sql: Sql, job_id: int) -> list[Release]:
     """Return the stored releases whose scope includes this job, in the order of their ends."""
-    query = f"""
+    query = t"""
         SELECT from_us, until_us, choice, set_back_us, earlier
-        FROM jobs JOIN releases ON {conditions.IN_SCOPE}
-        WHERE jobs.id = $1 ORDER BY until_us, releases.id
+        FROM jobs JOIN releases ON {conditions.IN_SCOPE:sql}
+        WHERE jobs.id = {job_id} ORDER BY until_us, releases.id
     """
-    return [Release(*row) for row in await sql.rows(query, job_id)]
+    return [Release(*row) for row in await sql.rows(query)]
 
 
 async def release(
@@ -108,7 +108,7 @@ async def release(
     target includes the time ``plan_at_us``, it becomes the next hold; None = start no plan.
     """
     await lock_definitions(sql)
-    deleted = await sql.returning(f"DELETE FROM holds WHERE id = $1 RETURNING {COLUMNS}", hold_id)
+    deleted = await sql.returning(t"DELETE FROM holds WHERE id = {hold_id} RETURNING {COLUMNS:sql}")
     if not deleted:
         raise no_such("hold", hold_id)
     hold = hold_of(deleted[0])
@@ -126,14 +126,14 @@ async def _continue_with_plan(sql: Sql, released: Hold, at_us: int) -> None:
     the same transaction ensures that no run is claimed between the two. A plan's ``created_us`` is
     its start.
     """
-    query = f"""
-        SELECT {COLUMNS} FROM planned_holds
-        WHERE scope = $1 AND target_id = $2 AND created_us <= $3 AND until_us > $3
+    query = t"""
+        SELECT {COLUMNS:sql} FROM planned_holds
+        WHERE scope = {released.scope} AND target_id = {released.target_id} AND created_us <= {at_us} AND until_us > {at_us}
     """
-    row = await sql.row(query, released.scope, released.target_id, at_us)
+    row = await sql.row(query)
     if row is not None:
         plan = hold_of(row)
-        await sql.execute("DELETE FROM planned_holds WHERE id = $1", plan.id)
+        await sql.execute(t"DELETE FROM planned_holds WHERE id = {plan.id}")
         await insert_hold(sql, plan, plan.id)
 
 

@@ -34,8 +34,8 @@ async def keep_answer(sql: Sql, answer: RequestAnswer) -> None:
 
 async def get_answer(sql: Sql, credential_id: int, route: str, key: str) -> RequestAnswer | None:
     """Return the encrypted answer for an idempotency key, or None."""
-    query = f"SELECT {_COLUMNS} FROM request_answers WHERE ({_KEY}) = ($1, $2, $3)"
-    row = await sql.row(query, credential_id, route, key)
+    query = t"SELECT {_COLUMNS:sql} FROM request_answers WHERE ({_KEY:sql}) = ({credential_id}, {route}, {key})"
+    row = await sql.row(query)
     return None if row is None else RequestAnswer(*row)
 
 

@@ -83,16 +83,16 @@ async def recount_holds(sql: Sql, job_id: int) -> None:
     An alert is a job too, but the hold of a project doesn't stop it. So the count can change if an
     edit turns a job into an alert, or back.
     """
-    update = f"UPDATE jobs SET held = {conditions.HELD} WHERE id = $1 AND held <> {conditions.HELD}"
-    await sql.execute(update, job_id)
+    update = t"UPDATE jobs SET held = {conditions.HELD:sql} WHERE id = {job_id} AND held <> {conditions.HELD:sql}"
+    await sql.execute(update)
 
 
 async def set_confined(sql: Sql, job_id: int, is_confined: bool) -> None:
     """Store whether a caller of one project has chosen a job's address."""
-    await sql.execute("UPDATE jobs SET is_confined = $2 WHERE id = $1", job_id, is_confined)
+    await sql.execute(t"UPDATE jobs SET is_confined = {is_confined} WHERE id = {job_id}")
 
 
 async def keep_versions(sql: Sql, job_id: int, text: str) -> None:
     """Give ``text`` to the versions that refer to the job's definition, before that is replaced."""
-    update = "UPDATE job_versions SET definition = $2 WHERE job_id = $1 AND definition = $3"
-    await sql.execute(update, job_id, text, CURRENT)
+    update = t"UPDATE job_versions SET definition = {text} WHERE job_id = {job_id} AND definition = {CURRENT}"
+    await sql.execute(update)

@@ -34,8 +34,8 @@ async def set_limit(sql: Sql, limit: Limit, *, is_new: bool = False) -> Limit:
 
 async def delete_limit(sql: Sql, project_id: int, name: str) -> None:
     """See LimitStore.delete_limit."""
-    delete = "DELETE FROM limits WHERE project_id = $1 AND name = $2"
-    if not await sql.change(delete, project_id, name):
+    delete = t"DELETE FROM limits WHERE project_id = {project_id} AND name = {name}"
+    if not await sql.change(delete):
         raise no_such("limit", name)
 
 
@@ -74,7 +74,7 @@ async def name_limits(sql: Sql, jobs: Sequence[Job]) -> None:
         for name in dict.fromkeys(job.definition.limits)
     ]
     if uses:
-        given = sql.dialect.given("project name:text job")
+        given = sql.dialect.given_old("project name:text job")
         insert = f"INSERT INTO job_limits (project_id, name, job_id) SELECT * FROM {given}"
         await sql.execute(insert, rows.json_list(uses))
     await sql.execute(

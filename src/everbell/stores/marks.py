@@ -23,7 +23,7 @@ async def add_mark(sql: Sql, new: NewRun, ended_us: int, ended_failures: int) ->
             ({rows.KEY}, project_id, version, state, cause, reason, parent, due_us, finished_us)
         SELECT {GIVEN}, j.project_id, j.version, 'succeeded', g.cause, g.reason, g.parent,
             g.ended, g.ended
-        FROM {dialect.given(columns)} {dialect.lookup("jobs", "j", "j.id = g.job")}
+        FROM {dialect.given_old(columns)} {dialect.lookup("jobs", "j", "j.id = g.job")}
         WHERE NOT {has_run(dialect, has_key("r", GIVEN))}
         AND NOT {has_run(dialect, f"{has_key('r', work)} AND {IS_UNFINISHED}")}
         AND NOT {has_linked_run(dialect, work, IS_UNFINISHED)}
@@ -33,6 +33,6 @@ async def add_mark(sql: Sql, new: NewRun, ended_us: int, ended_failures: int) ->
         return False
     await link_queued(sql, [new])
     if ended_failures:
-        reset = "UPDATE jobs SET failures = 0 WHERE id = $1 AND failures = $2 AND parked = ''"
-        await sql.execute(reset, new.key.job_id, ended_failures)
+        reset = t"UPDATE jobs SET failures = 0 WHERE id = {new.key.job_id} AND failures = {ended_failures} AND parked = ''"
+        await sql.execute(reset)
     return True

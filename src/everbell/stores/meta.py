@@ -8,7 +8,7 @@ _INSERT = "INSERT INTO meta (key, value) VALUES ($1, $2) ON CONFLICT (key) DO"
 
 async def read_meta(sql: Sql, key: MetaKey) -> str:
     """See DefinitionStore.read_meta."""
-    value = await sql.value("SELECT value FROM meta WHERE key = $1", key)
+    value = await sql.value(t"SELECT value FROM meta WHERE key = {key}")
     return "" if value is None else str(value)
 
 

@@ -45,7 +45,7 @@ async def output_ends(
     is_in_end = f"{_is_of_given_attempt('o')} AND o.start >= coalesce(({_FIRST_START}), 0)"
     query = f"""
         SELECT {GIVEN}, o.attempt, o.start, o.stream, o.at_us, o.data
-        FROM {sql.dialect.given(f"{KEY_COLUMNS} attempt")}
+        FROM {sql.dialect.given_old(f"{KEY_COLUMNS} attempt")}
         {sql.dialect.lookup("output", "o", is_in_end)}
     """
     attempts = rows.json_list((*astuple(key), attempt) for key, attempt in attempt_by_run.items())
@@ -70,7 +70,7 @@ def _last_bytes(chunks: list[OutputChunk], size_bytes: int) -> list[OutputChunk]
 async def output_sizes(sql: Sql, attempts: Sequence[AttemptKey]) -> list[int]:
     """Return the size of each attempt's output in bytes, in the given order; 0 = it has none."""
     query = f"""
-        SELECT ({_SIZE}) FROM {sql.dialect.given(f"{KEY_COLUMNS} attempt item")} ORDER BY g.item
+        SELECT ({_SIZE}) FROM {sql.dialect.given_old(f"{KEY_COLUMNS} attempt item")} ORDER BY g.item
     """
     given = rows.json_list(
         (*astuple(key.run), key.attempt, item) for item, key in enumerate(attempts)
@@ -85,7 +85,7 @@ async def read_outputs(sql: Sql, size_by_attempt: Mapping[AttemptKey, int]) -> l
     """
     is_wanted = f"{_is_of_given_attempt('o')} AND o.start < g.size"
     query = f"""
-        SELECT g.item, o.data FROM {sql.dialect.given(f"{KEY_COLUMNS} attempt size item")}
+        SELECT g.item, o.data FROM {sql.dialect.given_old(f"{KEY_COLUMNS} attempt size item")}
         {sql.dialect.lookup("output", "o", is_wanted)}
         ORDER BY o.start
     """

@@ -22,11 +22,11 @@ async def add_planned_hold(sql: Sql, plan: Hold) -> Hold:
     Raises ConflictError if it overlaps another plan for the same target.
     """
     await lock_definitions(sql)
-    query = """
+    query = t"""
         SELECT min(id) FROM planned_holds
-        WHERE scope = $1 AND target_id = $2 AND until_us > $3 AND created_us < $4
+        WHERE scope = {plan.scope} AND target_id = {plan.target_id} AND until_us > {plan.created_us} AND created_us < {plan.until_us}
     """
-    other_id = await sql.value(query, plan.scope, plan.target_id, plan.created_us, plan.until_us)
+    other_id = await sql.value(query)
     if other_id is not None:
         raise plans_overlap(other_id)
 
@@ -71,14 +71,16 @@ async def start_planned_hold(sql: Sql, plan_id: int) -> Hold:
     retries if the plan does.
     """
     plan = await _locked_plan(sql, plan_id)
-    query = "SELECT id FROM holds WHERE scope = $1 AND target_id = $2"
-    other_id = await sql.value(query, plan.scope, plan.target_id)
+    query = t"SELECT id FROM holds WHERE scope = {plan.scope} AND target_id = {plan.target_id}"
+    other_id = await sql.value(query)
     if other_id is None:
         await sql.execute(_DELETE, plan_id)
         await insert_hold(sql, plan, plan_id)
     elif plan.pause_retries:
-        update = "UPDATE holds SET pause_retries = true WHERE id = $1 AND NOT pause_retries"
-        await sql.execute(update, other_id)
+        update = (
+            t"UPDATE holds SET pause_retries = true WHERE id = {other_id} AND NOT pause_retries"
+        )
+        await sql.execute(update)
     return plan
 
 
@@ -98,7 +100,7 @@ async def end_planned_hold(sql: Sql, plan_id: int) -> Hold:
 
 async def _locked_plan(sql: Sql, plan_id: int) -> Hold:
     await lock_definitions(sql)
-    row = await sql.row(f"SELECT {COLUMNS} FROM planned_holds WHERE id = $1", plan_id)
+    row = await sql.row(t"SELECT {COLUMNS:sql} FROM planned_holds WHERE id = {plan_id}")
     if row is None:
         raise no_such("hold", plan_id)
     return hold_of(row)

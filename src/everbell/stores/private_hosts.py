@@ -39,8 +39,8 @@ async def host_lists(
 
 async def changed_host_lists(sql: Sql, after_revision: int) -> dict[int, int]:
     """See PrivateHostStore.changed_host_lists."""
-    query = "SELECT project_id, revision FROM host_lists WHERE revision > $1"
-    return {row[0]: row[1] for row in await sql.rows(query, after_revision)}
+    query = t"SELECT project_id, revision FROM host_lists WHERE revision > {after_revision}"
+    return {row[0]: row[1] for row in await sql.rows(query)}
 
 
 async def projects_without_host_list(sql: Sql) -> list[int]:
@@ -82,8 +82,8 @@ async def set_host(sql: Sql, project_id: int, host: str, now_us: int, *, is_allo
     revision = await _next_revision(sql, now_us)
     insert = "INSERT INTO private_hosts (project_id, host) VALUES ($1, $2)"
     await sql.execute(insert if is_allowed else f"DELETE FROM {of_host}", project_id, host)
-    update = "UPDATE host_lists SET revision = $2 WHERE project_id = $1"
-    await sql.execute(update, project_id, revision)
+    update = t"UPDATE host_lists SET revision = {revision} WHERE project_id = {project_id}"
+    await sql.execute(update)
 
 
 async def _next_revision(sql: Sql, now_us: int) -> int:

@@ -53,7 +53,7 @@ async def revise_many(sql: Sql, revisions: Sequence[Revision]) -> list[bool]:
 
 def _values_query(sql: Sql) -> str:
     """Return the query for the stored values of the keys in ``_keys_json``."""
-    given = sql.dialect.given("scope:text key:text")
+    given = sql.dialect.given_old("scope:text key:text")
     stored = sql.dialect.lookup("remembered", "r", _IS_GIVEN)
     return f"SELECT r.scope, r.key, {sql.dialect.to_hex('r.value')} FROM {given} {stored}"
 
@@ -75,7 +75,7 @@ async def _store(sql: Sql, entries: Collection[Remembered]) -> None:
     upsert = f"""
         INSERT INTO remembered (scope, key, value, at_us)
         SELECT g.scope, g.key, {sql.dialect.from_hex("g.hex")}, g.at_us
-        FROM {sql.dialect.given(_ENTRY_COLUMNS)} WHERE true
+        FROM {sql.dialect.given_old(_ENTRY_COLUMNS)} WHERE true
         ON CONFLICT (scope, key) DO UPDATE SET value = excluded.value, at_us = excluded.at_us
     """
     given = ((entry.scope, entry.key, entry.value.hex(), entry.at_us) for entry in entries)
@@ -85,7 +85,7 @@ async def _store(sql: Sql, entries: Collection[Remembered]) -> None:
 async def recall_many(sql: Sql, recalls: Sequence[Recall]) -> list[list[Remembered]]:
     """Return the values that each item asks for, in no particular order."""
     dialect = sql.dialect
-    given = dialect.given("item scope:text key:text since")
+    given = dialect.given_old("item scope:text key:text since")
     select = f"SELECT g.item, r.scope, r.key, r.value, r.at_us FROM {given}"
     is_recent = "+r.at_us >= g.since"  # the index of times would read the values of all scopes
 

@@ -2,7 +2,7 @@
 
 An *operation* is the function behind a method of the store. A *shared* operation is written once
 for all databases: it is an ``async`` function whose first argument is ``Sql``, and its statements
-write parameters as ``$1``. ``stores.common`` lists them. Claims and results aren't shared, because
+are t-strings (``stores.statements``). ``stores.common`` lists them. Claims and results aren't shared, because
 each database locks them in its own way.
 
 rqlite has no interactive transactions. It collects the writes of an operation, and sends them with
@@ -22,6 +22,7 @@ from typing import Any, Literal, Protocol
 
 from everbell.stores import rows
 from everbell.stores.dialect import Dialect
+from everbell.stores.statements import Statement
 
 _NAMED_PARAMETER = re.compile(r"(?<!:):([a-z_]+)")  # two colons are a cast
 _LISTED_MAX = 100
@@ -36,34 +37,34 @@ class Sql(Protocol):
     duplicate_key: type[Exception]
     """The error of a statement that violates a unique key."""
 
-    async def rows(self, query: str, *values: Any) -> list[Any]:
+    async def rows(self, query: Statement, *values: Any) -> list[Any]:
         """Return all rows of a query."""
 
-    async def many_rows(self, query: str, *values: Any, width: int) -> list[Any]:
+    async def many_rows(self, query: Statement, *values: Any, width: int) -> list[Any]:
         """Return thousands of short rows faster, in any order: ``width`` integers or strings."""
 
-    async def row(self, query: str, *values: Any) -> Any:
+    async def row(self, query: Statement, *values: Any) -> Any:
         """Return the only row of a query, or None."""
 
-    async def value(self, query: str, *values: Any) -> Any:
+    async def value(self, query: Statement, *values: Any) -> Any:
         """Return the first column of the only row of a query, or None."""
 
-    async def execute(self, statement: str, *values: Any) -> None:
+    async def execute(self, statement: Statement, *values: Any) -> None:
         """Run a change. Prefer this to ``change``: on rqlite, it takes no round trip."""
 
-    async def change(self, statement: str, *values: Any) -> int:
+    async def change(self, statement: Statement, *values: Any) -> int:
         """Run a change, and return the number of changed rows."""
 
-    async def returning(self, statement: str, *values: Any) -> list[Any]:
+    async def returning(self, statement: Statement, *values: Any) -> list[Any]:
         """Run a change, and return the rows of its RETURNING."""
 
-    async def execute_together(self, statements: Sequence[str], *values: Any) -> None:
+    async def execute_together(self, statements: Sequence[Statement], *values: Any) -> None:
         """Run changes with the same parameters, so that no other transaction gets between them.
 
         On PostgreSQL, they don't see each other's rows either.
         """
 
-    async def lock(self, query: str, *values: Any) -> None:
+    async def lock(self, query: Statement, *values: Any) -> None:
         """Run a query that takes locks on PostgreSQL. The other databases have only one writer."""
 
     async def new_id(self, table: str) -> int | None:

@@ -81,7 +81,7 @@ async def jobs_to_summarize(
     # - none of its newer runs is a planned slot, which has an empty `trigger_id`. The `|| ''` keeps
     #   the database from choosing an index for that test.
     query = f"""
-        SELECT g.job FROM {dialect.given("job")}
+        SELECT g.job FROM {dialect.given_old("job")}
         WHERE (SELECT 1 FROM run_summaries WHERE job_id = g.job LIMIT 1) IS NOT NULL
         OR ({newer_runs} AND state = 'succeeded' LIMIT 1 OFFSET {KEPT - 1}) IS NULL
         OR ({newer_runs} AND trigger_id || '' = '' LIMIT 1) IS NULL
@@ -93,7 +93,7 @@ async def jobs_to_summarize(
 async def read_summaries(sql: Sql, job_ids: Sequence[int]) -> dict[int, list[Summary]]:
     """Return the summaries of those of these jobs that have any, the latest slot first."""
     of_job = sql.dialect.lookup("run_summaries", "s", "s.job_id = g.job")
-    query = f"SELECT {_COLUMNS} FROM {sql.dialect.given('job')} {of_job}"
+    query = f"SELECT {_COLUMNS} FROM {sql.dialect.given_old('job')} {of_job}"
     summary_rows = await sql.many_rows(query, _ids_json(job_ids), width=len(_TYPED_COLUMNS))
     summary_rows.sort(key=rows.key, reverse=True)
     by_job: dict[int, list[Summary]] = {}
@@ -112,7 +112,7 @@ async def change_summaries(sql: Sql, new: Sequence[Summary], unwanted: Sequence[
     await sql.lock(lock, [summary.run.key.job_id for summary in new])
     insert = f"""
         INSERT INTO run_summaries ({_COLUMNS})
-        SELECT * FROM {dialect.given(" ".join(_TYPED_COLUMNS))}
+        SELECT * FROM {dialect.given_old(" ".join(_TYPED_COLUMNS))}
         WHERE (SELECT 1 FROM jobs WHERE id = g.job_id) IS NOT NULL
         ON CONFLICT DO NOTHING
     """
@@ -123,7 +123,7 @@ async def change_summaries(sql: Sql, new: Sequence[Summary], unwanted: Sequence[
     )
     await sql.execute(insert, rows.json_list(new_rows))
 
-    given = dialect.given(KEY_COLUMNS)
+    given = dialect.given_old(KEY_COLUMNS)
     if dialect.is_sqlite:
         delete = f"DELETE FROM run_summaries WHERE ({rows.KEY}) IN (SELECT {GIVEN} FROM {given})"
     else:

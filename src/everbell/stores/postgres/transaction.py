@@ -7,6 +7,13 @@ from typing import Any
 import asyncpg
 
 from everbell.stores.dialect import POSTGRES
+from everbell.stores.statements import Statement, for_postgres, joined
+
+
+def bound(statement: Statement, values: Sequence[Any]) -> tuple[Any, ...]:
+    """Return a statement's text and values, as the driver's arguments."""
+    text, own_values = for_postgres(statement)
+    return text, *own_values, *values
 
 
 class PostgresSql:
@@ -27,47 +34,53 @@ class PostgresSql:
         self.changed = False
         self.affects_claims = False
 
-    async def rows(self, query: str, *values: Any) -> list[Any]:
+    async def rows(self, query: Statement, *values: Any) -> list[Any]:
         """Return all rows of a query."""
-        records: list[Any] = await self._con.fetch(query, *values, timeout=self._timeout_s)
+        records: list[Any] = await self._con.fetch(*bound(query, values), timeout=self._timeout_s)
         return records
 
-    async def many_rows(self, query: str, *values: Any, width: int) -> list[Any]:  # noqa: ARG002
+    async def many_rows(self, query: Statement, *values: Any, width: int) -> list[Any]:  # noqa: ARG002
         """Return all rows of a query. Only SQLite needs ``width``, their number of columns."""
         return await self.rows(query, *values)
 
-    async def row(self, query: str, *values: Any) -> Any:
+    async def row(self, query: Statement, *values: Any) -> Any:
         """Return the first row, or None."""
-        return await self._con.fetchrow(query, *values, timeout=self._timeout_s)
+        return await self._con.fetchrow(*bound(query, values), timeout=self._timeout_s)
 
-    async def value(self, query: str, *values: Any) -> Any:
+    async def value(self, query: Statement, *values: Any) -> Any:
         """Return the first column of the first row, or None."""
-        return await self._con.fetchval(query, *values, timeout=self._timeout_s)
+        return await self._con.fetchval(*bound(query, values), timeout=self._timeout_s)
 
-    async def execute(self, statement: str, *values: Any) -> None:
+    async def execute(self, statement: Statement, *values: Any) -> None:
         """Run a change."""
         await self.change(statement, *values)
 
-    async def change(self, statement: str, *values: Any) -> int:
+    async def change(self, statement: Statement, *values: Any) -> int:
         """Run a change and return the number of changed rows."""
-        status = await self._con.execute(statement, *values, timeout=self._timeout_s)
+        status = await self._con.execute(*bound(statement, values), timeout=self._timeout_s)
         count = int(status.rpartition(" ")[2])  # the status is like "UPDATE 3"
         self.changed = self.changed or count > 0
         return count
 
-    async def returning(self, statement: str, *values: Any) -> list[Any]:
+    async def returning(self, statement: Statement, *values: Any) -> list[Any]:
         """Run a change and return its rows (RETURNING)."""
         changed_rows = await self.rows(statement, *values)
         self.changed = self.changed or bool(changed_rows)
         return changed_rows
 
-    async def execute_together(self, statements: Sequence[str], *values: Any) -> None:
+    async def execute_together(self, statements: Sequence[Statement], *values: Any) -> None:
         """Run changes as one statement, so that they all read the same rows."""
         *others, last = statements
-        steps = ", ".join(f"step{number} AS ({text})" for number, text in enumerate(others))
-        await self.change(f"WITH {steps} {last}", *values)
+        if isinstance(last, str):
+            texts = ", ".join(f"step{number} AS ({text})" for number, text in enumerate(others))
+            await self.change(f"WITH {texts} {last}", *values)
+            return
+        steps = joined(
+            ", ", (t"step{number:sql} AS ({step})" for number, step in enumerate(others))
+        )
+        await self.change(t"WITH {steps} {last}")
 
-    async def lock(self, query: str, *values: Any) -> None:
+    async def lock(self, query: Statement, *values: Any) -> None:
         """Run a query that takes locks."""
         await self.rows(query, *values)
 
@@ -107,10 +120,12 @@ class OlderSql(PostgresSql):
         super().__init__(con, timeout_s)
         self._missing = re.compile(rf"\b(r\.)?({'|'.join(missing)})\b")
 
-    async def rows(self, query: str, *values: Any) -> list[Any]:
+    async def rows(self, query: Statement, *values: Any) -> list[Any]:
         """Return all rows of a query."""
-        return await super().rows(self._missing.sub("NULL::bigint", query), *values)
+        text, *values_ = bound(query, values)
+        return await super().rows(self._missing.sub("NULL::bigint", text), *values_)
 
-    async def row(self, query: str, *values: Any) -> Any:
+    async def row(self, query: Statement, *values: Any) -> Any:
         """Return the first row, or None."""
-        return await super().row(self._missing.sub("NULL::bigint", query), *values)
+        text, *values_ = bound(query, values)
+        return await super().row(self._missing.sub("NULL::bigint", text), *values_)

@@ -78,7 +78,6 @@ _HEARTBEAT = f"""
         coalesce((SELECT epoch FROM assignment), 0) AS epoch,
         {_IS_ELSEWHERE} AS elsewhere
 """
-_ANY_EXPIRED = f"SELECT 1 FROM nodes WHERE {LEASE} < $1 AND {conditions.IS_LIVING} LIMIT 1"
 # `gone` locks the nodes that seem dead, and `ended` keeps those whose spare lease could be ended.
 _DECLARE_DEAD = f"""
     WITH gone AS MATERIALIZED (
@@ -108,12 +107,6 @@ _DECLARE_DEAD = f"""
         lease_until_us = least(lease_until_us, greatest(heartbeat_us, :now))
     FROM ended WHERE id = node
     RETURNING id
-"""
-_LEAVE = """
-    UPDATE nodes SET
-        state = 'left', heartbeat_us = $1, lease_until_us = $1,
-        running = 0, queued = 0, presence = NULL
-    WHERE id = $2
 """
 _SET_ASSIGNMENT = """
     INSERT INTO assignment (epoch, nodes, owners)
@@ -172,12 +165,21 @@ async def read_clock(sql: PostgresSql) -> StoreTime:
 
 async def leave(sql: PostgresSql, node_id: str, now_us: int) -> None:
     """Record that a node has shut down cleanly."""
-    await sql.change(_LEAVE, now_us, node_id)
+    update = t"""
+        UPDATE nodes SET
+            state = 'left', heartbeat_us = {now_us}, lease_until_us = {now_us},
+            running = 0, queued = 0, presence = NULL
+        WHERE id = {node_id}
+    """
+    await sql.change(update)
 
 
 async def has_expired_lease(sql: PostgresSql, now_us: int) -> bool:
     """Return whether a live node has an expired lease."""
-    return await sql.value(_ANY_EXPIRED, now_us) is not None
+    query = (
+        t"SELECT 1 FROM nodes WHERE {LEASE:sql} < {now_us} AND {conditions.IS_LIVING:sql} LIMIT 1"
+    )
+    return await sql.value(query) is not None
 
 
 async def declare_dead(sql: PostgresSql, now_us: int, vanished: Sequence[str]) -> list[str]:
@@ -206,9 +208,7 @@ async def remove_node(sql: PostgresSql, node_id: str, now_us: int) -> None:
     # If the deleted node had replaced a crashed server, that old crash would be reported again. So
     # clear `has_crashed` of the servers that count as lost only since the deletion.
     replaced = [machine.name for machine in await lost_machines(sql) if machine not in lost_before]
-    await sql.execute(
-        "UPDATE nodes SET has_crashed = false WHERE name = ANY ($1::text[])", replaced
-    )
+    await sql.execute(t"UPDATE nodes SET has_crashed = false WHERE name = ANY ({replaced}::text[])")
 
 
 async def prune_nodes(sql: PostgresSql, before_us: int, *, keeps_names: bool = False) -> int:

@@ -47,12 +47,6 @@ def _due_query(jobs: str) -> str:
 
 _DUE = _due_query("jobs j")
 _DUE_AMONG = _due_query(f"unnest(:among::bigint[]) a (job) {lookups.GIVEN_JOB}")
-_RELEASES = f"""
-    SELECT jobs.id, from_us, until_us, choice, set_back_us, earlier
-    FROM jobs JOIN releases ON until_us > next_slot_us AND {conditions.IN_SCOPE}
-    WHERE jobs.id = ANY ($1::bigint[]) ORDER BY until_us, releases.id
-"""
-"""For each job id in an array: the holds that ended after its cursor (``stores.holds``)."""
 _FIRST_CURSOR = f"""
     SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {_MATCHES_LABELS}
     ORDER BY next_slot_us LIMIT 1
@@ -111,7 +105,13 @@ async def due(
     released_us = due_rows[0][6]
     if released_us is None or released_us <= jobs[0].next_slot_us:
         return jobs
-    return with_releases(jobs, await sql.rows(_RELEASES, [job.id for job in jobs]))
+    # For each job id in an array: the holds that ended after its cursor (``stores.holds``).
+    releases = t"""
+        SELECT jobs.id, from_us, until_us, choice, set_back_us, earlier
+        FROM jobs JOIN releases ON until_us > next_slot_us AND {conditions.IN_SCOPE:sql}
+        WHERE jobs.id = ANY ({[job.id for job in jobs]}::bigint[]) ORDER BY until_us, releases.id
+    """
+    return with_releases(jobs, await sql.rows(releases))
 
 
 async def next_due_us(

@@ -12,7 +12,7 @@ _DELETE_HISTORY = (
 async def delete_history(sql: PostgresSql, job_id: int) -> None:
     """See DefinitionStore.delete_history."""
     # This row comes first: its lock makes a second caller wait until the history is gone.
-    if await sql.change("DELETE FROM job_cleanups WHERE job_id = $1", job_id):
+    if await sql.change(t"DELETE FROM job_cleanups WHERE job_id = {job_id}"):
         await sql.execute_together(_DELETE_HISTORY, job_id)
 
 

@@ -28,12 +28,6 @@ _CANCEL_AT_ONCE = f"""
     WHERE {_IS_AS_READ}
 """
 _REQUEST_CANCEL = f"UPDATE runs SET cancel_requested = true WHERE {_IS_AS_READ}"
-_ORPHANS = f"""
-    SELECT {rows.RUN} FROM runs
-    WHERE state IN {rows.ACTIVE_STATES}
-    AND node <> ALL (ARRAY(SELECT id FROM nodes WHERE {LEASE} >= $1 AND {conditions.IS_LIVING}))
-    ORDER BY {rows.KEY} LIMIT $2
-"""
 _STILL_CLAIMED = f"""
     SELECT {rows.KEY}
     FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[])
@@ -41,11 +35,6 @@ _STILL_CLAIMED = f"""
     {lookups.GIVEN_RUN}
     WHERE r.token = a.token AND r.state IN {rows.ACTIVE_STATES}
     ORDER BY a.place
-"""
-_CANCEL_FLAGS = f"""
-    SELECT {rows.KEY} FROM runs
-    WHERE cancel_requested AND node = $1 AND state IN {rows.ACTIVE_STATES}
-    ORDER BY {rows.KEY}
 """
 
 
@@ -74,7 +63,7 @@ async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int, reason: str
     Raises StoreUnavailable if the run stays locked for ``CANCEL_WAIT``.
     """
     # Nodes call this too, when a new run replaces an old one. Waiting would delay their other jobs.
-    await sql.value("SELECT set_config('lock_timeout', $1, true)", CANCEL_WAIT)
+    await sql.value(t"SELECT set_config('lock_timeout', {CANCEL_WAIT}, true)")
     while True:
         run = await get_run(sql, key)
         if run.state in FINAL:
@@ -105,7 +94,13 @@ async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int, reason: 
 
 async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
     """Return active runs whose node is no longer alive, sorted by key."""
-    return [rows.run(row) for row in await sql.rows(_ORPHANS, now_us, limit)]
+    query = t"""
+        SELECT {rows.RUN:sql} FROM runs
+        WHERE state IN {rows.ACTIVE_STATES:sql}
+        AND node <> ALL (ARRAY(SELECT id FROM nodes WHERE {LEASE:sql} >= {now_us} AND {conditions.IS_LIVING:sql}))
+        ORDER BY {rows.KEY:sql} LIMIT {limit}
+    """
+    return [rows.run(row) for row in await sql.rows(query)]
 
 
 async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
@@ -129,4 +124,9 @@ async def still_claimed(sql: PostgresSql, claims: Sequence[tuple[RunKey, int]]) 
 
 async def cancel_flags(sql: PostgresSql, node: str) -> list[RunKey]:
     """Return the node's active runs that it has been asked to cancel."""
-    return [rows.key(row) for row in await sql.rows(_CANCEL_FLAGS, node)]
+    query = t"""
+        SELECT {rows.KEY:sql} FROM runs
+        WHERE cancel_requested AND node = {node} AND state IN {rows.ACTIVE_STATES:sql}
+        ORDER BY {rows.KEY:sql}
+    """
+    return [rows.key(row) for row in await sql.rows(query)]

@@ -15,11 +15,6 @@ _OF_PARTITIONS = """
     ORDER BY name
 """
 _IS_PUBLISHED = "SELECT EXISTS (SELECT FROM pg_publication_tables WHERE schemaname = 'everbell')"
-_HAS_HISTORY = """
-    SELECT EXISTS (SELECT FROM ended_runs WHERE slot_us >= $1 AND slot_us < $2)
-    OR EXISTS (SELECT FROM attempts WHERE slot_us >= $1 AND slot_us < $2)
-    OR EXISTS (SELECT FROM output WHERE slot_us >= $1 AND slot_us < $2)
-"""
 
 
 async def partition_publications(sql: PostgresSql) -> list[str]:
@@ -31,4 +26,9 @@ async def has_published_history(sql: PostgresSql, day: int) -> bool:
     """Return whether a day already has rows, such as a cancelled deferred run, in a publication."""
     if not await sql.value(_IS_PUBLISHED):
         return False
-    return bool(await sql.value(_HAS_HISTORY, day * DAY_US, (day + 1) * DAY_US))
+    query = t"""
+        SELECT EXISTS (SELECT FROM ended_runs WHERE slot_us >= {day * DAY_US} AND slot_us < {(day + 1) * DAY_US})
+        OR EXISTS (SELECT FROM attempts WHERE slot_us >= {day * DAY_US} AND slot_us < {(day + 1) * DAY_US})
+        OR EXISTS (SELECT FROM output WHERE slot_us >= {day * DAY_US} AND slot_us < {(day + 1) * DAY_US})
+    """
+    return bool(await sql.value(query))

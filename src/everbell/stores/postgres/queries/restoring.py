@@ -3,7 +3,6 @@
 from everbell.stores import locks, restoring
 from everbell.stores.postgres.transaction import PostgresSql
 
-_SKIP_AUDIT_IDS = "SELECT setval('audit_id_seq', nextval('audit_id_seq') + $1)"
 _COMMAND = r"\bpg_(dump|dumpall|basebackup)\b"
 
 
@@ -29,10 +28,13 @@ async def restarts(sql: PostgresSql, now_us: int) -> restoring.Restarts:
 async def recover(sql: PostgresSql) -> None:
     """Continue tokens and ids after any that were used since the backup, and end its nodes."""
     await locks.lock_definitions(sql)
-    await sql.value("SELECT setval('fence', nextval('fence') + $1)", restoring.UNKNOWN_TOKENS)
+    await sql.value(t"SELECT setval('fence', nextval('fence') + {restoring.UNKNOWN_TOKENS})")
     for table in restoring.ID_TABLES:
         if table == "audit":  # the only one with a sequence instead of a row in `counters`
-            await sql.value(_SKIP_AUDIT_IDS, restoring.UNKNOWN_IDS)
+            query = (
+                t"SELECT setval('audit_id_seq', nextval('audit_id_seq') + {restoring.UNKNOWN_IDS})"
+            )
+            await sql.value(query)
         else:
             await sql.new_ids(table, restoring.UNKNOWN_IDS)
     for statement in restoring.RECOVER:

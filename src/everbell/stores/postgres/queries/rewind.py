@@ -18,11 +18,6 @@ from everbell.stores.sql import named
 
 _RUN_TABLES = ("runs", "ended_runs")
 
-_LOCK_JOBS = """
-    SELECT id, version, next_slot_us FROM jobs WHERE id = ANY ($1::bigint[])
-    -- Rows that another session has locked are left for the next call.
-    FOR NO KEY UPDATE SKIP LOCKED
-"""
 # Copies a part of the range that begins at `:range_us` into a row of its own.
 _KEEP_RANGE_PART = """
     INSERT INTO {table} AS r (
@@ -123,14 +118,19 @@ async def rewind(
     await sql.change(
         *named(_END_LEASES, ahead=ahead_us, now=now_us, silent_heartbeats=list(silent))
     )
-    await sql.change("DELETE FROM spare_leases WHERE until_us > $1", now_us + LEASE_MAX_US)
+    await sql.change(t"DELETE FROM spare_leases WHERE until_us > {now_us + LEASE_MAX_US}")
     return len(applicable)
 
 
 async def _lock_unchanged(sql: PostgresSql, rewinds: Sequence[Rewind]) -> list[Rewind]:
     """Lock the jobs, and return the rewinds of those that still have their version and cursor."""
     job_ids = list(dict.fromkeys(change.job_id for change in rewinds))
-    locked = {tuple(row) for row in await sql.rows(_LOCK_JOBS, job_ids)}
+    query = t"""
+        SELECT id, version, next_slot_us FROM jobs WHERE id = ANY ({job_ids}::bigint[])
+        -- Rows that another session has locked are left for the next call.
+        FOR NO KEY UPDATE SKIP LOCKED
+    """
+    locked = {tuple(row) for row in await sql.rows(query)}
     return [
         change for change in rewinds if (change.job_id, change.version, change.cursor_us) in locked
     ]

@@ -52,7 +52,7 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
                 coalesce(l.work_slot_us, g.work_slot) AS work_slot,
                 coalesce(l.work_trigger_id, g.work_trigger) AS work_trigger,
                 r.input IS NOT NULL OR NOT g.needs_input AS meets_rule
-            FROM {SQLITE.given(FAILURE_COLUMNS, parameter)}
+            FROM {SQLITE.given_old(FAILURE_COLUMNS, parameter)}
             CROSS JOIN runs r ON {has_key("r", GIVEN)}
             LEFT JOIN run_links l ON {has_key("l", GIVEN)}
             WHERE r.state IN {FAILED} OR {NEVER_RAN}

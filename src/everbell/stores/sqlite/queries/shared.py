@@ -15,6 +15,7 @@ import msgspec
 from everbell.stores.dialect import SQLITE
 from everbell.stores.sql import Sql
 from everbell.stores.sqlite.queries import failures
+from everbell.stores.statements import Statement, for_sqlite
 
 _PARAMETER = re.compile(r"\$(?=[0-9])")
 
@@ -35,17 +36,23 @@ def run_shared[**P, T](
     raise AssertionError("a shared operation may only wait for its transaction")
 
 
-def execute(cursor: apsw.Cursor, statement: str, *values: Any) -> apsw.Cursor:
-    """Run a statement whose parameters are written as ``$1``."""
+def execute(cursor: apsw.Cursor, statement: Statement, *values: Any) -> apsw.Cursor:
+    """Run a statement on a cursor."""
+    if not isinstance(statement, str):
+        return cursor.execute(*for_sqlite(statement))
     return cursor.execute(_with_question_marks(statement), values)
 
 
-def many_rows(cursor: apsw.Cursor, query: str, *values: Any, width: int) -> list[Any]:
+def many_rows(cursor: apsw.Cursor, query: Statement, *values: Any, width: int) -> list[Any]:
     """Return the rows of a query that has ``width`` columns, faster than ``fetchall``.
 
     SQLite packs all rows into one JSON value, because the thread would wait for the GIL after each.
     """
     columns = ", ".join(f"c{number}" for number in range(width))
+    if not isinstance(query, str):
+        as_list = f"json_group_array(json_array({columns}))"
+        packed = t"WITH many ({columns:sql}) AS ({query}) SELECT {as_list:sql} FROM many"
+        return msgspec.json.decode(execute(cursor, packed).get, type=list[Any])
     as_json = f"""
         WITH many ({columns}) AS ({query}) SELECT json_group_array(json_array({columns})) FROM many
     """
@@ -67,42 +74,42 @@ class SqliteSql:
     def __init__(self, cursor: apsw.Cursor) -> None:
         self._cursor = cursor
 
-    async def rows(self, query: str, *values: Any) -> list[Any]:
+    async def rows(self, query: Statement, *values: Any) -> list[Any]:
         """See Sql."""
         return execute(self._cursor, query, *values).fetchall()
 
-    async def many_rows(self, query: str, *values: Any, width: int) -> list[Any]:
+    async def many_rows(self, query: Statement, *values: Any, width: int) -> list[Any]:
         """See Sql."""
         return many_rows(self._cursor, query, *values, width=width)
 
-    async def row(self, query: str, *values: Any) -> Any:
+    async def row(self, query: Statement, *values: Any) -> Any:
         """See Sql."""
         return execute(self._cursor, query, *values).fetchone()
 
-    async def value(self, query: str, *values: Any) -> Any:
+    async def value(self, query: Statement, *values: Any) -> Any:
         """See Sql."""
         row = execute(self._cursor, query, *values).fetchone()
         return None if row is None else row[0]
 
-    async def execute(self, statement: str, *values: Any) -> None:
+    async def execute(self, statement: Statement, *values: Any) -> None:
         """See Sql."""
         execute(self._cursor, statement, *values)
 
-    async def change(self, statement: str, *values: Any) -> int:
+    async def change(self, statement: Statement, *values: Any) -> int:
         """See Sql."""
         execute(self._cursor, statement, *values)
         return self._cursor.connection.changes()
 
-    async def returning(self, statement: str, *values: Any) -> list[Any]:
+    async def returning(self, statement: Statement, *values: Any) -> list[Any]:
         """See Sql."""
         return execute(self._cursor, statement, *values).fetchall()
 
-    async def execute_together(self, statements: Sequence[str], *values: Any) -> None:
+    async def execute_together(self, statements: Sequence[Statement], *values: Any) -> None:
         """See Sql."""
         for statement in statements:
             execute(self._cursor, statement, *values)
 
-    async def lock(self, query: str, *values: Any) -> None:
+    async def lock(self, query: Statement, *values: Any) -> None:
         """Do nothing: there is only one writer at a time, so rows need no locks."""
 
     async def new_id(self, table: str) -> int | None:  # noqa: ARG002
