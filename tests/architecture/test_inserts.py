@@ -45,10 +45,10 @@ def test_each_insert_in_python_names_its_columns():
 
 
 def test_no_further_postgres_function_inserts_without_columns():
-    schema = (SOURCE / "stores/postgres/schema.sql").read_text()
+    functions = (SOURCE / "stores/postgres/functions.sql").read_text()
 
-    # Only a migration can change these three. `%I` is a new partition.
-    assert tables_without_columns(schema) == ["ended_runs", "%I", "partitions"]
+    # These three have no list of columns yet. `%I` is a new partition.
+    assert tables_without_columns(functions) == ["ended_runs", "%I", "partitions"]
 
 
 @pytest.mark.parametrize(

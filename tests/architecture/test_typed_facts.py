@@ -75,7 +75,7 @@ def test_only_one_module_has_groups_of_states():
     assert files_with(is_list_of_states) == {"domain/runs/states.py", *OTHER_LISTS}
 
 
-@pytest.mark.parametrize("pattern", ["postgres/schema.sql", "sqlite/migrations/*.sql"])
+@pytest.mark.parametrize("pattern", ["postgres/*.sql", "sqlite/migrations/*.sql"])
 def test_each_list_of_states_in_a_schema_is_one_of_the_groups(pattern):
     schema = "".join(path.read_text() for path in (SOURCE / "stores").glob(pattern))
 

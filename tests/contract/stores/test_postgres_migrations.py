@@ -217,7 +217,7 @@ async def test_migrations_do_not_lock_jobs_and_runs_together(old: str, con: Any)
 
     for number, sql in schema.migrations()[1:]:
         async with con.transaction():
-            await con.execute(sql)
+            await con.execute(f"{sql}\n;SELECT")  # the driver fails on a lone comment
             locked = await con.fetch(strongly_locked_tables)
 
         assert len(locked) < 2, f"migration {number} locks both"

@@ -9,7 +9,6 @@ The roles:
 In the fixture `database`, keeper owns everything, and the tables need an upgrade from version OLD.
 """
 
-import subprocess
 from pathlib import Path
 
 import asyncpg
@@ -23,7 +22,9 @@ from everbell.system import SystemClock
 from support.callers.cli import everbell
 from support.contracts.making import add_job, claimed
 from support.databases import moving
-from support.servers.postgres_server import PostgresServer, programs
+from support.servers.postgres_schema import run_script
+from support.servers.postgres_server import PostgresServer
+from support.versions.releases import RELEASE_2_0, postgres_migrations
 
 OLD = 24
 """A schema version before 1.3."""
@@ -58,11 +59,13 @@ class Database:
 
     def migrate_as_released(self, role: str, *, since: int = OLD, to: int) -> None:
         """Migrate as the releases up to 1.3 do: the new objects belong to ``role``."""
+        # Today's migrations no longer create the functions that old databases have.
+        released = postgres_migrations(RELEASE_2_0)
+        migrations = [*released, *schema.migrations()[len(released) :]]
         script = f"SET ROLE {role}; SET search_path = everbell;"
-        for number, sql in schema.migrations()[since:to]:
+        for number, sql in migrations[since:to]:
             script += f"{sql}\n; INSERT INTO schema_version VALUES ({number});"
-        psql = [programs() / "psql", "-Xq1", "-v", "ON_ERROR_STOP=1", self.server.url(self.name)]
-        subprocess.run(psql, input=script, text=True, capture_output=True, check=True)
+        run_script(self.server, self.name, script)
 
     async def start_node_as(self, role: str) -> None:
         """Do what a node does: create or upgrade the tables if necessary, and claim a run."""

@@ -1,4 +1,4 @@
-"""Writes ``schema.sql``, the result of all PostgreSQL migrations: ``make schema``."""
+"""Writes ``schema.sql``, the tables after all PostgreSQL migrations: ``make schema``."""
 
 import re
 import subprocess
@@ -11,55 +11,20 @@ from everbell.stores.postgres import schema
 from support.servers.postgres_server import PostgresServer, programs
 
 FILE = Path(schema.__file__).with_name("schema.sql")
+FUNCTIONS = FILE.with_name("functions.sql")
 COMMENTS = Path(__file__).with_name("postgres_comments.toml")
 WIDTH = 100
-OPERATIONS = (
-    "decide_slots",
-    "decide_slots_fast",
-    "claim_queued_runs",
-    "store_starts",
-    "store_results",
-    "store_results_fast",
-    "queue_followers_fast",
-    "hand_back_runs",
-    "recover_runs",
-    "add_failed_work",
-    "make_day_2",
-    "drop_day_2",
-)
-"""The functions that this version calls, in the order of a run's life."""
 USED_BY_TABLES = ("instr", "join_line")
 """The functions that an index or a trigger calls, which must exist before these."""
 
 HEAD = """\
--- The current schema, for reading: what the files in migrations/ add up to. `make schema` writes
--- it, and a test compares it with a migrated database. Nodes add a partition for each day.
---
--- Sections: 1. Tables, 2. Operations, 3. Helpers, 4. Only for nodes of the previous release.
--- To see how a slot is claimed, search for decide_slots.
+-- The current tables, for reading: what the files in migrations/ add up to. `make schema` writes
+-- this file, and a test compares it with a migrated database. Nodes add a partition for each day.
+-- The functions are in functions.sql.
 --
 -- A column named `..._us` is a time in microseconds since the epoch. `sealed` is encrypted with the
 -- key `key_id`. To change the comments of a table, edit
--- tests/support/servers/postgres_comments.toml.
-
-CREATE SCHEMA everbell;
-SET search_path = everbell;
-SET check_function_bodies = false;"""
-CONVENTIONS = """\
--- Each operation is one call in its own transaction, so a node that is suspended holds no lock.
---
--- - `runs` has the unfinished runs, `ended_runs` the history, and the view `ledger` has both. The
---   key of a run is (slot_us, job_id, trigger_id). The run of a slot has an empty trigger_id.
--- - Parameters begin with `p_`. A batch is passed as one array for each column. Times are
---   microseconds since the epoch.
--- - A function locks first, and counts in a later statement. That statement sees everything that
---   was committed before the lock was taken.
--- - A job or run that another session has locked is *busy*. It is left for a later call, so
---   that it delays only one job. A write is *stale* if its job or run has changed meanwhile.
--- - A fast path raises EB001 if it meets anything unusual. Nothing is stored then, and the caller
---   passes the batch to the full function.
--- - Rows are found by their keys, whatever the statistics say. lookups.py explains the forms for
---   that: `OFFSET 0`, `ctid` and `state || ''`."""
+-- tests/support/servers/postgres_comments.toml."""
 
 _FUNCTION = re.compile(
     r"""
@@ -73,13 +38,22 @@ _TABLE = re.compile(r"\b(?:TABLE|VIEW|SEQUENCE|ON) (?:ONLY )?(\w+)")
 """Its first match in a statement names the table, as in ``CREATE INDEX audit_at ON audit``."""
 
 
-def migrated(server):
-    """Return the name of a new database with all migrations."""
+def migrated(server, migrations=None):
+    """Return the name of a new database with these numbered migrations; None = this version's."""
     name = server.new_database()
-    start = "CREATE SCHEMA everbell; CREATE TABLE schema_version (number bigint PRIMARY KEY);"
-    for text in (start, *(text for _, text in schema.migrations())):
-        server.sql(f"SET search_path = everbell; {text}", name)
+    script = "CREATE SCHEMA everbell; SET search_path = everbell;"
+    script += " CREATE TABLE schema_version (number bigint PRIMARY KEY);"
+    for number, sql in migrations or schema.migrations():
+        script += f"{sql}\n; INSERT INTO schema_version VALUES ({number});"
+    run_script(server, name, script)
     return name
+
+
+def run_script(server, name, script):
+    """Run SQL of any length in one transaction of a database."""
+    psql = [programs() / "psql", "-Xq1", "--set=ON_ERROR_STOP=1", server.url(name)]
+    done = subprocess.run(psql, input=script, text=True, capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr
 
 
 def dump(server, name):
@@ -111,30 +85,9 @@ def reached_from(names, functions):
 
 def schema_file(dumped):
     """Return the text of the file, from the dump of a migrated database."""
-    stored = functions_in(dumped)
-    # A dump lacks the comments on a function and its parameters, so these come from the migrations.
-    migrations = "\n".join(text for _, text in schema.migrations())
-    written = functions_in(migrations.replace("CREATE OR REPLACE", "CREATE"))
-    entry_points = (*OPERATIONS, *USED_BY_TABLES)
-    current = reached_from(entry_points, stored)
-    revocation = re.compile(r"^REVOKE .*", re.MULTILINE)
-    tables = revocation.sub("", _FUNCTION.sub("", dumped))
-    parts = [
-        HEAD,
-        _heading("1. Tables"),
-        *(written[name] for name in USED_BY_TABLES),
-        *commented_tables(tables, read_comments()),
-        _heading("2. Operations"),
-        CONVENTIONS,
-        *(written[name] for name in OPERATIONS),
-        *revocation.findall(dumped),
-        _heading("3. Helpers"),
-        *(written[name] for name in current if name not in entry_points),
-        _heading("4. Only for running nodes of the previous release"),
-        "-- This version calls none of these. The next release drops them.",
-        *(_with_wrapped_head(text) for name, text in stored.items() if name not in current),
-    ]
-    return _single_spaced("\n\n".join(parts))
+    without_functions = _FUNCTION.sub("", dumped)
+    tables = re.sub(r"(?m)^REVOKE .*", "", without_functions)
+    return _single_spaced("\n\n".join([HEAD, *commented_tables(tables, read_comments())]))
 
 
 def read_comments():
@@ -199,16 +152,6 @@ def _with_comments(table, creation, comments):
 def _comment_lines(text, indent):
     start = f"{indent}-- "
     return textwrap.wrap(text, WIDTH, initial_indent=start, subsequent_indent=start)
-
-
-def _heading(title):
-    rule = "-- " + "=" * 97
-    return f"{rule}\n-- {title}\n{rule}"
-
-
-def _with_wrapped_head(function):
-    head, _, rest = function.partition("\n")
-    return textwrap.fill(head, width=WIDTH, subsequent_indent="    ") + "\n" + rest
 
 
 def _single_spaced(text):

@@ -1,4 +1,8 @@
-"""Checks the tables when a database is opened, and updates them while other nodes are running."""
+"""Checks the tables when a database is opened, and updates them while other nodes are running.
+
+Migrations change tables and data. The functions are in ``functions.sql``, which runs as the end of
+the last migration. Until that commits, a running node keeps the functions of its own release.
+"""
 
 import contextlib
 import functools
@@ -33,6 +37,8 @@ RETRY_PAUSE_S = 0.5
 TRIES = 60
 OLDEST_SERVER = 14
 """The oldest major version of PostgreSQL that is supported."""
+PREVIOUS_SCHEMA = 65
+"""The schema version of the previous release. No live node can be using an older one."""
 _OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for", "interruptions")
 _MIGRATION_LOCK = 0x45564231
 """The key of the advisory lock that lets only one node migrate: "EVB1" in ASCII."""
@@ -40,6 +46,7 @@ _LIVE_NODES = conditions.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1
 _CREATED = re.compile(
     r"(?:CREATE (?:OR REPLACE |UNLOGGED )?(?:TABLE|VIEW|SEQUENCE|FUNCTION)|RENAME TO) (\w+)"
 )
+_DROPPED_FUNCTIONS = re.compile(r"DROP FUNCTION IF EXISTS ([\w,\s]+);")
 # Roles that may use the jobs table may also use new tables. That includes its owner, in case the
 # migrating role couldn't switch to it.
 _GRANTS_OF_SAME_RIGHTS = f"""
@@ -99,13 +106,18 @@ _GRANTS = (
 
 @functools.cache
 def migrations() -> tuple[tuple[int, str], ...]:
-    """Return the numbered migrations, in order. Read once: an upgrade may replace the files."""
+    """Return the numbered migrations, in order. The last one ends with ``functions.sql``.
+
+    They are read once, because an install may replace the files.
+    """
     scripts: list[tuple[int, str]] = []
     for item in resources.files("everbell.stores.postgres.migrations").iterdir():
         match = re.fullmatch(r"(\d{4})_\w+\.sql", item.name)
         if match:
             scripts.append((int(match[1]), item.read_text(encoding="utf-8")))
-    return tuple(sorted(scripts))
+    *earlier, (newest, last_script) = sorted(scripts)
+    functions = resources.read_text("everbell.stores.postgres", "functions.sql", encoding="utf-8")
+    return (*earlier, (newest, f"{last_script}\n{functions}"))
 
 
 @functools.cache
@@ -114,6 +126,9 @@ def own_names() -> frozenset[str]:
     names = {"schema_version", "refuse_moved"}  # no migration file creates these
     for _, sql in migrations():
         names.update(_CREATED.findall(sql))
+        # An older database still has these, and can only drop them once their owner is right.
+        for dropped in _DROPPED_FUNCTIONS.findall(sql):
+            names.update(re.findall(r"\w+", dropped))
     return frozenset(names)
 
 
@@ -244,10 +259,14 @@ async def _upgrade(con: Any, where: str, version: int) -> None:
     # refuse any of the migrations.
     misowned = await ownership.find_misowned(con, own_names())
     may_be_refused = not all(owned_object.can_change for owned_object in misowned)
-    # If a migration may be refused, run all in one transaction, because no release can start on
-    # half of an upgrade. Otherwise commit each one, so that running nodes wait less.
+    # An empty or older database only gets the previous release's functions with the last migration.
+    # If we stopped before that, a node of that release would accept the tables without them.
+    lacks_functions = version < PREVIOUS_SCHEMA
+    # In both cases, run all migrations in one transaction, so that half of an upgrade never stays.
+    # Otherwise commit each one, so that running nodes wait less.
+    is_atomic = may_be_refused or lacks_functions
     try:
-        async with con.transaction() if may_be_refused else contextlib.nullcontext():
+        async with con.transaction() if is_atomic else contextlib.nullcontext():
             for number, sql in migrations():
                 if number > version:
                     await _migrate(con, where, number, sql)
@@ -296,8 +315,8 @@ async def _try_migration(con: Any, where: str, number: int, sql: str) -> None:
         await ownership.act_as_owner(con)
         if number == 1:
             await con.execute("CREATE TABLE schema_version (number bigint PRIMARY KEY)")
-        await con.execute(sql, timeout=MIGRATION_S)
-        await con.execute(STORE_OLDEST_FORMAT)
+        # One call for both, because the driver fails on a migration that is only a comment.
+        await con.execute(f"{sql}\n;{STORE_OLDEST_FORMAT}", timeout=MIGRATION_S)
         await con.execute("INSERT INTO schema_version (number) VALUES ($1)", number)
         grants = await con.fetchval(_GRANTS_OF_SAME_RIGHTS, list(own_names()))
         if grants:

@@ -1,4 +1,2 @@
--- Only nodes older than 1.5 reach these, and the upgrade refuses while such a node is alive.
-DROP FUNCTION decide_5, finish_4, take_3, take_4, limits_allow_3;
-DROP TRIGGER keep_ended_once ON runs;
-DROP FUNCTION keep_ended_once;
+-- Only databases that a release before 1.6 has migrated have this trigger.
+DROP TRIGGER IF EXISTS keep_ended_once ON runs;
