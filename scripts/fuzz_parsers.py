@@ -33,15 +33,17 @@ from everbell.compat.systemd.jobs import import_timer
 from everbell.compat.systemd.service import Manager
 from everbell.compat.systemd.units import Directories
 from everbell.domain import times
+from everbell.domain.command_checks.secrets import secrets_in_shell_text
+from everbell.domain.command_checks.traps import new_traps
 from everbell.domain.errors import EverbellError, ScheduleError, ValidationError
-from everbell.domain.jobs import command_traps, shell_arguments
+from everbell.domain.jobs import shell_arguments
 from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.programs import runs_python_unbuffered
 from everbell.domain.machines.containers import Container, ContainerList, OfeliaVersion
 from everbell.domain.schedule import days_off, parse_schedule
 from everbell.domain.schedule.explain import explain
-from everbell.domain.secrets import references, shell_text
+from everbell.domain.secrets import references
 from everbell.domain.shell.words import split_words
 from everbell.shapes.job import to_draft
 from everbell.system import SystemClock
@@ -126,13 +128,13 @@ def read_shell_text(data: bytes) -> None:
     for argv in commands:
         shell_arguments.deliver(argv, ["--dry-run"])
         shell_arguments.replaced_variables(argv)
-        shell_text.secrets_in_shell_text(argv)
+        secrets_in_shell_text(argv)
     names.slug(text)
     programs(text)
     for action in (CommandAction(argv=commands[-1]), ScriptAction(text=text)):
         runs_python_unbuffered(action)
         definition = Definition(name="job", action=action, data={"text": text})
-        for trap in command_traps.new_traps(definition, None, ["sh"]):
+        for trap in new_traps(definition, None, ["sh"]):
             trap.fix("job", "")
         list(references.reference_problems(definition))
         references.fill(definition, dict.fromkeys(references.names_in(definition), 'a"b'))

@@ -11,7 +11,7 @@ from everbell.domain.errors import UsageError
 from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.jobs.policies import ThenOn
 from everbell.domain.times import counts_from_now, duration_text, parse_duration
-lazy from everbell.domain.advice.without_shell import without_shell_warning
+lazy from everbell.domain.command_checks.without_shell import without_shell_warning
 lazy from everbell.domain.schedule.parse import zone_of_start
 lazy from everbell.domain.shell.words import split_words
 

@@ -17,8 +17,8 @@ from typing import Any
 from everbell.compat.crontab.gone_lines import awaits_line, is_kept
 from everbell.compat.crontab.moved import MAX_PAIRS, command_words
 from everbell.compat.crontab.names import Line
+from everbell.domain.command_checks.pipes import with_kept_pipefail
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
-from everbell.domain.jobs.storing_pipes import with_kept_pipefail
 from everbell.domain.jobs.tags import AT_BOOT, tag_facts, without_tag
 
 Body = Mapping[str, Any]

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.core.secrets.redaction import Redaction
+from everbell.domain.command_checks.secrets import interpreted_secret, variable_hint
 from everbell.domain.errors import RefusedError
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.definition import Definition
@@ -24,7 +25,6 @@ from everbell.domain.projects.hints import project_flag
 from everbell.domain.projects.project import Project
 from everbell.domain.secrets.references import as_plain_text, fill, names_in, recipients, refusal
 from everbell.domain.secrets.secrets import unseal
-from everbell.domain.secrets.shell_text import interpreted_secret, variable_hint
 from everbell.domain.secrets.stored_secret import Secret
 from everbell.ports.store import DefinitionStore
 

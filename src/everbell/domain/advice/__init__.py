@@ -9,6 +9,6 @@ table. ``rules`` lists those that need only a job's old and new version. Other a
 - ``needs``: a job and one that it needs
 - ``overwritten``: an edit that the job's program will undo, and its author
 - ``respelling`` and ``typos``: a schedule that was refused
-- ``silence``: a run without output
-- ``without_shell``: a command line before it is split into words
+
+The rules that read a command are in ``domain.command_checks``.
 """

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from everbell.domain.advice.directories import directory_notes
 from everbell.domain.advice.run_values import template_notes
 from everbell.domain.advice.schedules import misfire_notes, schedule_notes, unaligned_ping_notes
+from everbell.domain.command_checks.directory_notes import directory_notes
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edits import reschedules
 

@@ -9,8 +9,8 @@ from msgspec.structs import asdict
 from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.jobs.actions import Action
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
-from everbell.domain.secrets.shell_text import shell_texts
 from everbell.domain.shell.lines import Command, read_line
+from everbell.domain.shell.texts import shell_texts
 
 SEARCHED_LENGTH = 20_000
 TO_FILE = frozenset({">", ">>", ">|", "&>", "&>>"})

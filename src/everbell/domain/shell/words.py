@@ -11,6 +11,7 @@ MAX_DEPTH = 30
 # `check_budget` stops a request that has computed for too long. We call it after about a
 # millisecond of work, because a check for each piece would double the time.
 _PIECES_PER_CHECK = 1000
+_ASSIGNMENT = re.compile(r"[A-Za-z_][A-Za-z0-9_]*+=")
 
 
 def _pieces(plain: str, escaped: str, more: str) -> re.Pattern[str]:
@@ -266,3 +267,8 @@ class WordReader:
 def _is_pattern(unquoted: str) -> bool:
     """Return whether the unquoted characters of a word make it a pattern of file names."""
     return "*" in unquoted or "?" in unquoted or 0 <= unquoted.find("[") < unquoted.rfind("]")
+
+
+def is_assignment(word: str) -> bool:
+    """Return whether a word has the form `NAME=value`."""
+    return _ASSIGNMENT.match(word) is not None

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from everbell.domain.shell.builtins import is_assignment
+from everbell.domain.shell.words import is_assignment
 
 _NO_OPTION = re.compile(r"(?!)")
 

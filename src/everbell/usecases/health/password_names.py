@@ -5,7 +5,7 @@ import shlex
 from everbell.compat.crontab.names import reveals_password
 from everbell.core.lookup import all_jobs
 from everbell.domain.job import Job
-from everbell.domain.secrets.shell_text import shell_texts
+from everbell.domain.shell.texts import shell_texts
 from everbell.ports.store import DefinitionStore, JobFilter
 
 

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from everbell.compat.crontab.meanings import of_command
 from everbell.compat.crontab.programs import programs
-from everbell.domain.advice.silence import silence_hint
-from everbell.domain.advice.without_shell import without_shell_warning
 from everbell.domain.budget import budget
+from everbell.domain.command_checks.pipes import storing_pipes
+from everbell.domain.command_checks.silence import silence_hint
+from everbell.domain.command_checks.without_shell import without_shell_warning
 from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.shell_arguments import deliver, replaced_variables
-from everbell.domain.jobs.storing_pipes import storing_pipes
 from everbell.domain.shell.lines import read_line
 from everbell.importing.notices import _is_guarded
 from everbell.web.jobs.job_fields import FIELDS

@@ -2,12 +2,13 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
 
-from everbell.domain.digits import whole_number
+from everbell.domain.errors import FieldProblem
 from everbell.domain.jobs.action_rules import SECRET_REFERENCE
-from everbell.domain.shell.calls import shell_calls
+from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.shell.lines import ShellLine, read_line
+from everbell.domain.shell.texts import shell_texts
 
 _PLAIN = re.compile(r"[A-Za-z0-9_@%+=:,./\x80-\U0010ffff-]*+")
 """A value that a shell takes as it is, with or without quotes."""
@@ -28,6 +29,23 @@ _KEEP_VARIABLE = {
 _DROP_VARIABLES = frozenset({"ssh", "kubectl"})
 _TEXTS_MAX = 32
 """How many texts are read for one secret. With more, only a plain value counts as harmless."""
+
+
+def shell_text_problems(
+    definition: Definition, stored: Definition | None
+) -> Iterator[FieldProblem]:
+    """Yield the secrets that a new or changed command has in the text for a shell."""
+    stored_actions = {} if stored is None else dict(actions_of(stored))
+    for pointer, action in actions_of(definition):
+        argv = getattr(action, "argv", ())
+        if argv == getattr(stored_actions.get(pointer), "argv", ()):
+            continue
+        for name in secrets_in_shell_text(argv):
+            message = (
+                f"has `${{secret.{name}}}` in the text for a shell, which would execute parts of"
+                " its value"
+            )
+            yield FieldProblem(f"{pointer}/argv", message, hint=variable_hint(name, argv))
 
 
 def secrets_in_shell_text(argv: Sequence[str]) -> list[str]:
@@ -134,25 +152,3 @@ def _inner_texts(line: ShellLine) -> Iterator[str]:
             if word.rpartition("/")[2] in _JOIN_WORDS:
                 yield " ".join(argv[index + 1 :])
                 break
-
-
-def shell_texts(argv: Sequence[str]) -> Iterator[str]:
-    """Yield the lines for shells, and the arguments that those lines run as further lines."""
-    for call in shell_calls(argv):
-        yield call.line
-        # The words after the line are $0, $1 and so on. Most lines have none.
-        if not call.parameter_count:
-            continue
-        for position in _executed_positions(call.line):
-            word_at = call.line_at + 1 + position
-            yield from argv[word_at : word_at + 1]
-
-
-def _executed_positions(line: str) -> set[int]:
-    """Return the numbers of the parameters that come after ``eval`` or ``-c``, as ``"$1"`` may."""
-    numbers: set[int | None] = set()
-    for command in read_line(line).commands:
-        for previous, word in pairwise(command.words):
-            if previous.value in {"-c", "eval"}:
-                numbers.update(whole_number(name) for name in word.parameters)
-    return {number for number in numbers if number is not None}

@@ -2,7 +2,11 @@
 
 import re
 
-from everbell.domain.advice.directories import is_dot_path, possible_paths, runs_in_empty_directory
+from everbell.domain.command_checks.directory_notes import (
+    is_dot_path,
+    possible_paths,
+    runs_in_empty_directory,
+)
 from everbell.domain.jobs.actions import Action
 from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
 from everbell.domain.shell.calls import shell_calls

@@ -1,8 +1,8 @@
 import pytest
 
 from everbell.compat.crontab.names import slug
-from everbell.domain.advice.silence import silence_hint
 from everbell.domain.attempts.cause import cause_in
+from everbell.domain.command_checks.silence import silence_hint
 from everbell.domain.jobs.actions import CommandAction, ContainerAction, HttpAction, ScriptAction
 
 

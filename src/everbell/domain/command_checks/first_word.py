@@ -3,20 +3,14 @@
 A job's command starts without a shell, so such a word from a crontab is looked up as a program.
 """
 
-import re
+from everbell.domain.shell.words import is_assignment
 
-_ASSIGNMENT = re.compile(r"[A-Za-z_][A-Za-z0-9_]*+=")
 _OF_SH = frozenset(
     {".", "cd", "eval", "exec", "export", "set", "trap", "ulimit", "umask", "unset"}
     | {"!", "{", "case", "command", "exit", "for", "if", "until", "while"}
 )
 BASH_WORDS = frozenset({"source", "pushd", "declare", "shopt", "[["})
 """The words that Debian's `sh` doesn't know."""
-
-
-def is_assignment(word: str) -> bool:
-    """Return whether a word has the form `NAME=value`."""
-    return _ASSIGNMENT.match(word) is not None
 
 
 def shell_word_hint(word: str) -> str:

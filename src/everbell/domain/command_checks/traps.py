@@ -9,14 +9,14 @@ from collections.abc import Collection, Hashable, Iterator, Sequence
 from typing import Literal, NamedTuple
 
 from everbell.domain.attempts.shebang import read_shebang
+from everbell.domain.command_checks.directory_needs import directory_need
+from everbell.domain.command_checks.pipes import BASH_WITH_PIPEFAIL, corrected, storing_pipes
 from everbell.domain.errors import FieldProblem
 from everbell.domain.hint_codes import joined_text, not_on_pages, restated
 from everbell.domain.jobs.actions import Action, ScriptAction
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.directory_needs import directory_need
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
-from everbell.domain.jobs.storing_pipes import BASH_WITH_PIPEFAIL, corrected, storing_pipes
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.secrets.command_passwords import without_passwords
 from everbell.domain.shell.calls import shell_calls

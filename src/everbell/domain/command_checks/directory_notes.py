@@ -1,6 +1,6 @@
 """The warning about relative paths in a job that runs in an empty directory. Pure.
 
-It is about the paths that are probably a mistake. ``jobs.directory_needs`` has the refused ones.
+It is about the paths that are probably a mistake. ``directory_needs`` has the refused ones.
 """
 
 import re

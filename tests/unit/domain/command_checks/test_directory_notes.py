@@ -5,10 +5,10 @@ import shlex
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.advice.directories import directory_notes
+from everbell.domain.command_checks.directory_errors import may_lack_directory
+from everbell.domain.command_checks.directory_notes import directory_notes
 from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.directory_errors import may_lack_directory
 from everbell.domain.jobs.notes import NoteCode, code_of, joined_notes
 
 TRAPS = """\

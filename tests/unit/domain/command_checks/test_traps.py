@@ -6,10 +6,10 @@ import subprocess
 import pytest
 from msgspec.structs import replace
 
+from everbell.domain.command_checks.directory_needs import reads_empty_directory
+from everbell.domain.command_checks.traps import new_traps
 from everbell.domain.jobs.actions import CommandAction, ScriptAction
-from everbell.domain.jobs.command_traps import new_traps
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.directory_needs import reads_empty_directory
 from everbell.domain.jobs.policies import Expect
 
 STORING_PIPES = """\

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from everbell.compat.crontab.jobs import WITH_INPUT
-from everbell.domain.secrets.shell_text import (
+from everbell.domain.command_checks.secrets import (
     interpreted_secret,
     secrets_in_shell_text,
     variable_hint,

@@ -2,7 +2,7 @@
 
 Such a run could succeed: `tar czf FILE .` stores nothing, `rsync --delete ./ MIRROR` empties the
 mirror, and the file of `pg_dump > shop.sql` is deleted. The answer causes a refusal, so it only has
-cases that are certain. ``advice.directories`` warns of the likely ones.
+cases that are certain. ``directory_notes`` warns of the likely ones.
 """
 
 import re
@@ -10,7 +10,10 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise, takewhile
 from typing import NamedTuple
 
-from everbell.domain.advice.directories import runs_in_empty_directory, writes_relative_file
+from everbell.domain.command_checks.directory_notes import (
+    runs_in_empty_directory,
+    writes_relative_file,
+)
 from everbell.domain.jobs.actions import Action
 from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
 from everbell.domain.shell.calls import POSIX_SHELL, shell_calls
