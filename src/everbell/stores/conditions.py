@@ -9,6 +9,8 @@ A condition names the columns of its table without an alias, unless it says othe
   columns ``parked`` and ``quarantined`` have the reason, so ``''`` means that the job is neither.
 """
 
+from string.templatelib import Template
+
 from everbell.domain.runs.keys import BACKFILL, INSTEAD, LATER, OF_LATER, RETRY
 from everbell.domain.runs.lanes import ALERTS
 from everbell.stores.dialect import Dialect
@@ -99,6 +101,18 @@ for the dash in such a ``trigger_id``, which SQLite can do in an index."""
 FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
 """Whether a run is a future run; format it with the current time."""
 NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"
+
+
+def is_future(now_us: int) -> Template:
+    """Return the condition that a run is a future run."""
+    return t"state = 'queued' AND slot_us > {now_us} AND {IS_LATER:sql}"
+
+
+def is_not_future(now_us: int) -> Template:
+    """Return the condition that a run wasn't requested for a time that is still to come."""
+    return t"(slot_us <= {now_us} OR NOT {IS_LATER:sql})"
+
+
 WAITING_FROM = f"(CASE WHEN {IS_LATER} THEN slot_us ELSE 0 END)"
 """From when a queued run counts as waiting: the requested time if it has one, and otherwise 0. The
 index ``runs_by_waiting_from`` has this expression."""

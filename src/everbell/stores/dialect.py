@@ -4,6 +4,8 @@ from functools import cache
 from string.templatelib import Template
 from typing import NamedTuple
 
+from everbell.stores.statements import for_sqlite
+
 
 @cache
 def _fields_of_list(columns: str) -> str:
@@ -66,24 +68,29 @@ class Dialect(NamedTuple):
         return f"{lateral} ON true" if is_optional else lateral
 
     def runs_of_job(self, job: str, sqlite_index: str = "") -> str:
+        """Return ``runs_of`` for the job whose id is an expression, such as a column."""
+        text, _ = for_sqlite(self.runs_of(t"{job:sql}", sqlite_index))
+        return text
+
+    def runs_of(self, job: int | Template, sqlite_index: str = "") -> Template:
         """Return a subquery for a job's rows in ``runs``, whatever the statistics say.
 
-        ``job`` is an expression for its id. Several indexes begin with the job, and the conditions
-        outside the subquery choose among them. On SQLite, ``sqlite_index`` can force one instead.
+        Several indexes begin with the job, and the conditions outside the subquery choose among
+        them. On SQLite, ``sqlite_index`` can force one instead.
         """
         if self.is_sqlite:
             by_index = self.indexed_by(sqlite_index) if sqlite_index else ""
-            return f"(SELECT * FROM runs {by_index} WHERE job_id = {job})"
+            return t"(SELECT * FROM runs {by_index:sql} WHERE job_id = {job})"
 
         # PostgreSQL might read the whole queue by another index. To prevent that, we ask for the
         # order by job, which only an index that begins with the job provides. With `=`, it would
         # see that the ORDER BY is redundant and drop it, so we write a range.
-        in_range = f"job_id BETWEEN {job} AND {job}"
+        in_range = t"job_id BETWEEN {job} AND {job}"
         # It could still read another index and then sort. That looks cheaper if the statistics say
         # that the table is empty, because it expects a range to cover 0.5 % of the table's pages.
         # Repeating the condition in another form lowers that estimate.
-        repeated = f"job_id = ANY (ARRAY[{job}])"
-        return f"(SELECT * FROM runs WHERE {in_range} AND {repeated} ORDER BY job_id)"
+        repeated = t"job_id = ANY (ARRAY[{job}])"
+        return t"(SELECT * FROM runs WHERE {in_range} AND {repeated} ORDER BY job_id)"
 
     def join_runs_of_job(self, job: str) -> str:
         """Return a join with ``runs_of_job``, under the alias ``r``."""

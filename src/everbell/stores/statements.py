@@ -47,6 +47,11 @@ def joined(separator: str, parts: Iterable[Statement]) -> Template:
     return Template(*pieces[1:])
 
 
+def limited_to(column: str, ids: Collection[int] | None) -> Template:
+    """Return the condition that a column has one of these ids; None = any id."""
+    return t"true" if ids is None else t"{column:sql} {ids:in}"
+
+
 class _Writer:
     """Writes one statement. Its parameters are numbered, and begin with ``sign``."""
 
