@@ -7,7 +7,6 @@ import pytest
 from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
-from support.memory_store import MemoryStore
 from support.servers.postgres_server import PostgresServer
 from support.servers.rqlite_cluster import RqliteCluster, statistics_script
 
@@ -31,20 +30,18 @@ def rqlite_analyzed() -> Iterator[RqliteCluster]:
     cluster.close()
 
 
-@pytest.fixture(params=["memory", FILE, "sqlite-inline", *SERVERS])
+@pytest.fixture(params=["sqlite-inline", FILE, *SERVERS])
 async def store(request: pytest.FixtureRequest) -> AsyncIterator[Store]:
     """An empty store of each engine."""
     opened: Store
-    if request.param == "memory":
-        opened = MemoryStore()
-    elif request.param == "postgres":
+    if request.param == "postgres":
         server: PostgresServer = request.getfixturevalue("postgres_server")
         async with server.empty_store() as url:
             opened = await PostgresStore.open(url)
             yield opened
             await opened.close()
         return
-    elif request.param.startswith("rqlite"):
+    if request.param.startswith("rqlite"):
         name = "rqlite_cluster" if request.param == "rqlite" else request.param
         cluster: RqliteCluster = request.getfixturevalue(name)
         cluster.empty()

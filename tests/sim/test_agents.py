@@ -13,6 +13,7 @@ from everbell.engine.agents.results import AgentResults
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL
 from support.contracts.making import NOW, add_job, hold, new_run
+from support.databases.direct import put_back
 from support.effort import EFFORT
 from support.sim.agent_site import with_agent
 from support.sim.scenario import draw, simulate
@@ -100,8 +101,7 @@ async def test_a_result_that_the_database_has_lost_is_reported_again_without_a_s
     run = await site.run_after(5)
     assert run.state == "succeeded"
 
-    site.store._data.drop(running.key)
-    site.store._data.put(running)
+    await put_back(site.store, running)
     run = await site.run_after(20)
 
     assert run.state == "succeeded"

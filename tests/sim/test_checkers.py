@@ -210,6 +210,16 @@ def test_an_overlap_is_caught(history):
     assert "overlap" in violations(history)
 
 
+def test_the_changes_of_states_are_recorded(history):
+    assert ("claimed", "succeeded") in history.transitions
+
+
+def test_a_run_that_continues_after_its_end_is_caught(history):
+    history.transitions = [*history.transitions, ("succeeded", "queued")]
+
+    assert violations(history) == {"forbidden transition"}
+
+
 def test_a_node_that_stopped_and_a_run_that_is_stuck_are_caught(history):
     history.stopped = ["n0.1: boom"]
     history.stuck = ["1-2 is queued"]

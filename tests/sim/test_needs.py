@@ -23,8 +23,7 @@ def history():
 
 @pytest.mark.parametrize("seed", range(2, 2 + 3 * EFFORT))
 def test_all_promises_hold_in_random_graphs(seed):
-    store = "sqlite" if seed % 3 else "memory"
-    options = replace(OPTIONS, seed=seed, agents=seed % 2, store=store)
+    options = replace(OPTIONS, seed=seed, agents=seed % 2)
 
     result = simulate(options)
 

@@ -15,7 +15,6 @@ from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire, Needs, Then
 from everbell.domain.times import DAY_US, HOUR_US, US
-from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
@@ -24,6 +23,7 @@ from everbell.usecases.ledger import backfill_passes, backfill_pipeline
 from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import marks, runs
 from everbell.usecases.runs.work_requests import WorkSelection
+from support.databases import direct
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.period_export import URL
@@ -444,8 +444,7 @@ async def test_a_needed_run_whose_record_is_deleted_counts_as_done(small):
     await passes(25)
     now_us = small.clock.now_us()
     await note_deletion(small.store, now_us, now_us)
-    for row in await small.store.list_runs(RunFilter(future=None), 100):
-        small.store._data.forget(row.key)
+    await direct.execute(small.store, "DELETE FROM runs")
     small.given.clear()
 
     request = BackfillRequest(BASE_US + 10 * US, BASE_US + 10 * US, include=("succeeded",))

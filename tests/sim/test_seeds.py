@@ -25,23 +25,22 @@ def test_all_promises_hold_in_simulated_clusters(seed):
     assert not broken, f"make sim SEED={seed} ARGS='--minutes 1.5 --agents 0 --no-needs'"
 
 
-def history_digest(seed, store):
-    result = simulate(draw(seed, store=store, minutes=0.25 * EFFORT))
+def history_digest(seed):
+    result = simulate(draw(seed, minutes=0.25 * EFFORT))
     return result.history.digest()
 
 
 @pytest.fixture(scope="module")
 def digest_of_seed_5():
-    return history_digest(5, "memory")
+    return history_digest(5)
 
 
-@pytest.mark.parametrize("store", ["memory", "sqlite"])
-def test_a_seed_is_one_history_with_either_store(digest_of_seed_5, store):
-    assert history_digest(5, store) == digest_of_seed_5
+def test_a_seed_repeats_its_history(digest_of_seed_5):
+    assert history_digest(5) == digest_of_seed_5
 
 
 def test_another_seed_is_another_history(digest_of_seed_5):
-    assert history_digest(6, "memory") != digest_of_seed_5
+    assert history_digest(6) != digest_of_seed_5
 
 
 def test_the_command_prints_the_verdict_and_how_to_repeat_it(capsys):

@@ -12,9 +12,9 @@ from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.times import US
 from everbell.ports.store import NewJob
+from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import VirtualLoop
 from support.contracts.making import project
-from support.memory_store import MemoryStore
 from support.sim.cluster import Cluster
 from support.sim.history import Start
 from support.virtual.scenarios import as_test
@@ -36,7 +36,7 @@ class SharingCluster:
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
-        self.store = MemoryStore()
+        self.store = SqliteStore.in_memory()
         self.cluster = Cluster(1, loop, self.store, settings=SETTINGS, base_us=BASE_US)
         self.cluster.faults.latency_s = 0.01
 

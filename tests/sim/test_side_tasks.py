@@ -15,13 +15,13 @@ from everbell.config.secrets import Secrets
 from everbell.domain.cluster.formats import FORMAT
 from everbell.executors.registry import build_executors
 from everbell.ports.agents import Sync
+from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.disk import Reserve
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
 from everbell.usecases.alerts import alerts
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import doctor, status
 from everbell.usecases.offload import InPlace
-from support.memory_store import MemoryStore
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import BASE_US
 
@@ -76,7 +76,7 @@ def node(run, starts, tmp_path, monkeypatch):
 
     async def start():
         clock = SimClock(BASE_US)
-        store = MemoryStore()
+        store = SqliteStore.in_memory()
         executors = build_executors(settings, clock, "test", None, store=store)
         machine = Machine(clock, SimEntropy("ids"), SimLoad(), executors, lambda _: InPlace())
         built = assemble(settings, Secrets("k" * 64), (store, None), "", None, machine=machine)

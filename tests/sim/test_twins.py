@@ -17,9 +17,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.jobs.policies import Misfire, Retry
-from everbell.domain.runs.states import FINAL
+from everbell.domain.runs.states import UNFINISHED
 from everbell.domain.times import US, time_text
-from everbell.ports.store import JobFilter, Page
+from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.ports.work import WorkFilter
 from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
@@ -125,11 +125,11 @@ class Twin:
                 return "retrying"
             return "failed" if undone.failed else "expired"
         has_slot = (await self.store.get_job(job.id)).next_slot_us is not None
-        return "waiting" if has_slot or self.unfinished_runs(job) else "over"
+        return "waiting" if has_slot or await self.unfinished_runs(job) else "over"
 
-    def unfinished_runs(self, job):
-        stored = self.store._data.of_job(job.id).values()
-        return [run for run in stored if run.state not in FINAL]
+    async def unfinished_runs(self, job):
+        where = RunFilter(job_id=job.id, states=UNFINISHED)
+        return await self.store.list_runs(where, 99)
 
     async def random_reminder(self, *states):
         """Return a reminder in one of these states, or None."""
@@ -251,7 +251,7 @@ class RunAtTime(Twin):
         return job
 
     async def cancel(self, job):
-        for run in self.unfinished_runs(job):
+        for run in await self.unfinished_runs(job):
             await runs.cancel(self.services, LOCAL, run.id)
 
     async def move(self, job, at_us):

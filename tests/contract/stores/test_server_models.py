@@ -1,4 +1,4 @@
-"""PostgreSQL and rqlite answer random calls exactly as the reference store in memory does.
+"""PostgreSQL and rqlite answer random calls exactly as SQLite does.
 
 Hypothesis draws sequences of calls from ``support.contracts.model.Model``. They add, change, hold
 and delete jobs; claim, queue, finish, cancel and purge runs; and let nodes join, leave and die.
@@ -19,9 +19,8 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from everbell.ports.store import Store
 from everbell.stores.postgres import PostgresStore
-from support.contracts.model import Model, OracleOfSqlite
+from support.contracts.model import Model
 from support.effort import EFFORT
-from support.memory_store import MemoryStore
 from support.servers.postgres_server import PostgresServer
 from support.servers.rqlite_cluster import RqliteCluster
 
@@ -30,7 +29,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300 * EFFORT)]
 STEPS_PER_SEQUENCE = 50
 
 
-def test_postgres_answers_random_calls_like_the_reference(postgres_server: PostgresServer) -> None:
+def test_postgres_answers_random_calls_like_sqlite(postgres_server: PostgresServer) -> None:
+    """The two differ in one documented detail, so each claim here takes runs of only one project.
+
+    Among projects, the one with the oldest queued run goes first. On SQLite and rqlite, that
+    includes runs that can't start yet (``RunStore.take_queued``).
+    """
+
     @asynccontextmanager
     async def empty_store() -> AsyncIterator[Store]:
         async with postgres_server.empty_store() as url:
@@ -38,20 +43,15 @@ def test_postgres_answers_random_calls_like_the_reference(postgres_server: Postg
             yield store
             await store.close()
 
-    assert_same_answers(empty_store, reference=MemoryStore, sequences=8 * EFFORT)
+    assert_same_answers(empty_store, has_same_project_order=False, sequences=8 * EFFORT)
 
 
 @pytest.mark.parametrize(
     "cluster_fixture", ["rqlite_cluster", "rqlite_three"], ids=["one member", "three members"]
 )
-def test_rqlite_answers_random_calls_like_the_reference(
+def test_rqlite_answers_random_calls_like_sqlite(
     request: pytest.FixtureRequest, cluster_fixture: str
 ) -> None:
-    """The reference is a variant, because rqlite differs in one documented detail.
-
-    Among projects, the one with the oldest queued run goes first. On SQLite and rqlite, that
-    includes runs that can't start yet (``RunStore.take_queued``).
-    """
     cluster: RqliteCluster = request.getfixturevalue(cluster_fixture)
 
     @asynccontextmanager
@@ -61,22 +61,22 @@ def test_rqlite_answers_random_calls_like_the_reference(
         yield store
         await store.close()
 
-    assert_same_answers(empty_store, reference=OracleOfSqlite, sequences=2 * EFFORT)
+    assert_same_answers(empty_store, has_same_project_order=True, sequences=2 * EFFORT)
 
 
 def assert_same_answers(
     empty_store: Callable[[], AbstractAsyncContextManager[Store]],
     *,
-    reference: type[MemoryStore],
+    has_same_project_order: bool,
     sequences: int,
 ) -> None:
-    """Run random sequences, each on an empty store and a new reference; fail if they disagree."""
+    """Run random sequences, each on an empty store and on SQLite; fail if they disagree."""
     # Hypothesis is synchronous, so the model runs each call of the store on this event loop.
     with asyncio.Runner() as runner:
         loop = runner.get_loop()
 
         class ServerModel(Model):
-            oracle = reference
+            orders_projects_like_sqlite = has_same_project_order
 
             def open(self) -> Store:
                 self.database = empty_store()

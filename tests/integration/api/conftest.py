@@ -11,7 +11,6 @@ from everbell.domain.errors import RefusedError
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.context import Services
 from support.callers.asgi import AsgiClient
-from support.memory_store import MemoryStore
 
 T0 = 1_770_000_000_000_000  # 2026-02-02T02:40:00Z
 
@@ -117,8 +116,10 @@ class ApiWorld:
 
 @pytest.fixture
 async def memory_world():
-    """For what has nothing to do with the store."""
-    return ApiWorld(MemoryStore())
+    """On SQLite in memory, which is cheaper than ``world``: it has no file and no threads."""
+    store = SqliteStore.in_memory()
+    yield ApiWorld(store)
+    await store.close()
 
 
 @pytest.fixture

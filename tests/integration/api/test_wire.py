@@ -7,11 +7,11 @@ import uvicorn
 
 from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
+from everbell.stores.sqlite import SqliteStore
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
 from support.callers.asgi import AsgiClient
 from support.eventually import eventually
-from support.memory_store import MemoryStore
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 
@@ -21,7 +21,7 @@ class Site:
 
     async def open(self):
         services = Services(
-            store=MemoryStore(),
+            store=SqliteStore.in_memory(),
             clock=SystemClock(),
             entropy=SystemEntropy(),
             settings=Settings(api=Api(max_body=100_000, body_timeout=0.3)),

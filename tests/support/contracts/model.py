@@ -1,4 +1,4 @@
-"""Compares a store with the one in memory by random calls. Subclass ``Model`` for each store."""
+"""Compares a store with SQLite by random calls. Subclass ``Model`` for each store."""
 
 from collections.abc import Awaitable
 from typing import Any, Literal
@@ -33,7 +33,7 @@ from everbell.ports.store import (
     Store,
     Verdict,
 )
-from support.memory_store import MemoryStore
+from everbell.stores.sqlite import SqliteStore
 
 NODES = ("n1", "n2")
 ENDS: tuple[Literal["succeeded", "failed", "timed_out"], ...] = (
@@ -78,28 +78,17 @@ def _finish_one(model: Any, **values: Any) -> None:
     model.finish_one(**values)
 
 
-class OracleOfSqlite(MemoryStore):
-    """Orders projects as SQLite and rqlite do; see ``RunStore.take_queued``."""
-
-    def _waiting_since_us(self, first_takeable, keys):
-        return min(
-            run.due_us
-            for run in self._data.unfinished()
-            if run.state == "queued" and run.project_id == first_takeable.project_id
-            if keys is None or run.key in keys
-        )
-
-
 class Model(RuleBasedStateMachine):
     """Both stores get the same calls; their tokens may be different numbers."""
 
-    oracle = MemoryStore
+    orders_projects_like_sqlite = True
+    """Whether ``take_queued`` lets the same project go first; its docstring has the difference."""
 
     def __init__(self) -> None:
         super().__init__()
         self.other = self.open()
         self.tokens: dict[int, int] = {0: 0}
-        self.memory: Store = self.oracle()
+        self.reference: Store = SqliteStore.in_memory()
         self.now = 100
         self.names = 0
         self.runs: list[Run] = []
@@ -111,7 +100,7 @@ class Model(RuleBasedStateMachine):
 
     def both(self, verb: str, *values: Any) -> Any:
         """Return the answer of both stores, which must be equal."""
-        theirs = self._ask(self.memory, verb, values)
+        theirs = self._ask(self.reference, verb, values)
         given = tuple(_with_tokens(value, self.tokens) for value in values)
         ours = self._ask(self.other, verb, given)
         self._learn(ours, theirs)
@@ -122,9 +111,12 @@ class Model(RuleBasedStateMachine):
     def _ask(self, store: Store, verb: str, values: tuple[Any, ...]) -> Any:
         try:
             call = getattr(store, verb)(*values)
-            return done(call) if store is self.memory else self.wait(call)
+            answer = done(call) if store is self.reference else self.wait(call)
         except EverbellError as error:
             return type(error)
+        if isinstance(answer, HeartbeatReply):  # each database has its own clock and migrations
+            return replace(answer, store_us=None, schema=None)
+        return answer
 
     def _learn(self, ours: Any, theirs: Any) -> None:
         """Remember which token of one store corresponds to which token of the other."""
@@ -139,16 +131,16 @@ class Model(RuleBasedStateMachine):
 
     def wait(self, call: Awaitable[Any]) -> Any:
         """Return the result of a call to that store."""
-        return done(call)
+        raise NotImplementedError
 
     def pick(self, number: int) -> Any:
         """Return one of the jobs, or None."""
-        jobs, _ = done(self.memory.list_jobs(JobFilter(), Page(limit=100)))
+        jobs, _ = done(self.reference.list_jobs(JobFilter(), Page(limit=100)))
         return jobs[number % len(jobs)] if jobs else None
 
     def a_run(self, number: int, *, stale: bool) -> Run | None:
         """Return a run in its current state, or as an earlier call returned it."""
-        known = done(self.memory.list_runs(RunFilter(), 100)) if not stale else self.runs
+        known = done(self.reference.list_runs(RunFilter(), 100)) if not stale else self.runs
         return known[number % len(known)] if known else None
 
     @rule(step=st.integers(1, 3))
@@ -229,10 +221,10 @@ class Model(RuleBasedStateMachine):
         )
         self.both("add_hold", hold)
 
-    @precondition(lambda self: done(self.memory.list_holds()))
+    @precondition(lambda self: done(self.reference.list_holds()))
     @rule(number=few, choice=st.sampled_from(["skip", "once", "each"]))
     def release(self, number: int, choice: Any) -> None:
-        holds = done(self.memory.list_holds())
+        holds = done(self.reference.list_holds())
         hold_id = holds[number % len(holds)].id if number < 5 else 99
         self.both("release", hold_id, choice, self.now)
 
@@ -301,7 +293,20 @@ class Model(RuleBasedStateMachine):
     @rule(node=st.sampled_from(NODES), limit=st.integers(1, 3), some=st.none() | few)
     def take(self, node: str, limit: int, some: int | None) -> None:
         keys = None if some is None else [run.key for run in self.runs[some::2]]
+        if not self.orders_projects_like_sqlite:
+            keys = self._within_one_project(keys)
         self.runs.extend(self.both("take_queued", node, self.now, limit, keys))
+
+    def _within_one_project(self, keys: list[RunKey] | None) -> list[RunKey] | None:
+        """Narrow the keys to one project if several have due runs, so that none can go first."""
+        queued = done(self.reference.list_runs(RunFilter(states=("queued",)), 1000))
+        due = [run for run in queued if run.due_us <= self.now]
+        candidates = [run for run in due if keys is None or run.key in keys]
+        project_ids = sorted({run.project_id for run in candidates})
+        if len(project_ids) < 2:
+            return keys
+        chosen_id = project_ids[self.now % len(project_ids)]
+        return [run.key for run in candidates if run.project_id == chosen_id]
 
     @rule(ahead=offsets, shard=few, behind=st.integers(0, 3))
     def look(self, ahead: int, shard: int, behind: int) -> None:
@@ -431,6 +436,7 @@ class Model(RuleBasedStateMachine):
         self.both("next_due_us")
 
     def teardown(self) -> None:
+        done(self.reference.close())
         self.wait(self.other.close())
 
 
@@ -455,8 +461,6 @@ def _with_tokens(value: Any, table: dict[int, int]) -> Any:
         return replace(value, token=table.get(value.token, -value.token))
     if isinstance(value, Finish | Finished | Verdict):
         return replace(value, run=_with_tokens(value.run, table))
-    if isinstance(value, HeartbeatReply):  # only one of the stores has it
-        return replace(value, store_us=None, schema=None)
     if isinstance(value, Decided):
         return replace(value, runs=_with_tokens(value.runs, table))
     if isinstance(value, dict):

@@ -2,7 +2,7 @@
 
 Most tests store every combination of a rule's inputs, and compare the store's result with that of
 the function. Each failure names its case. Rules that the product has only in SQL are compared with
-``support.memory_store.rules``.
+``support.contracts.sql_rules``.
 """
 
 from itertools import product
@@ -29,7 +29,7 @@ from support.contracts.making import (
     new_run,
     project,
 )
-from support.memory_store.rules import never_starts, waits_for_wrong_time
+from support.contracts.sql_rules import never_starts, waits_for_wrong_time
 
 PARK_AFTER = 2
 NO_LIMIT = 999

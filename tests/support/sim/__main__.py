@@ -18,7 +18,6 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m support.sim")
     parser.add_argument("--seed", type=int, default=1, help="one seed")
     parser.add_argument("--seeds", default="", help="a range of seeds, such as 1-200")
-    parser.add_argument("--store", default="", choices=["", "memory", "sqlite"])
     parser.add_argument("--minutes", type=float, default=0, help="virtual minutes with faults")
     parser.add_argument("--agents", type=int, help="number of agents (default: by the seed)")
     choice = argparse.BooleanOptionalAction
@@ -35,7 +34,7 @@ def main(arguments: list[str] | None = None) -> int:
     seeds = range(int(first), int(last or first) + 1) if first else [given.seed]
     bad = 0
     for seed in seeds:
-        chosen = {name: getattr(given, name) for name in ("store", "minutes", "agents", "needs")}
+        chosen = {name: getattr(given, name) for name in ("minutes", "agents", "needs")}
         result = simulate(draw(seed, **chosen))
         bad += bool(result.violations)
         _show(result, brief=len(seeds) > 1)

@@ -8,11 +8,11 @@ from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.run import Outcome
 from everbell.executors.notify.reader import AlertReader
 from everbell.ports.store import RunFilter
+from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
 from everbell.usecases.alerts import alerts
 from everbell.usecases.context import Services
 from support.contracts.making import NOW, add_job, new_run
-from support.memory_store import MemoryStore
 from support.sim.agents import AgentLife, Fleet
 from support.sim.cluster import SECRET, Cluster
 from support.virtual.scenarios import as_test
@@ -26,7 +26,7 @@ class AgentSite:
     """
 
     def __init__(self, loop):
-        self.store = MemoryStore()
+        self.store = SqliteStore.in_memory()
         self.cluster = Cluster(1, loop, self.store, settings=Settings(), base_us=NOW)
         self.fleet = Fleet(self.cluster, 2, 4, set())
         self.starts = []
@@ -123,6 +123,7 @@ def _run_with_agent(scenario, _arguments):
                 site.watch.cancel()
             site.fleet.end_all()
             await site.cluster.reap()
+            await site.store.close()
         assert site.cluster.history.stopped == []
 
     try:

@@ -10,7 +10,7 @@ from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.ledger.account import Account, periods_of
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.states import FINAL
+from everbell.domain.runs.states import FINAL, TRANSITIONS
 from everbell.domain.times import US
 from everbell.ports.agents import FRESH_S
 from support.sim.chained import chains_complete, checked_first, limits_respected
@@ -338,6 +338,13 @@ def _fenced_at(history: History, start: Start) -> bool:
     return True
 
 
+def transitions_allowed(history: History) -> Iterator[Violation]:
+    """Promise 2: a run's state changes only as ``TRANSITIONS`` allows, and never after its end."""
+    for old, new in sorted(set(history.transitions)):
+        if new not in TRANSITIONS.get(old, ()):
+            yield Violation(promise="2", kind="forbidden transition", detail=f"{old} to {new}")
+
+
 def nothing_stuck(history: History) -> Iterator[Violation]:
     """Liveness: no node stopped unexpectedly, and nothing is unfinished after the quiet phase."""
     for detail in history.stopped:
@@ -358,6 +365,7 @@ CHECKERS: tuple[Callable[[History], Iterator[Violation]], ...] = (
     every_slot_accounted,
     fenced,
     tokens_grow,
+    transitions_allowed,
     at_most_once,
     success_recorded,
     agents_keep_their_work,

@@ -4,11 +4,11 @@ import hashlib
 from typing import Literal
 
 import msgspec
-from msgspec.structs import replace
 
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.run import Attempt, Run, RunKey
+from everbell.domain.runs.states import State
 
 
 class Start(msgspec.Struct, frozen=True, kw_only=True):
@@ -136,6 +136,8 @@ class History(msgspec.Struct, kw_only=True):
     notice_us: int = 1_000_000
     stopped: list[str] = []
     stuck: list[str] = []
+    transitions: list[tuple[State, State]] = []
+    """The old and the new state of each change of a run's state in the database."""
 
     def troubled(self) -> set[str]:
         """Return the processes that had a fault before the end of the simulation."""
@@ -148,7 +150,5 @@ class History(msgspec.Struct, kw_only=True):
 
     def digest(self) -> str:
         """Return a hash of everything that happened: equal for equal seeds."""
-        # One store returns a reason as the member of an enum, and another as an equal string.
-        rows = [replace(row, reason=str(row.reason)) for row in self.rows]
-        text = "\n".join(repr(item) for item in (*self.events, *rows, *self.jobs))
+        text = "\n".join(repr(item) for item in (*self.events, *self.rows, *self.jobs))
         return hashlib.blake2b(text.encode(), digest_size=16).hexdigest()

@@ -14,8 +14,10 @@ from everbell.domain.run import Run
 from everbell.domain.times import US
 from everbell.engine.base.node_clock import CONFIRM_S
 from everbell.ports.store import JobFilter, Page, RunFilter
+from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
 from everbell.usecases.context import Services
+from support.databases import direct
 from support.sim.agents import FAULTS as AGENT_FAULTS
 from support.sim.agents import Fleet, incomplete_output
 from support.sim.checkers import check_all
@@ -56,7 +58,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     start: int
     workers: int
     faults: tuple[str, ...]
-    store: str = "memory"
     roles: str = "both"
     layout: str = "split"
     sees_deaths: bool = False
@@ -77,7 +78,6 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 def draw(
     seed: int,
     *,
-    store: str = "",
     minutes: float = 0,
     agents: int | None = None,
     needs: bool | None = None,
@@ -93,8 +93,8 @@ def draw(
         start=chance.randrange(len(STARTS)),
         workers=chance.choice([1, 3, 20, 100]),
         faults=faults,
-        store=chance.choice(["memory", "memory", "sqlite"]),
     )
+    chance.randrange(3)  # unused, but without this draw every known seed would get other options
     # Chosen last, so that older seeds give the same options as before.
     roles = chance.choice(["both", "both", "split"])
     if roles == "split":
@@ -120,8 +120,6 @@ def draw(
     drawn = _with_agents(drawn, agents)
     has_needs = random.Random(f"{seed}/needs").random() < 0.35 if needs is None else needs
     drawn = msgspec.structs.replace(drawn, needs=has_needs)
-    if store:
-        drawn = msgspec.structs.replace(drawn, store=store)
     return msgspec.structs.replace(drawn, minutes=minutes) if minutes else drawn
 
 
@@ -144,7 +142,7 @@ def simulate(options: Options) -> Result:
 
 
 async def _run(options: Options, loop: VirtualLoop) -> Result:
-    store = await _store(options.store)
+    store = SqliteStore.in_memory()
     try:
         return await _Simulation(options, loop, store).run()
     finally:
@@ -208,6 +206,7 @@ class _Simulation:
         )
 
     async def run(self) -> Result:
+        await direct.record_transitions(self.store, self.cluster.history.transitions)
         await self.operator.create(self.options.jobs)
         on = set(self.options.faults)
         faults = self.cluster.faults
@@ -434,13 +433,3 @@ class _Simulation:
         history.releases = self.cluster.shared.releases
         history.end_wall_us = self.clock.now_us()
         history.highest_us = self.clock.highest_us()
-
-
-async def _store(kind: str) -> Any:
-    if kind == "sqlite":
-        from everbell.stores.sqlite import SqliteStore
-
-        return SqliteStore.in_memory()
-    from support.memory_store import MemoryStore
-
-    return MemoryStore()

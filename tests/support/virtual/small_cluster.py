@@ -1,4 +1,4 @@
-"""Complete nodes with one store in memory, in virtual time, whose targets follow a script."""
+"""Complete nodes with one SQLite database, in virtual time, whose targets follow a script."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,12 +13,12 @@ from everbell.domain.runs.states import FINAL
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import RunFilter
 from everbell.shapes.job_draft import Draft
+from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import failed_work, runs
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
-from support.memory_store import MemoryStore
 from support.sim.cluster import SECRET, Cluster, SimProcess
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.scenarios import as_test
@@ -47,7 +47,7 @@ class Small:
         store: Any = None,
         **limits: int,
     ) -> None:
-        self.store = store or MemoryStore()
+        self.store = store or SqliteStore.in_memory()
         settings = Settings(
             node=NodeSettings(name="sim", heartbeat=2.0, lease=6.0),
             engine=Engine(
@@ -164,6 +164,8 @@ def _run(
             return await scenario(small)
         finally:
             await small.cluster.reap()
+            if store is None:
+                await small.store.close()
 
     try:
         return loop.run_until_complete(run())
@@ -178,7 +180,7 @@ def on_small_cluster(store_fixture: str | None = None, **options: Any) -> Callab
     ``callbacks`` and ``project_runs``. A test can vary them with parameters named ``nodes`` or
     ``roles``, or with a dict of options named ``cluster``.
 
-    ``store_fixture`` names the test's fixture that is the store; None = a store in memory.
+    ``store_fixture`` names the test's fixture that is the store; None = SQLite in memory.
     """
 
     def runner(scenario, arguments):

@@ -37,7 +37,7 @@ class CountingStore:
 
 @pytest.fixture
 def world(memory_world):
-    """The memory store answers at once, so concurrent calls are always merged alike."""
+    """SQLite in memory answers at once, so concurrent calls are always merged alike."""
     return type(memory_world)(CountingStore(memory_world.store))
 
 

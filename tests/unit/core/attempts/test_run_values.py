@@ -30,6 +30,7 @@ from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from support.callers.backfills import backfill
+from support.databases import direct
 from support.effort import EFFORT
 from support.schedules.schedule_texts import ADDED
 from support.virtual.engine_bench import passes
@@ -166,7 +167,8 @@ async def test_a_retry_whose_schedule_is_gone_sends_nothing(small):
     job = await create(small, schedule="@every 20s")
     await passes(25)
     await edit(small, job, schedule="0 5 1 * *")
-    del small.store._data.versions[job.id][0]  # the job's first version, with the old schedule
+    # The job's first version has the old schedule.
+    await direct.execute(small.store, "DELETE FROM job_versions WHERE version = 1")
     [original] = small.given
 
     retry = await runs.retry(small.services, LOCAL, original.run.id, repeat=True)

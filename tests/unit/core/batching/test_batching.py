@@ -11,8 +11,8 @@ from everbell.core.batching.throttle import CALLS_OF_METHOD_MAX
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
+from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import NOW, add_job, claimed
-from support.memory_store import MemoryStore
 
 
 class Doubler:
@@ -107,7 +107,7 @@ async def test_a_flood_of_one_method_leaves_turns_for_another():
 
 
 async def test_concurrent_lists_with_the_oldest_run_first_each_begin_at_their_own_slot():
-    store = MemoryStore()
+    store = SqliteStore.in_memory()
     job = await add_job(store, overlap="allow")
     runs = [await claimed(store, job) for _ in range(3)]
     shared = batching(store)

@@ -23,7 +23,7 @@ from everbell.engine.cluster.assigner import REPORT_S, STEADY_S
 from everbell.engine.cluster.placement import CONFLICT_S, Placement
 from everbell.ports.cluster import OwnShards, ShardAssignment
 from everbell.ports.store import Finish
-from support.memory_store import MemoryStore
+from everbell.stores.sqlite import SqliteStore
 from support.virtual.engine_bench import passes
 from support.virtual.hand_clock import BASE_US, HandClock
 from support.virtual.small_cluster import on_small_cluster
@@ -60,7 +60,7 @@ class Cluster:
 
     def __init__(self) -> None:
         self.clock = HandClock()
-        self.store = MemoryStore()
+        self.store = SqliteStore.in_memory()
         self.rows: dict[str, Node] = {}
         self.placements: dict[str, Placement] = {}
         self.loads: dict[str, Loads] = {}

@@ -12,8 +12,8 @@ from everbell.engine.job_cache import catalog_cleanup
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.job_cache.catalog_cleanup import CatalogCleanup
 from everbell.engine.job_cache.entry_size import entry_bytes
+from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import add_job, add_jobs, new_job, project
-from support.memory_store import MemoryStore
 from support.virtual.engine_bench import BASE_US, SimClock, passes
 from support.virtual.small_cluster import on_small_cluster
 
@@ -26,7 +26,7 @@ def room_for_three(monkeypatch):
 
 
 async def catalog_of(count):
-    store = MemoryStore()
+    store = SqliteStore.in_memory()
     await add_jobs(store, *(new_job(f"job{number}", data=DATA) for number in range(count)))
     return Catalog(store, {}), store
 
@@ -110,7 +110,7 @@ async def test_nothing_is_left_of_a_deleted_project(monkeypatch):
 
 
 async def test_a_second_project_is_noticed_after_the_first_has_left_the_cache():
-    store = MemoryStore()
+    store = SqliteStore.in_memory()
     catalog = Catalog(store, {})
     await add_job(store)
     second = await store.add_project(project("second"))

@@ -23,9 +23,9 @@ from everbell.engine.cluster.heartbeat import Identity
 from everbell.executors.notify.message import one_event
 from everbell.executors.notify.report import Report
 from everbell.ports.store import Decision, NewJob, RunFilter
+from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.verify import VerifyRequest, verify
-from support.memory_store import MemoryStore
 from support.sim.cluster import OWNER
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, on_small_cluster
@@ -47,7 +47,7 @@ def lack_the_zone(monkeypatch, is_lacking):
 
 def lack_a_newer_field(monkeypatch, is_lacking):
     """The lacking nodes get a placeholder for each job in ``ZONE``, as for an unknown field."""
-    get_jobs, list_jobs = MemoryStore.get_jobs, MemoryStore.list_jobs
+    get_jobs, list_jobs = SqliteStore.get_jobs, SqliteStore.list_jobs
 
     def as_seen(job):
         if job.definition.timezone == ZONE and is_lacking():
@@ -61,8 +61,8 @@ def lack_a_newer_field(monkeypatch, is_lacking):
         found, total = await list_jobs(self, where, page)
         return [as_seen(job) for job in found], total
 
-    monkeypatch.setattr(MemoryStore, "get_jobs", get_as_seen)
-    monkeypatch.setattr(MemoryStore, "list_jobs", list_as_seen)
+    monkeypatch.setattr(SqliteStore, "get_jobs", get_as_seen)
+    monkeypatch.setattr(SqliteStore, "list_jobs", list_as_seen)
 
 
 def read_zones_with(monkeypatch, read):

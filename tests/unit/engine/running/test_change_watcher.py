@@ -14,8 +14,8 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.job_cache.planned_holds import PlannedHolds
 from everbell.engine.running.change_watcher import ChangeWatcher
+from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import project
-from support.memory_store import MemoryStore
 from support.virtual.engine_bench import BASE_US, SimClock, passes, virtually
 
 
@@ -126,7 +126,7 @@ def test_a_poll_during_which_the_database_refuses_a_start_is_not_fresh_but_the_n
 
 
 async def test_the_next_poll_notices_the_new_name_of_a_project():
-    store = MemoryStore()
+    store = SqliteStore.in_memory()
     shop = await store.add_project(project("shop"))
     catalog = Catalog(store, {})
     await catalog.project(shop.id)  # caches the old name

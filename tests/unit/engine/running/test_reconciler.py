@@ -5,13 +5,9 @@ from msgspec.structs import replace
 
 from everbell.domain.jobs.policies import Retry
 from everbell.engine.running import lost_claims
+from support.databases.direct import put_back
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
-
-
-def go_back(small, run):
-    small.store._data.drop(run.key)
-    small.store._data.put(run)
 
 
 @pytest.mark.parametrize("state", ["claimed", "running"])
@@ -24,7 +20,7 @@ async def test_a_run_whose_end_the_database_lost_is_recovered(small, state, is_d
     name = next(it.name for it in await small.store.list_nodes() if it.id == done.node)
     if is_drained:
         await small.store.drain(name, "maintenance", small.clock.now_us())
-    go_back(small, replace(done, state=state, finished_us=None))
+    await put_back(small.store, replace(done, state=state, finished_us=None))
     await passes(30)
     again = await small.store.get_run(done.key)
     assert again.state == "succeeded"
@@ -39,7 +35,7 @@ async def test_a_run_is_recovered_while_its_node_waits_for_an_attempt_that_the_d
     await passes(3)
     running = await small.store.get_run(run.key)
     await passes(10)
-    go_back(small, running)
+    await put_back(small.store, running)
     await passes(30)
     assert (await small.store.get_run(run.key)).state == "succeeded"
 
@@ -56,6 +52,6 @@ async def test_the_oldest_run_of_a_busy_node_is_found_and_the_others_are_left_al
     [done] = await small.ended(job)
     for _ in range(4):
         await small.start(job)
-    go_back(small, replace(done, state="running", finished_us=None))
+    await put_back(small.store, replace(done, state="running", finished_us=None))
     await passes(30)
     assert [run.attempt for run in await small.rows(job)] == [2, 1, 1, 1, 1]

@@ -24,8 +24,8 @@ from everbell.executors.notify.mail import compose, send
 from everbell.executors.notify.message import one_event, several_events
 from everbell.executors.notify.report import Report
 from everbell.ports.executor import ProgramMail
+from everbell.stores.sqlite import SqliteStore
 from everbell.system import SystemClock
-from support.memory_store import MemoryStore
 
 UTC = ZoneInfo("UTC")
 
@@ -116,7 +116,9 @@ async def test_a_recipient_that_is_refused_for_now_gets_the_mail_later() -> None
         return {"b@x.example": "450 greylisted"} if len(sent) == 1 else {}
 
     program = ProgramMail(send, "")
-    executor = NotifyExecutor(Notifications(), SystemClock(), Mock(), MemoryStore(), program)
+    executor = NotifyExecutor(
+        Notifications(), SystemClock(), Mock(), SqliteStore.in_memory(), program
+    )
     run = Run(key=RunKey(1, 7), project_id=1, version=1, state="running")
     action = NotifyAction(to=("a@x.example", "b@x.example"))
     work = Mock(run=run, action=action, project_name="p", timeout_s=300)
@@ -167,7 +169,7 @@ async def test_a_typo_in_the_host_fails_the_mail_and_names_the_setting(monkeypat
     # Python raises this error when it encodes the name, before any lookup.
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *_: host.encode("idna"))
     settings = Notifications(smtp=Smtp(host="mail..example", encryption=encryption))
-    executor = NotifyExecutor(settings, SystemClock(), Mock(), MemoryStore())
+    executor = NotifyExecutor(settings, SystemClock(), Mock(), SqliteStore.in_memory())
     run = Run(key=RunKey(1, 7), project_id=1, version=1, state="running")
     work = Mock(run=run, action=NotifyAction(to=("a@x.example",)), project_name="p", timeout_s=300)
     work.configure_mock(work_id="", unfilled_addresses={})

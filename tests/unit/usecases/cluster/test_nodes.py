@@ -12,9 +12,9 @@ from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.errors import ConflictError, ForbiddenError, NotFoundError
 from everbell.ports.store import ShardAssignment
+from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL, Services
-from support.memory_store import MemoryStore
 
 T0 = 1_770_000_000_000_000
 LEASE_END_US = T0 + 6_000_000
@@ -29,7 +29,7 @@ class Clock:
 
 @pytest.fixture
 def store():
-    return MemoryStore()
+    return SqliteStore.in_memory()
 
 
 @pytest.fixture

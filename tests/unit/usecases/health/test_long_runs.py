@@ -11,7 +11,6 @@ from everbell.domain.times import US
 from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.health.long_runs import long_runs
 from support.contracts import making
-from support.memory_store import MemoryStore
 
 MINUTE = 60 * US
 NOW = making.NOW
@@ -38,12 +37,9 @@ def test_the_usual_duration_is_the_median():
     assert usual_s([]) is None
 
 
-@pytest.fixture(params=["memory", "sqlite"])
-async def store(request):
-    if request.param == "memory":
-        opened = MemoryStore()
-    else:
-        opened = SqliteStore.in_memory()
+@pytest.fixture
+async def store():
+    opened = SqliteStore.in_memory()
     yield opened
     await opened.close()
 

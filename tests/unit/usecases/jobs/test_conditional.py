@@ -8,10 +8,10 @@ from everbell.domain.errors import LimitError
 from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.definition import Definition
 from everbell.shapes.job_draft import Draft
+from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.context import LOCAL, Services, VersionMismatch
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
-from support.memory_store import MemoryStore
 
 T0 = 1_770_000_000_000_000
 
@@ -34,7 +34,7 @@ class Entropy:
         return self.drawn.to_bytes(length, "big")
 
 
-class Raced(MemoryStore):
+class Raced(SqliteStore):
     """Make one concurrent change between a read and the write that follows."""
 
     race = None
@@ -64,7 +64,7 @@ class Raced(MemoryStore):
 def services():
     settings = Settings(api=Api(max_jobs=2))
     return Services(
-        store=Raced(),
+        store=Raced.in_memory(),
         clock=Clock(),
         entropy=Entropy(),
         settings=settings,

@@ -15,13 +15,13 @@ from everbell.integrations.sync import StoredJobs
 from everbell.ports.output import OutputChunk
 from everbell.ports.store import NewJob
 from everbell.shapes.job_draft import Draft
+from everbell.stores.sqlite import SqliteStore
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.runs import runs
 from support.contracts import making
-from support.memory_store import MemoryStore
 
 NOW_US = 1_770_000_000_000_000
 
@@ -35,11 +35,11 @@ def followed_by(number: int, *followers: int) -> Definition:
     )
 
 
-class CountingStore(MemoryStore):
+class CountingStore(SqliteStore):
     """Counts how often each job is looked up."""
 
-    def __init__(self):
-        super().__init__()
+    def __init__(self, writer, reader):
+        super().__init__(writer, reader)
         self.looked_up = Counter()
 
     async def list_jobs(self, where, page):
@@ -48,7 +48,7 @@ class CountingStore(MemoryStore):
 
 
 async def test_the_search_for_cycles_reads_each_job_once_however_many_paths_lead_to_it():
-    store = CountingStore()
+    store = CountingStore.in_memory()
     project = await store.add_project(making.project())
     services = Services(
         store=store,

@@ -8,7 +8,6 @@ from everbell.ports.store import Page
 from everbell.stores.sqlite import SqliteStore
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.projects.projects import make_default
-from support.memory_store import MemoryStore
 
 
 async def names(store):
@@ -17,7 +16,7 @@ async def names(store):
 
 
 async def test_the_default_project_is_created_once_and_not_again_after_its_removal():
-    store = MemoryStore()
+    store = SqliteStore.in_memory()
     await make_default(store, SystemClock(), SystemEntropy())
     await make_default(store, SystemClock(), SystemEntropy())
     assert await names(store) == ["default"]

@@ -33,6 +33,7 @@ from everbell.usecases.runs import failed_work, future_runs, runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
 from everbell.usecases.runs.work_requests import Cursor, WorkSelection
 from support.callers.backfills import backfill
+from support.databases import direct
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 
@@ -107,7 +108,7 @@ async def test_after_the_upgrade_the_work_of_a_successful_retry_of_1_2_is_not_re
     await small.ended(job)
     await runs.retry(small.services, LOCAL, first.id)
     await small.ended(job, count=2)
-    drop_links_like_release_1_2(small)
+    await drop_links_like_release_1_2(small)
 
     await upgrade_earlier_rows(small.store, small.clock, [b"k" * 32], small.services.entropy)
 
@@ -225,12 +226,12 @@ NOW = pytest.param(None, id="moved to now")
 LATER = pytest.param(BASE_US + 12 * US, id="moved to second 12")
 
 
-def keep_links(small):
+async def keep_links(small):
     """Leave the links between a run and the work that it does."""
 
 
-def drop_links_like_release_1_2(small):
-    small.store._data.links.clear()
+async def drop_links_like_release_1_2(small):
+    await direct.execute(small.store, "DELETE FROM run_links")
 
 
 with_and_without_links = pytest.mark.parametrize("links", [keep_links, drop_links_like_release_1_2])
@@ -242,7 +243,7 @@ async def move_a_needed_slot(small, to_us, outcome, links):
     pay = await small.job("pay", schedule="8 0 8 * * *", needs=Needs(jobs=("calc",)))
     small.script["calc", "work"] = [(0, outcome), (0, DONE)]
     moved = await skip(small.services, LOCAL, calc, SkipRequest(instead=True, at_us=to_us))
-    links(small)
+    await links(small)
     await passes(15)
     return calc, pay, moved
 
@@ -300,7 +301,7 @@ async def test_a_successful_retry_of_a_moved_run_is_the_success_of_its_slot(smal
     calc, pay, moved = await move_a_needed_slot(small, to_us, FAILED, links)
 
     retry = await runs.retry_downstream(small.services, LOCAL, moved.run.id)
-    links(small)
+    await links(small)
     [payment] = await small.ended(pay)
 
     assert payment.state == "succeeded"

@@ -6,9 +6,9 @@ An administrator reads each route and page too, to show that there is something 
 
 from everbell.domain.run import RunKey
 from everbell.domain.runs.waiting import Lingering
+from everbell.stores.sqlite import SqliteStore
 from support.contracts.making import node
 from support.databases.failing import end_queued
-from support.memory_store import MemoryStore
 
 HIDDEN = "halibut"
 MINUTE_US = 60_000_000
@@ -96,7 +96,7 @@ async def add_neighbor(world):
 
 
 async def test_the_api_responds_as_if_there_were_no_neighbor(memory_world):
-    alone = type(memory_world)(MemoryStore())
+    alone = type(memory_world)(SqliteStore.in_memory())
     key_alone = await add_my_key(alone)
     alone.clock.us += 10 * MINUTE_US
     key = await add_my_key(memory_world)

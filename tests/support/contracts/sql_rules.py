@@ -1,4 +1,4 @@
-"""Rules that the real stores have only in SQL. The contract tests compare the SQL with them."""
+"""Rules that the stores have only in SQL. The contract tests compare the SQL with them."""
 
 from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
