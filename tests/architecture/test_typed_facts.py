@@ -127,6 +127,6 @@ def test_only_one_module_reads_the_tags_that_change_behaviour():
         return is_about_tags and any(is_own_tag(part) for side in sides for part in ast.walk(side))
 
     # The stores compare a query's filter with `@reboot`, to choose an index.
-    with_index = {"stores/postgres/queries/job_lists.py", "stores/sqlite/queries/jobs.py"}
+    with_index = {"stores/postgres/queries/job_lists.py", "stores/sqlite/queries/job_lists.py"}
     assert len(constants) == len(tags.TagFacts._fields)
     assert files_with(reads_tag) == {"domain/jobs/tags.py", *with_index}

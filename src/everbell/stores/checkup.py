@@ -1,6 +1,7 @@
 """Finds the jobs and nodes that ``everbell doctor`` reports, on all databases."""
 
-from typing import Any, NamedTuple
+from string.templatelib import Template
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -62,30 +63,30 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
     ledger = sql.dialect.ledger
     in_definition = _ON_SQLITE if sql.dialect.is_sqlite else _ON_POSTGRES
     # One row for each active run whose node has no valid lease.
-    orphans = f"""
-        SELECT (SELECT name FROM {_JOBS} WHERE id = r.job_id) FROM runs r
-        WHERE r.state IN {rows.ACTIVE_STATES} AND r.node NOT IN (
-            SELECT id FROM nodes WHERE {conditions.IS_LIVING} AND {sql.dialect.lease_until} >= $1
+    orphans = t"""
+        SELECT (SELECT name FROM {_JOBS:sql} WHERE id = r.job_id) FROM runs r
+        WHERE r.state IN {rows.ACTIVE_STATES:sql} AND r.node NOT IN (
+            SELECT id FROM nodes
+            WHERE {conditions.IS_LIVING:sql} AND {sql.dialect.lease_until:sql} >= {now_us}
         )
     """
     deleted_until = f"SELECT value FROM meta WHERE key = '{meta_keys.HISTORY_DELETED_UNTIL}'"
     # Enabled, but it has never run, and its schedule has no more slots. A job that is older than
     # the history may have run. A job that runs on `each` machine leaves its slots to its copies.
-    never_runs = f"""
+    never_runs = t"""
         enabled AND parked = '' AND quarantined = '' AND next_slot_us IS NULL
-        AND run_on || ' ' NOT LIKE 'each %' AND {in_definition.has_schedule}
-        AND NOT EXISTS (SELECT 1 FROM {ledger} r WHERE r.job_id = jobs.id)
+        AND run_on || ' ' NOT LIKE 'each %' AND {in_definition.has_schedule:sql}
+        AND NOT EXISTS (SELECT 1 FROM {ledger:sql} r WHERE r.job_id = jobs.id)
         AND NOT EXISTS (SELECT 1 FROM run_summaries s WHERE s.job_id = jobs.id)
         AND created_us >= CAST(
-            coalesce(({deleted_until}), '0') AS BIGINT
+            coalesce(({deleted_until:sql}), '0') AS BIGINT
         )
     """
     # A clock that was ahead has recorded a slot that is still to come as missed, skipped or queued,
-    # or has even run it. Here `$1` is now plus the tolerance AHEAD_US. Only the run of a planned
-    # slot has an empty `trigger_id`.
-    later_slots = f"SELECT r.job_id FROM {ledger} r WHERE r.slot_us > $1"
-    is_ahead = f"id IN ({later_slots} AND {DECIDED_TOO_EARLY})"
-    ran_early = f"id IN ({later_slots} AND r.trigger_id = '' AND r.started_us < r.slot_us)"
+    # or has even run it. Only the run of a planned slot has an empty `trigger_id`.
+    later_slots = t"SELECT r.job_id FROM {ledger:sql} r WHERE r.slot_us > {now_us + AHEAD_US}"
+    is_ahead = t"id IN ({later_slots} AND {DECIDED_TOO_EARLY:sql})"
+    ran_early = t"id IN ({later_slots} AND r.trigger_id = '' AND r.started_us < r.slot_us)"
     interpreters = await sql.rows(
         f"SELECT DISTINCT {in_definition.interpreter}, run_on FROM {_JOBS}"
         f" WHERE {in_definition.is_script}"
@@ -95,13 +96,13 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
         database_id=await read_meta(sql, meta_keys.DATABASE_ID),
         secret_check=await read_meta(sql, meta_keys.SECRET_CHECK),
         nodes=tuple(await list_nodes(sql)),
-        orphans=await _names(sql, orphans, now_us),
-        parked=await _job_names(sql, "parked <> ''"),
-        quarantined=await _job_names(sql, "quarantined <> ''"),
+        orphans=await _names(sql, orphans),
+        parked=await _job_names(sql, t"parked <> ''"),
+        quarantined=await _job_names(sql, t"quarantined <> ''"),
         never=await _job_names(sql, never_runs),
-        ahead=await _job_names(sql, is_ahead, now_us + AHEAD_US),
-        early=await _job_names(sql, ran_early, now_us + AHEAD_US),
-        holds=await _names(sql, _HOLDS),
+        ahead=await _job_names(sql, is_ahead),
+        early=await _job_names(sql, ran_early),
+        holds=await _names(sql, t"{_HOLDS:sql}"),
         without_exec=await _keys_without_exec(sql, in_definition, now_us),
         interpreters=tuple(
             UsedInterpreter(name=name or "", run_on=run_on) for name, run_on in interpreters
@@ -112,29 +113,30 @@ async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
 async def _keys_without_exec(sql: Sql, in_definition: _InDefinition, now_us: int) -> Names:
     """Return the keys that lost the right to store some jobs when the scope ``exec`` was added."""
     # The scopes are one text of words, and no scope's name is a part of another.
-    query = f"""
+    query = t"""
         SELECT coalesce(nullif(c.name, ''), c.api_key) FROM credentials c
-        WHERE c.project_id IS NOT NULL AND NOT c.archived AND coalesce(c.expires_us > $1, true)
+        WHERE c.project_id IS NOT NULL AND NOT c.archived
+        AND coalesce(c.expires_us > {now_us}, true)
         AND c.id <= (
             SELECT CAST(value AS bigint) FROM meta
-            WHERE key = '{meta_keys.CREDENTIALS_BEFORE_EXEC}'
+            WHERE key = '{meta_keys.CREDENTIALS_BEFORE_EXEC:sql}'
         )
         AND c.scopes NOT LIKE '%exec%' AND (c.scopes LIKE '%write%' OR c.scopes LIKE '%admin%')
         AND EXISTS (
-            SELECT 1 FROM {_JOBS}
-            WHERE jobs.project_id = c.project_id AND {in_definition.needs_exec}
+            SELECT 1 FROM {_JOBS:sql}
+            WHERE jobs.project_id = c.project_id AND {in_definition.needs_exec:sql}
         )
         ORDER BY c.id
     """
-    return await _names(sql, query, now_us)
+    return await _names(sql, query)
 
 
-async def _job_names(sql: Sql, condition: str, *values: Any) -> Names:
-    return await _names(sql, f"SELECT name FROM {_JOBS} WHERE {condition} ORDER BY id", *values)
+async def _job_names(sql: Sql, condition: Template) -> Names:
+    return await _names(sql, t"SELECT name FROM {_JOBS:sql} WHERE {condition} ORDER BY id")
 
 
-async def _names(sql: Sql, query: str, *values: Any) -> Names:
+async def _names(sql: Sql, query: Template) -> Names:
     """Return how many names a query finds, and the first few."""
-    count = await sql.value(f"SELECT count(*) FROM ({query}) AS names", *values)
-    first = await sql.rows(f"SELECT * FROM ({query}) AS names LIMIT {NAMES}", *values)
+    count = await sql.value(t"SELECT count(*) FROM ({query}) AS names")
+    first = await sql.rows(t"SELECT * FROM ({query}) AS names LIMIT {NAMES:sql}")
     return Names(count=count, names=tuple(str(row[0]) for row in first))

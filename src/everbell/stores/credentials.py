@@ -10,7 +10,7 @@ from everbell.domain.errors import credential_changed, credential_taken, no_such
 from everbell.domain.rights.credentials import Creator, Credential
 from everbell.ports.store import Page
 from everbell.stores import rows
-from everbell.stores.sql import Parameters, Sql, find_row
+from everbell.stores.sql import Sql, find_row
 
 _COLUMNS = (
     "id, uuid, name, api_key, secret_hash, scopes, project_id, created_us, expires_us,"
@@ -29,11 +29,12 @@ async def add_credential[SameKind: Credential](sql: Sql, credential: SameKind) -
     by_column["scopes"] = " ".join(credential.scopes)
     for name, value in asdict(by_column["creator"]).items():
         by_column[f"creator_{name}"] = value
-    parameters = Parameters(sql.dialect)
-    values = parameters.add(*(by_column[column] for column in _COLUMNS.split(", ")))
-    insert = f"INSERT INTO credentials ({_COLUMNS}) VALUES ({values}) RETURNING {_COLUMNS}"
+    values = [by_column[column] for column in _COLUMNS.split(", ")]
+    insert = t"""
+        INSERT INTO credentials ({_COLUMNS:sql}) VALUES ({values:each}) RETURNING {_COLUMNS:sql}
+    """
     try:
-        [row] = await sql.returning(insert, *parameters.values)
+        [row] = await sql.returning(insert)
     except sql.duplicate_key as error:
         raise credential_taken() from error
     return cast("SameKind", _credential(row))
@@ -57,11 +58,10 @@ async def get_credential(sql: Sql, key: int | str) -> Credential:
 
 async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[list[Credential], int]:
     """See DefinitionStore.list_credentials."""
-    condition = "kind = $1 AND id > $2"
-    query = f"{_SELECT} WHERE {condition} ORDER BY id LIMIT $3 OFFSET $4"
-    credential_rows = await sql.rows(query, kind, page.after_id, page.limit, page.offset)
-    count = f"SELECT count(*) FROM credentials WHERE {condition}"
-    total = await sql.value(count, kind, page.after_id)
+    condition = t"kind = {kind} AND id > {page.after_id}"
+    query = t"{_SELECT:sql} WHERE {condition} ORDER BY id LIMIT {page.limit} OFFSET {page.offset}"
+    credential_rows = await sql.rows(query)
+    total = await sql.value(t"SELECT count(*) FROM credentials WHERE {condition}")
     return [_credential(row) for row in credential_rows], total
 
 
@@ -70,13 +70,20 @@ async def change_credential[SameKind: Credential](
 ) -> SameKind:
     """See DefinitionStore.change_credential."""
     row = to_row(credential)
-    changed = await sql.returning(
-        t"UPDATE credentials SET secret_hash = {row.secret_hash}, scopes = {' '.join(row.scopes)}, expires_us = {row.expires_us}, archived = {row.archived},"
-        t" old_hash = {row.old_hash}, old_until_us = {row.old_until_us}, creator_kind = {row.creator.kind}, creator_name = {row.creator.name},"
-        t" creator_key_id = {row.creator.key_id}, creator_issuer = {row.creator.issuer}, creator_subject = {row.creator.subject}"
-        t" WHERE id = {row.id} AND secret_hash = {was.secret_hash} AND scopes = {' '.join(was.scopes)} AND archived = {was.archived}"
-        t" RETURNING {_COLUMNS:sql}",
-    )
+    creator = row.creator
+    update = t"""
+        UPDATE credentials SET
+            secret_hash = {row.secret_hash}, scopes = {" ".join(row.scopes)},
+            expires_us = {row.expires_us}, archived = {row.archived},
+            old_hash = {row.old_hash}, old_until_us = {row.old_until_us},
+            creator_kind = {creator.kind}, creator_name = {creator.name},
+            creator_key_id = {creator.key_id}, creator_issuer = {creator.issuer},
+            creator_subject = {creator.subject}
+        WHERE id = {row.id} AND secret_hash = {was.secret_hash}
+        AND scopes = {" ".join(was.scopes)} AND archived = {was.archived}
+        RETURNING {_COLUMNS:sql}
+    """
+    changed = await sql.returning(update)
     if not changed:
         await get_credential(sql, credential.id)  # raises another error if it doesn't exist
         raise credential_changed(credential.id)

@@ -10,15 +10,17 @@ from everbell.stores.projects import require_project
 from everbell.stores.sql import Sql
 
 _COLUMNS = "job_id, uuid, project_id, name, deleted_us, key_id, sealed, is_confined"
-_INSERT = f"INSERT INTO deleted_jobs ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)"
 
 
 async def keep_deleted_job(sql: Sql, deleted: DeletedJob, most: int) -> None:
     """See DeletedJobStore.keep_deleted_job."""
     await require_project(sql, deleted.project_id)
-    delete = t"DELETE FROM deleted_jobs WHERE job_id = {deleted.job_id} OR (project_id = {deleted.project_id} AND name = {deleted.name})"
+    delete = t"""
+        DELETE FROM deleted_jobs WHERE job_id = {deleted.job_id}
+        OR (project_id = {deleted.project_id} AND name = {deleted.name})
+    """
     await sql.execute(delete)
-    await sql.execute(_INSERT, *astuple(deleted))
+    await sql.execute(t"INSERT INTO deleted_jobs ({_COLUMNS:sql}) VALUES ({astuple(deleted):each})")
     delete_oldest = t"""
         DELETE FROM deleted_jobs
         WHERE project_id = {deleted.project_id} AND (deleted_us, job_id) <= (
@@ -34,12 +36,12 @@ async def find_deleted_jobs(sql: Sql, key: int | str, project_id: int | None) ->
     """See DeletedJobStore.find_deleted_jobs."""
     if isinstance(key, int) and rows.possible_id(key) is None:
         return []
-    has_key = "job_id = $1" if isinstance(key, int) else "(name = $1 OR uuid = $1)"
+    has_key = t"job_id = {key}" if isinstance(key, int) else t"(name = {key} OR uuid = {key})"
     query = (
-        f"SELECT {_COLUMNS} FROM deleted_jobs"
-        f" WHERE {has_key} AND project_id = coalesce($2, project_id) ORDER BY job_id"
+        t"SELECT {_COLUMNS:sql} FROM deleted_jobs"
+        t" WHERE {has_key} AND project_id = coalesce({project_id}, project_id) ORDER BY job_id"
     )
-    matching = await sql.rows(query, key, project_id)
+    matching = await sql.rows(query)
     return [_deleted_job(row) for row in matching]
 
 
@@ -53,11 +55,11 @@ async def list_deleted_jobs(sql: Sql, project_id: int | None, since_us: int) -> 
     """See DeletedJobStore.list_deleted_jobs."""
     columns = "job_id, project_id, name, deleted_us"
     query = (
-        f"SELECT {columns} FROM deleted_jobs"
-        " WHERE project_id = coalesce($1, project_id) AND deleted_us >= $2"
-        " ORDER BY deleted_us DESC, job_id DESC"
+        t"SELECT {columns:sql} FROM deleted_jobs"
+        t" WHERE project_id = coalesce({project_id}, project_id) AND deleted_us >= {since_us}"
+        t" ORDER BY deleted_us DESC, job_id DESC"
     )
-    matching = await sql.rows(query, project_id, since_us)
+    matching = await sql.rows(query)
     return [KeptJob(**rows.named(columns, row)) for row in matching]
 
 

@@ -20,6 +20,7 @@ sees the retries that another has queued, without locking a row that a node need
 """
 
 from collections.abc import Iterable, Sequence
+from string.templatelib import Template
 
 from msgspec.structs import astuple
 
@@ -33,7 +34,8 @@ from everbell.stores import rows
 from everbell.stores.dialect import Dialect
 from everbell.stores.links import LINK_COLUMNS, link_queued, link_values
 from everbell.stores.locks import lock_definitions
-from everbell.stores.sql import Parameters, Sql
+from everbell.stores.sql import Sql
+from everbell.stores.statements import Statement, joined
 from everbell.stores.work import (
     GIVEN,
     KEY_COLUMNS,
@@ -103,13 +105,12 @@ async def list_failed(
 ) -> list[FailedWork]:
     """Return a page of the listed work whose last run is still stored, oldest failure first."""
     dialect = sql.dialect
-    parameters = Parameters(dialect)
-    query = f"""
-        SELECT {_POSITION}, {_as_column(is_retrying(dialect))},
-            coalesce(octet_length(r.input), 0), {rows.RUN_OF_R}
-        FROM {_source(where, parameters)} {join_run(dialect, LAST_RUN)}
-        WHERE {_condition(where, parameters, after)}
-        ORDER BY {_POSITION} LIMIT {limit:d}
+    query = t"""
+        SELECT {_POSITION:sql}, {_as_column(is_retrying(dialect)):sql},
+            coalesce(octet_length(r.input), 0), {rows.RUN_OF_R:sql}
+        FROM {_source(where, dialect)} {join_run(dialect, LAST_RUN):sql}
+        WHERE {_condition(where, dialect, after)}
+        ORDER BY {_POSITION:sql} LIMIT {limit:sql}
     """
     return [
         FailedWork(
@@ -119,56 +120,56 @@ async def list_failed(
             input_bytes=row[5],
             run=rows.run(row[6:]),
         )
-        for row in await sql.rows(query, *parameters.values)
+        for row in await sql.rows(query)
     ]
 
 
 async def count_failed(sql: Sql, where: WorkFilter) -> FailedCount:
     """Count the listed work without and with an unfinished retry, and the expired work."""
-    parameters = Parameters(sql.dialect)
-    query = f"""
-        SELECT count(*), count(*) FILTER (WHERE {is_retrying(sql.dialect)}), ({_sum_expired(where)})
-        FROM {_source(where, parameters)} WHERE {_condition(where, parameters)}
+    dialect = sql.dialect
+    query = t"""
+        SELECT count(*), count(*) FILTER (WHERE {is_retrying(dialect):sql}),
+            ({_sum_expired(where):sql})
+        FROM {_source(where, dialect)} WHERE {_condition(where, dialect)}
     """
-    listed, retrying, expired = await sql.row(query, *parameters.values)
+    listed, retrying, expired = await sql.row(query)
     return FailedCount(failed=listed - retrying, retrying=retrying, expired=expired)
 
 
 async def list_expired(sql: Sql, where: WorkFilter, limit: int) -> list[tuple[int, int]]:
     """Return (job id, amount) for the jobs that have expired work, sorted by job."""
-    query = f"SELECT job_id, amount FROM {_expired(where)} ORDER BY job_id LIMIT $1"
-    return [(row[0], row[1]) for row in await sql.rows(query, limit)]
+    query = t"SELECT job_id, amount FROM {_expired(where):sql} ORDER BY job_id LIMIT {limit}"
+    return [(row[0], row[1]) for row in await sql.rows(query)]
 
 
-def _source(where: WorkFilter, parameters: Parameters) -> str:
+def _source(where: WorkFilter, dialect: Dialect) -> Template:
     """Return where to read the failed work ``w`` of a filter."""
     if where.keys is None:
-        return "failed_work w"
-    return _given_work(parameters.dialect, parameters.add(keys_json(where.keys)))
+        return t"failed_work w"
+    return _given_work(dialect, where.keys)
 
 
-def _given_work(dialect: Dialect, parameter: str) -> str:
-    """Return the failed work ``w`` whose keys are in a parameter, for use after FROM."""
-    keys = dialect.given_old(KEY_COLUMNS, parameter)
-    return f"{keys} {dialect.lookup('failed_work', 'w', has_key('w', GIVEN))}"
+def _given_work(dialect: Dialect, keys: Iterable[RunKey]) -> Template:
+    """Return the failed work ``w`` with these keys, for use after FROM."""
+    given = dialect.given(KEY_COLUMNS, keys_json(keys))
+    return t"{given} {dialect.lookup('failed_work', 'w', has_key('w', GIVEN)):sql}"
 
 
-def _condition(where: WorkFilter, parameters: Parameters, after: WorkPosition | None = None) -> str:
+def _condition(where: WorkFilter, dialect: Dialect, after: WorkPosition | None = None) -> Template:
     """Return the condition for the listed work of a filter."""
-    conditions = [_is_owned(where), is_listed(parameters.dialect)]
+    conditions: list[Statement] = [_is_owned(where), is_listed(dialect)]
     if after is not None:
-        conditions.append(
-            f"({_POSITION}) > ({parameters.add(after.failed_us, *astuple(after.key))})"
-        )
+        position = (after.failed_us, *astuple(after.key))
+        conditions.append(t"({_POSITION:sql}) > ({position:each})")
 
     # The page's start and the filter's `from_us` are both lower bounds of `failed_us`, so pass only
     # the later one. Given both, the database may begin its index scan at the earlier one, and read
     # the previous pages again.
     if where.from_us is not None and (after is None or after.failed_us < where.from_us):
-        conditions.append(f"w.failed_us >= {parameters.add(where.from_us)}")
+        conditions.append(t"w.failed_us >= {where.from_us}")
     if where.to_us is not None:
-        conditions.append(f"w.failed_us <= {parameters.add(where.to_us)}")
-    return " AND ".join(conditions)
+        conditions.append(t"w.failed_us <= {where.to_us}")
+    return joined(" AND ", conditions)
 
 
 def _is_owned(where: WorkFilter) -> str:
@@ -209,19 +210,20 @@ async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
     )
 
     # Each row of `g` starts with two keys (LINK_COLUMNS): the retry's own, and that of its work.
+    columns = f"{LINK_COLUMNS} version cause:text reason:text due"
     is_its_work = has_key("w", Key("g.work_slot", "g.job", "g.work_trigger"))
-    insert = f"""
-        INSERT INTO runs ({rows.KEY}, project_id, version, state, cause, reason, due_us, input)
-        SELECT {GIVEN}, w.project_id, g.version, 'queued', g.cause, g.reason, g.due, r.input
-        FROM {dialect.given_old(f"{LINK_COLUMNS} version cause:text reason:text due")}
-        {dialect.lookup("failed_work", "w", is_its_work)}
-        {join_run(dialect, LAST_RUN)}
-        WHERE {is_listed(dialect)} AND NOT {is_retrying(dialect)}
+    insert = t"""
+        INSERT INTO runs ({rows.KEY:sql}, project_id, version, state, cause, reason, due_us, input)
+        SELECT {GIVEN:sql}, w.project_id, g.version, 'queued', g.cause, g.reason, g.due, r.input
+        FROM {dialect.given(columns, retries_json)}
+        {dialect.lookup("failed_work", "w", is_its_work):sql}
+        {join_run(dialect, LAST_RUN):sql}
+        WHERE {is_listed(dialect):sql} AND NOT {is_retrying(dialect):sql}
         -- The caller has checked this version of the job.
         AND g.version = (SELECT version FROM jobs WHERE id = g.job)
         ON CONFLICT DO NOTHING
     """
-    queued = await sql.change(insert, retries_json)
+    queued = await sql.change(insert)
     await link_queued(sql, retries)
     return queued
 
@@ -229,10 +231,11 @@ async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
 async def dismiss_failed(sql: Sql, keys: Sequence[RunKey], now_us: int) -> int:
     """Take this work off the list, unless it is dismissed already; return how much."""
     await lock_definitions(sql)
-    update = (
-        t"UPDATE failed_work SET dismissed_us = {now_us} WHERE dismissed_us IS NULL"
-        t" AND ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {sql.dialect.given(KEY_COLUMNS, keys_json(keys))})"
-    )
+    given = sql.dialect.given(KEY_COLUMNS, keys_json(keys))
+    update = t"""
+        UPDATE failed_work SET dismissed_us = {now_us}
+        WHERE dismissed_us IS NULL AND ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {given})
+    """
     return await sql.change(update)
 
 
@@ -280,25 +283,25 @@ async def forget_work(sql: Sql, keys: Sequence[RunKey]) -> None:
     """Delete this work if it is still closed, and count it as expired if it was still listed."""
     await lock_definitions(sql)
     dialect = sql.dialect
-    given_work = _given_work(dialect, "$1")
+    given_work = _given_work(dialect, keys)
     is_closed = _is_closed(dialect)
     is_expired_slot = f"w.trigger_id = '' AND {_has_left_history(dialect)} AND {is_listed(dialect)}"
 
-    count_expired = f"""
+    count_expired = t"""
         INSERT INTO expired_work (job_id, project_id, amount)
         SELECT w.job_id, w.project_id, count(*) FROM {given_work}
-        WHERE {is_closed} AND {is_listed(dialect)} GROUP BY 1, 2
+        WHERE {is_closed:sql} AND {is_listed(dialect):sql} GROUP BY 1, 2
         ON CONFLICT (job_id) DO UPDATE SET amount = expired_work.amount + excluded.amount
     """
 
     # An expired slot keeps its row, as dismissed, so that it isn't counted again.
-    dismiss_expired_slots = f"""
+    dismiss_expired_slots = t"""
         UPDATE failed_work SET dismissed_us = failed_us
-        WHERE ({rows.KEY}) IN (SELECT {WORK} FROM {given_work} WHERE {is_expired_slot})
+        WHERE ({rows.KEY:sql}) IN (SELECT {WORK:sql} FROM {given_work} WHERE {is_expired_slot:sql})
     """
-    delete_others = f"""
-        DELETE FROM failed_work WHERE ({rows.KEY}) IN
-        (SELECT {WORK} FROM {given_work} WHERE {is_closed} AND NOT ({is_expired_slot}))
+    delete_others = t"""
+        DELETE FROM failed_work WHERE ({rows.KEY:sql}) IN
+        (SELECT {WORK:sql} FROM {given_work} WHERE {is_closed:sql} AND NOT ({is_expired_slot:sql}))
     """
     statements = (count_expired, dismiss_expired_slots, delete_others)
-    await sql.execute_together(statements, keys_json(keys))
+    await sql.execute_together(statements)

@@ -31,7 +31,10 @@ async def add(sql: Sql, project_id: int, key: RunKey, amount: int) -> None:
     if not amount:
         return
     part = part_of(key) if amount > 0 else part_of(key) + _PARTS
-    insert = t"INSERT INTO future_counts (project_id, part, amount) VALUES ({project_id}, {part}, {amount}) {ADD_TO_PART:sql}"
+    insert = t"""
+        INSERT INTO future_counts (project_id, part, amount) VALUES ({project_id}, {part}, {amount})
+        {ADD_TO_PART:sql}
+    """
     await sql.execute(insert)
 
 
@@ -53,16 +56,16 @@ async def future_bound(sql: Sql, project_id: int) -> FutureBound:
 async def measure_future_bound(sql: Sql, project_id: int, now_us: int) -> tuple[int, int]:
     """See FutureRunStore."""
     # One statement, so that each simultaneous request is in both numbers or in neither.
-    query = f"""
+    query = t"""
         SELECT (
-            SELECT count(*) FROM runs {sql.dialect.indexed_by("runs_queued_of")}
-            WHERE project_id = $1 AND {conditions.FUTURE.format("$2")}
+            SELECT count(*) FROM runs {sql.dialect.indexed_by("runs_queued_of"):sql}
+            WHERE project_id = {project_id} AND {conditions.is_future(now_us)}
         ), (
             SELECT CAST(coalesce(sum(amount), 0) AS bigint) FROM future_counts
-            WHERE project_id = $1 AND part > 0
+            WHERE project_id = {project_id} AND part > 0
         )
     """
-    count, in_parts = await sql.row(query, project_id, now_us)
+    count, in_parts = await sql.row(query)
     return count, count - in_parts
 
 

@@ -9,6 +9,7 @@ The column ``jobs.held`` counts the holds of a job and of its project, so that t
 leaves out held ones. A hold of everything isn't counted, because that would rewrite all jobs.
 """
 
+from string.templatelib import Template
 from typing import Any
 
 from everbell.domain.errors import already_held, no_such
@@ -20,34 +21,9 @@ from everbell.stores.dialect import Dialect
 from everbell.stores.failed_work import add_failures
 from everbell.stores.finished import is_one_time
 from everbell.stores.locks import lock_definitions, stop_claims
-from everbell.stores.sql import Parameters, Sql
+from everbell.stores.sql import Sql
 
 COLUMNS = "id, scope, target_id, reason, who, created_us, until_us, choice, pause_retries"
-
-# Nodes claim a slot shortly before its time. If a hold begins just then, the run can go back to the
-# queue and come due there. The planner applies a release only to undecided slots, so it won't skip
-# this run. This condition finds such runs. $1 is the hold's id, $2 its beginning, and $3 its end.
-#
-# `WAITING_FROM = 0` lets an index pass over the runs that users have requested for a later time, of
-# which there may be very many. A release with `set_back_us` was stored while the clock was ahead,
-# so its times are wrong.
-_CAME_DUE_IN_HOLD = f"""
-    state = 'queued' AND attempt = 1 AND cause = 'schedule'
-    AND {conditions.WAITING_FROM} = 0  -- its index leaves out the future runs
-    -- The + keeps SQLite from searching the whole ledger by its key.
-    AND +slot_us < $3
-    AND EXISTS (
-        SELECT 1 FROM jobs WHERE jobs.id = runs.job_id
-        -- While another hold remains, its release will decide.
-        AND {conditions.MAY_START}
-        AND EXISTS (SELECT 1 FROM releases WHERE releases.id = $1 AND {conditions.COVERS})
-        -- The slot is within this hold, or within one that overlapped it.
-        AND EXISTS (
-            SELECT 1 FROM releases WHERE {conditions.COVERS} AND set_back_us IS NULL
-            AND until_us > $2 AND from_us <= runs.slot_us
-        )
-    )
-"""
 
 
 async def add_hold(sql: Sql, hold: Hold) -> Hold:
@@ -61,13 +37,10 @@ async def insert_hold(sql: Sql, hold: Hold, new_id: int | None) -> Hold:
 
     ``new_id`` None = the database assigns the id.
     """
+    values = (new_id, *hold_values(hold))
+    insert = t"INSERT INTO holds ({COLUMNS:sql}) VALUES ({values:each}) RETURNING {COLUMNS:sql}"
     try:
-        [row] = await sql.returning(
-            f"INSERT INTO holds ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)"
-            f" RETURNING {COLUMNS}",
-            new_id,
-            *hold_values(hold),
-        )
+        [row] = await sql.returning(insert)
     except sql.duplicate_key as error:
         raise already_held(hold.scope, hold.target_id) from error
 
@@ -128,7 +101,8 @@ async def _continue_with_plan(sql: Sql, released: Hold, at_us: int) -> None:
     """
     query = t"""
         SELECT {COLUMNS:sql} FROM planned_holds
-        WHERE scope = {released.scope} AND target_id = {released.target_id} AND created_us <= {at_us} AND until_us > {at_us}
+        WHERE scope = {released.scope} AND target_id = {released.target_id}
+        AND created_us <= {at_us} AND until_us > {at_us}
     """
     row = await sql.row(query)
     if row is not None:
@@ -141,35 +115,59 @@ async def insert_release(
     sql: Sql, hold: Hold, choice: ReleaseChoice, now_us: int, *, is_manual: bool
 ) -> None:
     """Store the release of a hold that is gone, and apply its choice to queued slots."""
+    # What happens to the slots that were already overdue when the hold began.
+    earlier = earlier_slots(hold, choice, is_manual=is_manual)
+    values = (hold.id, hold.scope, hold.target_id, hold.created_us, now_us, choice, earlier)
     await sql.execute(
-        "INSERT INTO releases (id, scope, target_id, from_us, until_us, choice, earlier)"
-        " VALUES ($1, $2, $3, $4, $5, $6, $7)",
-        hold.id,
-        hold.scope,
-        hold.target_id,
-        hold.created_us,
-        now_us,
-        choice,
-        # What happens to the slots that were already overdue when the hold began.
-        earlier_slots(hold, choice, is_manual=is_manual),
+        t"INSERT INTO releases (id, scope, target_id, from_us, until_us, choice, earlier)"
+        t" VALUES ({values:each})"
     )
     if choice == "skip":
         await _skip_queued_slots(sql, hold, now_us)
 
 
+def _came_due_in(hold: Hold, end_us: int) -> Template:
+    """Return the condition that a run has come due in the queue during a hold.
+
+    Nodes claim a slot shortly before its time. If a hold begins just then, the run can go back to
+    the queue. The planner applies a release only to undecided slots, so it won't skip this run.
+    """
+    # `WAITING_FROM = 0` lets an index pass over the runs that users have requested for a later
+    # time, of which there may be very many. A release with `set_back_us` was stored while the clock
+    # was ahead, so its times are wrong.
+    return t"""
+        state = 'queued' AND attempt = 1 AND cause = 'schedule'
+        AND {conditions.WAITING_FROM:sql} = 0  -- its index leaves out the future runs
+        -- The + keeps SQLite from searching the whole ledger by its key.
+        AND +slot_us < {end_us}
+        AND EXISTS (
+            SELECT 1 FROM jobs WHERE jobs.id = runs.job_id
+            -- While another hold remains, its release will decide.
+            AND {conditions.MAY_START:sql}
+            AND EXISTS (
+                SELECT 1 FROM releases WHERE releases.id = {hold.id} AND {conditions.COVERS:sql}
+            )
+            -- The slot is within this hold, or within one that overlapped it.
+            AND EXISTS (
+                SELECT 1 FROM releases WHERE {conditions.COVERS:sql} AND set_back_us IS NULL
+                AND until_us > {hold.created_us} AND from_us <= runs.slot_us
+            )
+        )
+    """
+
+
 async def _skip_queued_slots(sql: Sql, hold: Hold, now_us: int) -> None:
     """Skip the queued slots of a hold. Those of one-time jobs become failed work."""
-    values = (hold.id, hold.created_us, now_us)
     # The run of an external job starts no work. Its pings and its deadline decide its result.
-    is_skipped = f"{_CAME_DUE_IN_HOLD} AND NOT {_is_external(sql.dialect)}"
+    is_skipped = t"{_came_due_in(hold, now_us)} AND NOT {_is_external(sql.dialect):sql}"
     query = (
-        f"SELECT {rows.KEY} FROM runs WHERE {is_skipped}"
-        f" AND (SELECT {is_one_time(sql.dialect)} FROM jobs WHERE jobs.id = runs.job_id)"
+        t"SELECT {rows.KEY:sql} FROM runs WHERE {is_skipped}"
+        t" AND (SELECT {is_one_time(sql.dialect):sql} FROM jobs WHERE jobs.id = runs.job_id)"
     )
-    one_time_slots = await sql.rows(query, *values)
+    one_time_slots = await sql.rows(query)
 
-    skip = "UPDATE runs SET state = 'skipped', reason = 'held', finished_us = $3"
-    await sql.execute(f"{skip} WHERE {is_skipped}", *values)
+    skip = t"UPDATE runs SET state = 'skipped', reason = 'held', finished_us = {now_us}"
+    await sql.execute(t"{skip} WHERE {is_skipped}")
     if one_time_slots:
         # "yes" lists the run in `everbell failed list` whether or not it has an input.
         await add_failures(sql, [(rows.key(slot), "yes") for slot in one_time_slots])
@@ -188,22 +186,19 @@ def _is_external(dialect: Dialect) -> str:
 
 async def _count_holds(sql: Sql, hold: Hold) -> None:
     """Correct ``jobs.held`` in the scope of a hold that was added or released."""
-    parameters = Parameters(sql.dialect)
     if hold.scope == "project":
-        in_scope = f"project_id = {parameters.add(hold.target_id)}"
+        in_scope = t"project_id = {hold.target_id}"
     elif hold.scope == "job":
-        job_id = parameters.add(hold.target_id)
-        in_scope = f"(id = {job_id} OR copy_of = {job_id})"
+        in_scope = t"(id = {hold.target_id} OR copy_of = {hold.target_id})"
     else:
         # We don't count a global hold, but an older version of Everbell may have counted it.
-        in_scope = "held > 0"
+        in_scope = t"held > 0"
 
-    lock = f"SELECT FROM jobs WHERE {in_scope} ORDER BY id FOR NO KEY UPDATE"
-    await sql.lock(lock, *parameters.values)
-    update = (
-        f"UPDATE jobs SET held = {conditions.HELD} WHERE {in_scope} AND held <> {conditions.HELD}"
-    )
-    await sql.execute(update, *parameters.values)
+    lock = t"SELECT FROM jobs WHERE {in_scope} ORDER BY id FOR NO KEY UPDATE"
+    await sql.lock(lock)
+    held = conditions.HELD
+    update = t"UPDATE jobs SET held = {held:sql} WHERE {in_scope} AND held <> {held:sql}"
+    await sql.execute(update)
 
 
 def hold_values(hold: Hold) -> list[Any]:

@@ -6,6 +6,7 @@ encrypted with the key ``key_id``. Releases up to 1.2 kept *plain* answers in th
 """
 
 from collections.abc import Sequence
+from string.templatelib import Template
 
 from msgspec.structs import astuple
 
@@ -23,18 +24,22 @@ async def keep_answer(sql: Sql, answer: RequestAnswer) -> None:
 
     The second case lets ``reseal_answers`` store the same answer under a new encryption key.
     """
-    upsert = f"""
-        INSERT INTO request_answers AS earlier ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6)
-        ON CONFLICT ({_KEY}) DO UPDATE
+    values = astuple(answer)
+    upsert = t"""
+        INSERT INTO request_answers AS earlier ({_COLUMNS:sql}) VALUES ({values:each})
+        ON CONFLICT ({_KEY:sql}) DO UPDATE
         SET at_us = excluded.at_us, key_id = excluded.key_id, sealed = excluded.sealed
         WHERE earlier.at_us < excluded.at_us OR earlier.key_id <> excluded.key_id
     """
-    await sql.execute(upsert, *astuple(answer))
+    await sql.execute(upsert)
 
 
 async def get_answer(sql: Sql, credential_id: int, route: str, key: str) -> RequestAnswer | None:
     """Return the encrypted answer for an idempotency key, or None."""
-    query = t"SELECT {_COLUMNS:sql} FROM request_answers WHERE ({_KEY:sql}) = ({credential_id}, {route}, {key})"
+    query = t"""
+        SELECT {_COLUMNS:sql} FROM request_answers
+        WHERE ({_KEY:sql}) = ({credential_id}, {route}, {key})
+    """
     row = await sql.row(query)
     return None if row is None else RequestAnswer(*row)
 
@@ -43,29 +48,31 @@ async def answers_with_key(sql: Sql, key_id: str) -> list[RequestAnswer]:
     """Return one page of the answers that this key encrypts, in any order; empty = none is left."""
     if key_id == PLAIN:
         # Only its scope shows that a value is an answer: it is "<credential id> <route> answer".
-        plain = "remembered WHERE scope LIKE '% answer' AND substr(scope, 1, 1) BETWEEN '0' AND '9'"
+        plain = t"""
+            remembered WHERE scope LIKE '% answer' AND substr(scope, 1, 1) BETWEEN '0' AND '9'
+        """
         query = _first_page("scope, key, at_us, value", plain, large_column="value")
         return [plain_answer(*row) for row in await sql.rows(query)]
-    query = _first_page(_COLUMNS, "request_answers WHERE key_id = $1", large_column="sealed")
-    return [RequestAnswer(*row) for row in await sql.rows(query, key_id)]
+    query = _first_page(_COLUMNS, t"request_answers WHERE key_id = {key_id}", large_column="sealed")
+    return [RequestAnswer(*row) for row in await sql.rows(query)]
 
 
-def _first_page(columns: str, source: str, *, large_column: str) -> str:
+def _first_page(columns: str, source: Template, *, large_column: str) -> Template:
     """Return a query for some rows of ``source``. It ends early if they have many bytes."""
     size = f"length({large_column})"
-    return f"""
-        SELECT {columns} FROM (
-            SELECT *, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) - {size} AS earlier_bytes
-            FROM (SELECT {columns} FROM {source} LIMIT {_PAGE_ROWS}) AS page
+    return t"""
+        SELECT {columns:sql} FROM (
+            SELECT *, sum({size:sql}) OVER (ROWS UNBOUNDED PRECEDING) - {size:sql} AS earlier_bytes
+            FROM (SELECT {columns:sql} FROM {source} LIMIT {_PAGE_ROWS:sql}) AS page
         ) AS sized
-        WHERE earlier_bytes < {PAGE_BYTES}
+        WHERE earlier_bytes < {PAGE_BYTES:sql}
     """
 
 
 async def reseal_answers(sql: Sql, answers: Sequence[RequestAnswer]) -> None:
     """Store newly encrypted answers, and erase any plain form, whose scope is ``answer.topic``."""
-    delete_plain = "DELETE FROM remembered WHERE scope = $1 AND key = $2"
     # Sorted, so that nodes that do this at the same time can't deadlock.
     for answer in sorted(answers, key=astuple):
         await keep_answer(sql, answer)
-        await sql.execute(delete_plain, answer.topic, answer.key)
+        plain = t"remembered WHERE scope = {answer.topic} AND key = {answer.key}"
+        await sql.execute(t"DELETE FROM {plain}")

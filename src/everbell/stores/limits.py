@@ -6,14 +6,15 @@ A limit exists if it is in either table.
 """
 
 from collections.abc import Sequence
-from typing import Any
+from string.templatelib import Template
 
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.projects.project import Limit
 from everbell.stores import permits, rows
 from everbell.stores.projects import require_project
-from everbell.stores.sql import Parameters, Sql
+from everbell.stores.sql import Sql
+from everbell.stores.statements import limited_to
 
 _JOBS = "(SELECT count(*) FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name)"
 
@@ -22,13 +23,14 @@ async def set_limit(sql: Sql, limit: Limit, *, is_new: bool = False) -> Limit:
     """See LimitStore.set_limit."""
     await require_project(sql, limit.project_id)
     if_set = "NOTHING" if is_new else "UPDATE SET most = excluded.most"
+    values = (limit.project_id, limit.name, limit.most)
     insert = (
-        "INSERT INTO limits (project_id, name, most) VALUES ($1, $2, $3)"
-        f" ON CONFLICT (project_id, name) DO {if_set}"
+        t"INSERT INTO limits (project_id, name, most) VALUES ({values:each})"
+        t" ON CONFLICT (project_id, name) DO {if_set:sql}"
     )
-    if not await sql.change(insert, limit.project_id, limit.name, limit.most):
+    if not await sql.change(insert):
         raise ConflictError(f"the limit `{limit.name}` is already set")
-    [stored] = await _list(sql, "project_id = $1 AND name = $2", limit.project_id, limit.name)
+    [stored] = await _list(sql, t"project_id = {limit.project_id} AND name = {limit.name}")
     return stored
 
 
@@ -41,44 +43,40 @@ async def delete_limit(sql: Sql, project_id: int, name: str) -> None:
 
 async def list_limits(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Limit]:
     """See LimitStore.list_limits."""
-    parameters = Parameters(sql.dialect)
-    of_projects = parameters.limited_to("project_id", project_ids)
-    return await _list(sql, of_projects, *parameters.values)
+    return await _list(sql, limited_to("project_id", project_ids))
 
 
-async def _list(sql: Sql, condition: str, *values: Any) -> list[Limit]:
+async def _list(sql: Sql, condition: Template) -> list[Limit]:
     # Besides active runs, queued retries and work that outlives its attempt (`lingering`) use a
     # limit. A database that isn't upgraded yet may lack that table, so there we count active runs.
     has_lingering = await sql.has_table("lingering")
     count = permits.taken_of_limit if has_lingering else permits.active_of_limit
     in_use = count(sql.dialect)
-    query = f"""
-        SELECT project_id, name, {permits.MAXIMUM}, {in_use}, {_JOBS}
+    query = t"""
+        SELECT project_id, name, {permits.MAXIMUM:sql}, {in_use:sql}, {_JOBS:sql}
         FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) l
         WHERE {condition} ORDER BY project_id, name
     """
     return [
         Limit(project_id=project_id, name=name, most=most, active=active, jobs=jobs)
-        for project_id, name, most, active, jobs in await sql.rows(query, *values)
+        for project_id, name, most, active, jobs in await sql.rows(query)
     ]
 
 
 async def name_limits(sql: Sql, jobs: Sequence[Job]) -> None:
     """Store which limits these jobs name, and in ``jobs.limited`` whether they name any."""
-    parameters = Parameters(sql.dialect)
-    is_given = parameters.one_of([job.id for job in jobs])
-    await sql.execute(f"DELETE FROM job_limits WHERE job_id {is_given}", *parameters.values)
+    is_given = t"{[job.id for job in jobs]:in}"
+    await sql.execute(t"DELETE FROM job_limits WHERE job_id {is_given}")
     uses = [
         (job.project_id, name, job.id)
         for job in jobs
         for name in dict.fromkeys(job.definition.limits)
     ]
     if uses:
-        given = sql.dialect.given_old("project name:text job")
-        insert = f"INSERT INTO job_limits (project_id, name, job_id) SELECT * FROM {given}"
-        await sql.execute(insert, rows.json_list(uses))
+        given = sql.dialect.given("project name:text job", rows.json_list(uses))
+        insert = t"INSERT INTO job_limits (project_id, name, job_id) SELECT * FROM {given}"
+        await sql.execute(insert)
     await sql.execute(
-        "UPDATE jobs SET limited = EXISTS (SELECT 1 FROM job_limits l WHERE l.job_id = jobs.id)"
-        f" WHERE id {is_given}",
-        *parameters.values,
+        t"UPDATE jobs SET limited = EXISTS (SELECT 1 FROM job_limits l WHERE l.job_id = jobs.id)"
+        t" WHERE id {is_given}"
     )

@@ -18,21 +18,25 @@ async def add_mark(sql: Sql, new: NewRun, ended_us: int, ended_failures: int) ->
     work = Key("g.work_slot", "g.job", "g.work_trigger")
     # The row has no start, so it counts for no duration. On PostgreSQL, the sweep moves it from
     # `runs` to `ended_runs`, where a key causes no conflict with this insert.
-    insert = f"""
+    insert = t"""
         INSERT INTO runs
-            ({rows.KEY}, project_id, version, state, cause, reason, parent, due_us, finished_us)
-        SELECT {GIVEN}, j.project_id, j.version, 'succeeded', g.cause, g.reason, g.parent,
+            ({rows.KEY:sql}, project_id, version, state, cause, reason, parent, due_us, finished_us)
+        SELECT {GIVEN:sql}, j.project_id, j.version, 'succeeded', g.cause, g.reason, g.parent,
             g.ended, g.ended
-        FROM {dialect.given_old(columns)} {dialect.lookup("jobs", "j", "j.id = g.job")}
-        WHERE NOT {has_run(dialect, has_key("r", GIVEN))}
-        AND NOT {has_run(dialect, f"{has_key('r', work)} AND {IS_UNFINISHED}")}
-        AND NOT {has_linked_run(dialect, work, IS_UNFINISHED)}
+        FROM {dialect.given(columns, rows.json_list([values]))}
+        {dialect.lookup("jobs", "j", "j.id = g.job"):sql}
+        WHERE NOT {has_run(dialect, has_key("r", GIVEN)):sql}
+        AND NOT {has_run(dialect, f"{has_key('r', work)} AND {IS_UNFINISHED}"):sql}
+        AND NOT {has_linked_run(dialect, work, IS_UNFINISHED):sql}
         ON CONFLICT DO NOTHING
     """
-    if not await sql.change(insert, rows.json_list([values])):
+    if not await sql.change(insert):
         return False
     await link_queued(sql, [new])
     if ended_failures:
-        reset = t"UPDATE jobs SET failures = 0 WHERE id = {new.key.job_id} AND failures = {ended_failures} AND parked = ''"
+        reset = t"""
+            UPDATE jobs SET failures = 0
+            WHERE id = {new.key.job_id} AND failures = {ended_failures} AND parked = ''
+        """
         await sql.execute(reset)
     return True

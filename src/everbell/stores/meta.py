@@ -1,9 +1,13 @@
 """The shared operations (``stores.sql``) on ``meta``, whose keys are in ``domain.meta_keys``."""
 
+from string.templatelib import Template
+
 from everbell.domain.meta_keys import MetaKey
 from everbell.stores.sql import Sql
 
-_INSERT = "INSERT INTO meta (key, value) VALUES ($1, $2) ON CONFLICT (key) DO"
+
+def _insert(key: MetaKey, value: str) -> Template:
+    return t"INSERT INTO meta (key, value) VALUES ({key}, {value}) ON CONFLICT (key)"
 
 
 async def read_meta(sql: Sql, key: MetaKey) -> str:
@@ -14,10 +18,10 @@ async def read_meta(sql: Sql, key: MetaKey) -> str:
 
 async def insert_meta(sql: Sql, key: MetaKey, value: str) -> str:
     """See DefinitionStore.insert_meta."""
-    await sql.execute(f"{_INSERT} NOTHING", key, value)
+    await sql.execute(t"{_insert(key, value)} DO NOTHING")
     return await read_meta(sql, key)
 
 
 async def overwrite_meta(sql: Sql, key: MetaKey, value: str) -> None:
     """See DefinitionStore.overwrite_meta."""
-    await sql.execute(f"{_INSERT} UPDATE SET value = excluded.value", key, value)
+    await sql.execute(t"{_insert(key, value)} DO UPDATE SET value = excluded.value")

@@ -13,8 +13,6 @@ from everbell.stores.holds import COLUMNS, hold_of, hold_values, insert_hold, in
 from everbell.stores.locks import lock_definitions
 from everbell.stores.sql import Sql
 
-_DELETE = "DELETE FROM planned_holds WHERE id = $1"
-
 
 async def add_planned_hold(sql: Sql, plan: Hold) -> Hold:
     """Store a plan, and return it with its id.
@@ -24,15 +22,16 @@ async def add_planned_hold(sql: Sql, plan: Hold) -> Hold:
     await lock_definitions(sql)
     query = t"""
         SELECT min(id) FROM planned_holds
-        WHERE scope = {plan.scope} AND target_id = {plan.target_id} AND until_us > {plan.created_us} AND created_us < {plan.until_us}
+        WHERE scope = {plan.scope} AND target_id = {plan.target_id}
+        AND until_us > {plan.created_us} AND created_us < {plan.until_us}
     """
     other_id = await sql.value(query)
     if other_id is not None:
         raise plans_overlap(other_id)
 
     plan_id = await _new_hold_id(sql)
-    insert = f"INSERT INTO planned_holds ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)"
-    await sql.execute(insert, plan_id, *hold_values(plan))
+    values = (plan_id, *hold_values(plan))
+    await sql.execute(t"INSERT INTO planned_holds ({COLUMNS:sql}) VALUES ({values:each})")
     return replace(plan, id=plan_id)
 
 
@@ -59,7 +58,7 @@ async def list_planned_holds(sql: Sql) -> list[Hold]:
 async def cancel_planned_hold(sql: Sql, plan_id: int) -> Hold:
     """Delete a plan, and return it. Raises NotFoundError, even if it has become a hold."""
     plan = await _locked_plan(sql, plan_id)
-    await sql.execute(_DELETE, plan_id)
+    await sql.execute(t"DELETE FROM planned_holds WHERE id = {plan_id}")
     return plan
 
 
@@ -74,7 +73,7 @@ async def start_planned_hold(sql: Sql, plan_id: int) -> Hold:
     query = t"SELECT id FROM holds WHERE scope = {plan.scope} AND target_id = {plan.target_id}"
     other_id = await sql.value(query)
     if other_id is None:
-        await sql.execute(_DELETE, plan_id)
+        await sql.execute(t"DELETE FROM planned_holds WHERE id = {plan_id}")
         await insert_hold(sql, plan, plan_id)
     elif plan.pause_retries:
         update = (
@@ -93,7 +92,7 @@ async def end_planned_hold(sql: Sql, plan_id: int) -> Hold:
     """
     plan = await _locked_plan(sql, plan_id)
     assert plan.until_us is not None
-    await sql.execute(_DELETE, plan_id)
+    await sql.execute(t"DELETE FROM planned_holds WHERE id = {plan_id}")
     await insert_release(sql, plan, plan.then, plan.until_us, is_manual=False)
     return plan
 

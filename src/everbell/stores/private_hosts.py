@@ -7,27 +7,26 @@ from everbell.domain.errors import no_such
 from everbell.domain.projects.private_hosts import HostList
 from everbell.stores.locks import lock_definitions
 from everbell.stores.projects import require_project
-from everbell.stores.sql import Parameters, Sql
+from everbell.stores.sql import Sql
+from everbell.stores.statements import joined
 
 _INSERTED_AT_ONCE = 500
-_HAS_LIST = "SELECT 1 FROM host_lists WHERE project_id = $1"
 
 
 async def host_lists(
     sql: Sql, project_ids: Collection[int], among: Collection[str] | None = None
 ) -> dict[int, HostList]:
     """See PrivateHostStore.host_lists."""
-    parameters = Parameters(sql.dialect)
-    is_wanted = "true" if among is None else f"host {parameters.one_of(among, 'text')}"
+    is_wanted = t"true" if among is None else t"host {among:in text}"
     # One statement, so that each revision belongs to the hosts that come with it.
-    query = f"""
+    query = t"""
         SELECT l.project_id, revision, host FROM host_lists l
         LEFT JOIN private_hosts h ON h.project_id = l.project_id AND {is_wanted}
-        WHERE l.project_id {parameters.one_of(project_ids)}
+        WHERE l.project_id {project_ids:in}
     """
     revisions = {}
     hosts = defaultdict[int, set[str]](set)
-    for project_id, revision, host in await sql.rows(query, *parameters.values):
+    for project_id, revision, host in await sql.rows(query):
         revisions[project_id] = revision
         if host is not None:
             hosts[project_id].add(host)
@@ -52,36 +51,40 @@ async def projects_without_host_list(sql: Sql) -> list[int]:
     return [row[0] for row in await sql.rows(query)]
 
 
+async def _has_list(sql: Sql, project_id: int) -> bool:
+    return bool(await sql.value(t"SELECT 1 FROM host_lists WHERE project_id = {project_id}"))
+
+
 async def add_host_list(sql: Sql, project_id: int, hosts: Collection[str], now_us: int) -> None:
     """See PrivateHostStore.add_host_list."""
     await require_project(sql, project_id)
-    if await sql.value(_HAS_LIST, project_id):
+    if await _has_list(sql, project_id):
         return
     revision = await _next_revision(sql, now_us)
-    insert = "INSERT INTO host_lists (project_id, revision) VALUES ($1, $2)"
-    await sql.execute(insert, project_id, revision)
+    insert = t"INSERT INTO host_lists (project_id, revision) VALUES ({project_id}, {revision})"
+    await sql.execute(insert)
 
     ordered = sorted(set(hosts))
     for start in range(0, len(ordered), _INSERTED_AT_ONCE):
         batch = ordered[start : start + _INSERTED_AT_ONCE]
-        values = ", ".join(f"($1, ${number})" for number in range(2, len(batch) + 2))
-        insert = f"INSERT INTO private_hosts (project_id, host) VALUES {values}"
-        await sql.execute(insert, project_id, *batch)
+        values = joined(", ", (t"({project_id}, {host})" for host in batch))
+        insert = t"INSERT INTO private_hosts (project_id, host) VALUES {values}"
+        await sql.execute(insert)
 
 
 async def set_host(sql: Sql, project_id: int, host: str, now_us: int, *, is_allowed: bool) -> None:
     """See PrivateHostStore.set_host."""
     await lock_definitions(sql)
-    if not await sql.value(_HAS_LIST, project_id):
+    if not await _has_list(sql, project_id):
         raise no_such("project", project_id)
-    of_host = "private_hosts WHERE project_id = $1 AND host = $2"
-    was_allowed = await sql.value(f"SELECT 1 FROM {of_host}", project_id, host) is not None
+    of_host = t"private_hosts WHERE project_id = {project_id} AND host = {host}"
+    was_allowed = await sql.value(t"SELECT 1 FROM {of_host}") is not None
     if was_allowed == is_allowed:
         return
 
     revision = await _next_revision(sql, now_us)
-    insert = "INSERT INTO private_hosts (project_id, host) VALUES ($1, $2)"
-    await sql.execute(insert if is_allowed else f"DELETE FROM {of_host}", project_id, host)
+    insert = t"INSERT INTO private_hosts (project_id, host) VALUES ({project_id}, {host})"
+    await sql.execute(insert if is_allowed else t"DELETE FROM {of_host}")
     update = t"UPDATE host_lists SET revision = {revision} WHERE project_id = {project_id}"
     await sql.execute(update)
 
@@ -98,16 +101,14 @@ async def _next_revision(sql: Sql, now_us: int) -> int:
 
 async def confined_jobs(sql: Sql, job_ids: Collection[int]) -> set[int]:
     """See PrivateHostStore.confined_jobs."""
-    parameters = Parameters(sql.dialect)
-    query = f"SELECT id FROM jobs WHERE id {parameters.one_of(job_ids)} AND is_confined"
-    return {row[0] for row in await sql.rows(query, *parameters.values)}
+    query = t"SELECT id FROM jobs WHERE id {job_ids:in} AND is_confined"
+    return {row[0] for row in await sql.rows(query)}
 
 
 async def has_confined_secret(sql: Sql, project_id: int, names: Collection[str]) -> bool:
     """See PrivateHostStore.has_confined_secret."""
-    parameters = Parameters(sql.dialect)
     query = (
-        f"SELECT 1 FROM secrets WHERE project_id = {parameters.add(project_id)}"
-        f" AND name {parameters.one_of(names, 'text')} AND is_confined LIMIT 1"
+        t"SELECT 1 FROM secrets WHERE project_id = {project_id}"
+        t" AND name {names:in text} AND is_confined LIMIT 1"
     )
-    return await sql.value(query, *parameters.values) is not None
+    return await sql.value(query) is not None

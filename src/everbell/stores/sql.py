@@ -2,8 +2,8 @@
 
 An *operation* is the function behind a method of the store. A *shared* operation is written once
 for all databases: it is an ``async`` function whose first argument is ``Sql``, and its statements
-are t-strings (``stores.statements``). ``stores.common`` lists them. Claims and results aren't shared, because
-each database locks them in its own way.
+are t-strings (``stores.statements``). ``stores.common`` lists them. Claims and results aren't
+shared, because each database locks them in its own way.
 
 rqlite has no interactive transactions. It collects the writes of an operation, and sends them with
 a condition for each read (``stores.rqlite.replay``). Therefore an operation
@@ -22,7 +22,7 @@ from typing import Any, Literal, Protocol
 
 from everbell.stores import rows
 from everbell.stores.dialect import Dialect
-from everbell.stores.statements import Statement
+from everbell.stores.statements import Statement, joined
 
 _NAMED_PARAMETER = re.compile(r"(?<!:):([a-z_]+)")  # two colons are a cast
 _LISTED_MAX = 100
@@ -136,11 +136,12 @@ async def find_row(sql: Sql, query: str, key: int | str, columns: tuple[str, ...
     """
     row_id = rows.possible_id(key)
     if row_id is not None:
-        row = await sql.row(f"{query} WHERE id = $1", row_id)
+        row = await sql.row(t"{query:sql} WHERE id = {row_id}")
         if row is not None:
             return row
     if not isinstance(key, str):
         return None
-    matches = [f"{column} = $1" for column in columns]
-    preference = ", ".join(f"{match} DESC" for match in matches)
-    return await sql.row(f"{query} WHERE {' OR '.join(matches)} ORDER BY {preference} LIMIT 1", key)
+    matches = [t"{column:sql} = {key}" for column in columns]
+    preference = joined(", ", (t"{match} DESC" for match in matches))
+    is_match = joined(" OR ", matches)
+    return await sql.row(t"{query:sql} WHERE {is_match} ORDER BY {preference} LIMIT 1")

@@ -47,17 +47,18 @@ async def jobs_of_old_runs(
 
     The page begins at the key ``first``; None = at the oldest run.
     """
-    keys = f"""
-        SELECT {rows.KEY} FROM {sql.dialect.ledger}
-        WHERE slot_us < $1 AND ({rows.KEY}) >= ($2, $3, $4) ORDER BY {rows.KEY}
+    start = astuple(first or RunKey(-rows.MAX_ID, 0))
+    keys = t"""
+        SELECT {rows.KEY:sql} FROM {sql.dialect.ledger:sql}
+        WHERE slot_us < {before_us} AND ({rows.KEY:sql}) >= ({start:each})
+        ORDER BY {rows.KEY:sql}
     """
-    values = (before_us, *astuple(first or RunKey(-rows.MAX_ID, 0)))
 
     # Find where the next page begins before reading this one. If another node deletes runs in
     # between, the two pages then overlap, instead of leaving a gap.
-    next_row = await sql.row(f"{keys} LIMIT 1 OFFSET {limit:d}", *values)
-    query = f"SELECT DISTINCT job_id FROM ({keys} LIMIT {limit:d}) page"
-    job_ids = sorted(row[0] for row in await sql.many_rows(query, *values, width=1))
+    next_row = await sql.row(t"{keys} LIMIT 1 OFFSET {limit:sql}")
+    query = t"SELECT DISTINCT job_id FROM ({keys} LIMIT {limit:sql}) page"
+    job_ids = sorted(row[0] for row in await sql.many_rows(query, width=1))
     return OldRunsPage(job_ids, None if next_row is None else rows.key(next_row))
 
 
@@ -70,9 +71,9 @@ async def jobs_to_summarize(
     needs no summaries.
     """
     dialect = sql.dialect
-    newer_runs = f"""
-        SELECT 1 FROM {dialect.ledger} {dialect.indexed_by("runs_of_job")}
-        WHERE job_id = g.job AND slot_us BETWEEN $2 AND $3
+    newer_runs = t"""
+        SELECT 1 FROM {dialect.ledger:sql} {dialect.indexed_by("runs_of_job"):sql}
+        WHERE job_id = g.job AND slot_us BETWEEN {from_us} AND {now_us}
     """
 
     # A job is returned if
@@ -80,21 +81,22 @@ async def jobs_to_summarize(
     # - fewer than KEPT of its newer runs have succeeded, or
     # - none of its newer runs is a planned slot, which has an empty `trigger_id`. The `|| ''` keeps
     #   the database from choosing an index for that test.
-    query = f"""
-        SELECT g.job FROM {dialect.given_old("job")}
+    query = t"""
+        SELECT g.job FROM {dialect.given("job", _ids_json(job_ids))}
         WHERE (SELECT 1 FROM run_summaries WHERE job_id = g.job LIMIT 1) IS NOT NULL
-        OR ({newer_runs} AND state = 'succeeded' LIMIT 1 OFFSET {KEPT - 1}) IS NULL
+        OR ({newer_runs} AND state = 'succeeded' LIMIT 1 OFFSET {KEPT - 1:sql}) IS NULL
         OR ({newer_runs} AND trigger_id || '' = '' LIMIT 1) IS NULL
     """
-    job_rows = await sql.many_rows(query, _ids_json(job_ids), from_us, now_us, width=1)
+    job_rows = await sql.many_rows(query, width=1)
     return sorted(row[0] for row in job_rows)
 
 
 async def read_summaries(sql: Sql, job_ids: Sequence[int]) -> dict[int, list[Summary]]:
     """Return the summaries of those of these jobs that have any, the latest slot first."""
     of_job = sql.dialect.lookup("run_summaries", "s", "s.job_id = g.job")
-    query = f"SELECT {_COLUMNS} FROM {sql.dialect.given_old('job')} {of_job}"
-    summary_rows = await sql.many_rows(query, _ids_json(job_ids), width=len(_TYPED_COLUMNS))
+    given = sql.dialect.given("job", _ids_json(job_ids))
+    query = t"SELECT {_COLUMNS:sql} FROM {given} {of_job:sql}"
+    summary_rows = await sql.many_rows(query, width=len(_TYPED_COLUMNS))
     summary_rows.sort(key=rows.key, reverse=True)
     by_job: dict[int, list[Summary]] = {}
     for slot_us, job_id, trigger_id, work_slot_us, *values in summary_rows:
@@ -108,30 +110,32 @@ async def change_summaries(sql: Sql, new: Sequence[Summary], unwanted: Sequence[
     """Add and delete summaries. Ignore a new one that exists already, or whose job is gone."""
     dialect = sql.dialect
     # Keeps the jobs from being deleted before the insert.
-    lock = "SELECT FROM jobs WHERE id = ANY ($1::bigint[]) ORDER BY id FOR KEY SHARE"
-    await sql.lock(lock, [summary.run.key.job_id for summary in new])
-    insert = f"""
-        INSERT INTO run_summaries ({_COLUMNS})
-        SELECT * FROM {dialect.given_old(" ".join(_TYPED_COLUMNS))}
-        WHERE (SELECT 1 FROM jobs WHERE id = g.job_id) IS NOT NULL
-        ON CONFLICT DO NOTHING
-    """
+    job_ids = [summary.run.key.job_id for summary in new]
+    await sql.lock(t"SELECT FROM jobs WHERE id {job_ids:in} ORDER BY id FOR KEY SHARE")
     # Sorted, so that two nodes lock the same rows in the same order.
     new_rows = (
         (*rows.key_of(run), work_slot_us, *(getattr(run, field) for field in _FIELDS))
         for run, work_slot_us in sorted(new, key=lambda summary: summary.run.key)
     )
-    await sql.execute(insert, rows.json_list(new_rows))
+    insert = t"""
+        INSERT INTO run_summaries ({_COLUMNS:sql})
+        SELECT * FROM {dialect.given(" ".join(_TYPED_COLUMNS), rows.json_list(new_rows))}
+        WHERE (SELECT 1 FROM jobs WHERE id = g.job_id) IS NOT NULL
+        ON CONFLICT DO NOTHING
+    """
+    await sql.execute(insert)
 
-    given = dialect.given_old(KEY_COLUMNS)
+    given = dialect.given(KEY_COLUMNS, keys_json(unwanted))
     if dialect.is_sqlite:
-        delete = f"DELETE FROM run_summaries WHERE ({rows.KEY}) IN (SELECT {GIVEN} FROM {given})"
+        delete = t"""
+            DELETE FROM run_summaries WHERE ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {given})
+        """
     else:
         # With outdated statistics, PostgreSQL may read the whole table for a join. So look up each
         # row's physical address (`ctid`) by its key, and delete the row at that address.
         address = f"SELECT ctid FROM run_summaries WHERE ({rows.KEY}) = ({GIVEN})"
-        delete = f"DELETE FROM run_summaries s USING {given} WHERE s.ctid = ({address})"
-    await sql.execute(delete, keys_json(unwanted))
+        delete = t"DELETE FROM run_summaries s USING {given} WHERE s.ctid = ({address:sql})"
+    await sql.execute(delete)
 
 
 def _ids_json(job_ids: Sequence[int]) -> str:

@@ -19,5 +19,6 @@ async def test_each_table_has_one_rule_or_one_reason(con, sqlite_file):
     tables.update(name for (name,) in db.execute(SQLITE_TABLES))
     db.close()
     tables.update(OWN_TABLES)
-    declared = [*expiry.RUN_TABLES, "ended_runs", *expiry.rules(SQLITE), *expiry.WITHOUT_RULE]
+    with_rule = expiry.rules(SQLITE, before_us=0)
+    declared = [*expiry.RUN_TABLES, "ended_runs", *with_rule, *expiry.WITHOUT_RULE]
     assert sorted(declared) == sorted(tables), "declare each table once in stores/expiry.py"

@@ -354,7 +354,7 @@ class ExpiryContract:
         public_methods = {name for name in vars(Filler) if not name.startswith("_")}
         assert {rule.__name__ for rule in RULES} == public_methods - {"add"}
         covered_tables = {row.table for row in filler.rows if row.has_expired}
-        assert covered_tables == {*expiry.RUN_TABLES, *expiry.rules(SQLITE)}
+        assert covered_tables == {*expiry.RUN_TABLES, *expiry.rules(SQLITE, before_us=0)}
 
         # Settings that keep everything protect each row that depends on them.
         await run_retention(store, history_days=FOREVER_DAYS, audit_days=FOREVER_DAYS)

@@ -86,7 +86,7 @@ def test_expired_runs_are_found_without_reading_the_ledger(
     counted: tuple[apsw.Cursor, list[int]],
 ) -> None:
     sql, steps = counted
-    assert len(execute(sql, expiry.expired_runs(SQLITE), 5, 100).fetchall()) == 4
+    assert len(execute(sql, expiry.expired_runs(SQLITE, 5, 100)).fetchall()) == 4
     assert sum(steps) < RUNS
 
 
