@@ -5,12 +5,13 @@ reason ``needs``, and its due time is the deadline at which it would give up. Wh
 succeeded, a node makes the run due at once. If an edit changes how long ``report`` waits, the node
 *moves* the deadline.
 
-Each database has the statements for this in its own ``needs`` module. Most functions here help with
-two of its queries: ``needing_jobs`` finds the jobs that need a given job, and ``slot_runs`` returns
-the runs at a job's latest slot up to a given time.
+Each database has three more queries in its own ``needs`` module. Most functions here help with two
+of them: ``needing_jobs`` finds the jobs that need a given job, and ``slot_runs`` returns the runs
+at a job's latest slot up to a given time.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from string.templatelib import Template
 from typing import Any
 
 import msgspec
@@ -19,18 +20,20 @@ from msgspec.structs import astuple
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import needed_names
 from everbell.domain.reasons import ReasonCode
-from everbell.domain.run import Run
+from everbell.domain.run import Run, RunKey
 from everbell.ports.needs import MovedWait, WaitingRun
 from everbell.stores import conditions, rows
+from everbell.stores.dialect import Dialect
 from everbell.stores.reasons import has_code
+from everbell.stores.run_updates import update_runs
 from everbell.stores.sql import Sql
 
-WAITS = (
-    f"attempt = 1 AND {has_code(ReasonCode.NEEDS)}"
+_WAITS = (
+    f"state = 'queued' AND attempt = 1 AND {has_code(ReasonCode.NEEDS)}"
     f" AND (trigger_id = '' OR {conditions.IS_BACKFILL}"
     f" OR {conditions.IS_RETRY} OR {conditions.IS_REPLACEMENT})"
 )
-"""Whether a queued run waits for other jobs. Its key must be that of a planned slot (an empty
+"""Whether a run waits for other jobs. Its key must be that of a planned slot (an empty
 ``trigger_id``), a backfill, a manual retry, or a slot that was moved with ``run-instead``."""
 FIELD = """'"needs":{"jobs":['"""
 """What the stored definition of a job with ``needs`` contains. Both databases index these jobs.
@@ -56,28 +59,48 @@ async def waiting_runs(
 
     # Runs that users have requested for a later time are also queued and due later, and there may
     # be very many. Their WAITING_FROM isn't 0, so the index passes over them.
-    query = f"""
-        SELECT {rows.KEY}, due_us, (SELECT version FROM jobs WHERE id = job_id), version
-        FROM runs {sql.dialect.indexed_by("runs_by_waiting_from")}
-        WHERE state = 'queued' AND (due_us, {rows.KEY}) > ($2, $3, $4, $5)
+    query = t"""
+        SELECT {rows.KEY:sql}, due_us, (SELECT version FROM jobs WHERE id = job_id), version
+        FROM runs {sql.dialect.indexed_by("runs_by_waiting_from"):sql}
+        WHERE {_WAITS:sql} AND (due_us, {rows.KEY:sql}) > ({start:each})
         -- This leaves out future runs without reading them.
-        AND {conditions.WAITING_FROM} = 0
-        AND {WAITS}
-        ORDER BY due_us, {rows.KEY} LIMIT $1
+        AND {conditions.WAITING_FROM:sql} = 0
+        ORDER BY due_us, {rows.KEY:sql} LIMIT {limit}
     """
     return [
         WaitingRun(key=rows.key(row), due_us=row[3], version=row[4], wait_version=row[5])
-        for row in await sql.rows(query, limit, *start)
+        for row in await sql.rows(query)
     ]
 
 
-def move_values(move: MovedWait) -> tuple[int | str, ...]:
-    """Return the key of a run, its due time and version as they were read, and the new ones.
+def advance(dialect: Dialect, keys: Sequence[RunKey], now_us: int) -> Template:
+    """Return the change that makes waiting runs due now, but not before their slot."""
+    return update_runs(
+        dialect,
+        "new_due",
+        ((*astuple(key), max(now_us, key.slot_us)) for key in keys),
+        where=f"{_WAITS} AND due_us > g.new_due",
+        change="due_us = g.new_due",
+    )
 
-    The statement that moves a deadline uses the old values to skip a run that has changed since.
+
+def move_waits(dialect: Dialect, moves: Sequence[MovedWait]) -> Template:
+    """Return the change that gives waiting runs new deadlines, if they are as the caller read them.
+
+    A deadline follows the job's ``wait``, which an edit can change. So each run also stores the
+    version of the job that its deadline is based on.
     """
-    run = move.run
-    return *astuple(run.key), run.due_us, run.wait_version, move.due_us, move.version
+    given = (
+        (*astuple(move.run.key), move.run.due_us, move.run.wait_version, move.due_us, move.version)
+        for move in moves
+    )
+    return update_runs(
+        dialect,
+        "old_due old_version new_due new_version",
+        given,
+        where=f"{_WAITS} AND due_us = g.old_due AND version = g.old_version",
+        change="due_us = g.new_due, version = g.new_version",
+    )
 
 
 def latest_slots(ledger: str) -> tuple[str, str]:

@@ -1,9 +1,11 @@
 """Turns operations (functions of a transaction or a session) into methods of the store."""
 
 from collections.abc import Awaitable, Callable, Coroutine
+from string.templatelib import Template
 from typing import Any, Concatenate
 
 from everbell.stores.common import CommonStore
+from everbell.stores.dialect import POSTGRES, Dialect
 from everbell.stores.postgres.pool import Pool
 from everbell.stores.postgres.queries.audit import with_entry
 from everbell.stores.postgres.session import Session
@@ -40,6 +42,9 @@ class Connected(CommonStore):
             return await operation(sql)
 
         return await self._queries.write(with_entry(self._entry, change))
+
+    async def _change_shared(self, statement: Callable[[Dialect], Template]) -> int:
+        return len(await self._session.fetch_all(t"{statement(POSTGRES)} RETURNING 1"))
 
 
 def reads[**P, T](

@@ -1,11 +1,11 @@
 """Passes rows to PostgreSQL as arrays, one for each column.
 
 Two names come from ``stores.rows``. ``RUN`` is the column names of a run, as one string with
-commas. ``run_values`` returns the values of one run in that order, whereas ``runs_values`` in this
-module returns the arrays for many runs.
+commas. ``run_values`` returns the values of one run in that order.
 """
 
 from collections.abc import Iterable, Sequence
+from string.templatelib import Template
 from typing import Any
 
 import msgspec
@@ -13,6 +13,7 @@ import msgspec
 from everbell.domain.run import Run, RunKey
 from everbell.domain.storable import storable_text
 from everbell.stores.rows import RUN, run_values
+from everbell.stores.statements import joined
 
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"'})
 _RUN = RUN.split(", ")
@@ -28,9 +29,6 @@ RUN_AFTER_FIRST = slice(1, None)
 """The run in a row that has one other column in front of ``RUN_IN``."""
 LOWEST = (-(2**63), 0, "")
 """Sorts before the key of every run."""
-_RUN_ARRAYS = [f"${number}::{kind}[]" for number, kind in enumerate(_RUN_TYPES.values(), 1)]
-UNNEST_RUNS = f"unnest({', '.join(_RUN_ARRAYS)})"
-"""SQL that turns the arrays of ``runs_values``, passed as parameters, back into rows of runs."""
 
 
 def call(function: str, select: str = "*", /, **arguments: Any) -> tuple[Any, ...]:
@@ -45,6 +43,21 @@ def call(function: str, select: str = "*", /, **arguments: Any) -> tuple[Any, ..
 def columns(rows: Iterable[Sequence[Any]], width: int) -> list[Sequence[Any]]:
     """Turn rows into columns. Without rows, it returns ``width`` empty ones."""
     return list(zip(*rows, strict=True)) or [()] * width
+
+
+def unnest(types: str, rows: Iterable[Sequence[Any]]) -> Template:
+    """Return a table of rows. ``types`` has the type of each column, as in ``"bigint text"``."""
+    kinds = types.split()
+    typed = zip(columns(rows, len(kinds)), kinds, strict=True)
+    # With `each`, empty columns get a parameter each, although they are the same object.
+    return t"unnest({joined(', ', (t'{[column]:each}::{kind:sql}[]' for column, kind in typed))})"
+
+
+def given_keys(run_keys: Iterable[RunKey]) -> Template:
+    """Return the keys of runs as the table ``a`` of ``lookups``."""
+    slots, jobs, triggers = keys(run_keys)
+    table = t"unnest({slots}::bigint[], {jobs}::bigint[], {triggers}::text[])"
+    return t"{table} AS a (slot, job, trigger)"
 
 
 def from_literals(first: int = 1, **types: str) -> str:
@@ -105,6 +118,7 @@ def fences(runs: Sequence[Run]) -> dict[str, Sequence[Any]]:
     }
 
 
-def runs_values(runs: Iterable[Run]) -> list[Sequence[Any]]:
-    """Return the parameters of ``UNNEST_RUNS``: an array for each column, with an item per run."""
-    return columns((list(map(clean, run_values(run))) for run in runs), len(_RUN))
+def unnest_runs(runs: Iterable[Run]) -> Template:
+    """Return a table of runs, with the columns of ``RUN``."""
+    run_rows = (list(map(clean, run_values(run))) for run in runs)
+    return unnest(" ".join(_RUN_TYPES.values()), run_rows)

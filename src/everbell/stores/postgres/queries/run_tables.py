@@ -19,39 +19,27 @@ def _is_missing_from(table: str, key: str) -> str:
     return f"(SELECT true FROM {table} WHERE ({rows.KEY}) = ({key})) IS NULL"
 
 
-def _insert_statement(table: str, other_table: str) -> str:
-    return f"""
-        INSERT INTO {table} ({rows.RUN})
-        SELECT * FROM {arrays.UNNEST_RUNS} AS a ({rows.RUN})
-        WHERE {_is_missing_from(other_table, "a.slot_us, a.job_id, a.trigger_id")}
+async def _insert_into(sql: PostgresSql, table: str, other: str, runs: list[Run]) -> set[RunKey]:
+    """Insert the runs that neither this table nor the other one has; return their keys."""
+    if not runs:
+        return set()
+    statement = t"""
+        INSERT INTO {table:sql} ({rows.RUN:sql})
+        SELECT * FROM {arrays.unnest_runs(runs)} AS a ({rows.RUN:sql})
+        WHERE {_is_missing_from(other, "a.slot_us, a.job_id, a.trigger_id"):sql}
         ON CONFLICT DO NOTHING
-        RETURNING {rows.KEY}
+        RETURNING {rows.KEY:sql}
     """
-
-
-_INSERT_UNFINISHED = _insert_statement("runs", other_table="ended_runs")
-_INSERT_ENDED = _insert_statement("ended_runs", other_table="runs")
-_DELETE_DUPLICATES = f"""
-    DELETE FROM runs r
-    USING unnest($1::bigint[], $2::bigint[], $3::text[]) AS a (slot, job, trigger)
-    WHERE {lookups.IS_GIVEN_RUN}
-    AND NOT {_is_missing_from("ended_runs", "a.slot, a.job, a.trigger")}
-    RETURNING r.slot_us, r.job_id, r.trigger_id
-"""
+    return {rows.key(row) for row in await sql.returning(statement)}
 
 
 async def insert(sql: PostgresSql, runs: Sequence[Run]) -> set[RunKey]:
     """Store runs with new keys; return these keys."""
     ended = [run for run in runs if run.state in FINAL]
     unfinished = [run for run in runs if run.state not in FINAL]
-    new_keys: set[RunKey] = set()
-    if ended:
-        key_rows = await sql.returning(_INSERT_ENDED, *arrays.runs_values(ended))
-        new_keys = {rows.key(row) for row in key_rows}
-    if unfinished:
-        key_rows = await sql.returning(_INSERT_UNFINISHED, *arrays.runs_values(unfinished))
-        new_keys |= await only_new(sql, {rows.key(row) for row in key_rows})
-    return new_keys
+    ended_keys = await _insert_into(sql, "ended_runs", "runs", ended)
+    unfinished_keys = await _insert_into(sql, "runs", "ended_runs", unfinished)
+    return ended_keys | await only_new(sql, unfinished_keys)
 
 
 async def only_new(sql: PostgresSql, keys: set[RunKey]) -> set[RunKey]:
@@ -62,5 +50,10 @@ async def only_new(sql: PostgresSql, keys: set[RunKey]) -> set[RunKey]:
     """
     if not keys:
         return keys
-    duplicate_rows = await sql.rows(_DELETE_DUPLICATES, *arrays.keys(keys))
-    return keys - {rows.key(row) for row in duplicate_rows}
+    delete_duplicates = t"""
+        DELETE FROM runs r USING {arrays.given_keys(keys)}
+        WHERE {lookups.IS_GIVEN_RUN:sql}
+        AND NOT {_is_missing_from("ended_runs", "a.slot, a.job, a.trigger"):sql}
+        RETURNING r.slot_us, r.job_id, r.trigger_id
+    """
+    return keys - {rows.key(row) for row in await sql.rows(delete_duplicates)}
