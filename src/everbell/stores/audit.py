@@ -9,17 +9,17 @@ from typing import Any
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
 from everbell.stores import rows
-from everbell.stores.sql import Parameters, Sql
+from everbell.stores.sql import Sql
+from everbell.stores.statements import joined, limited_to
 
 COLUMNS = (
     "at_us, who, credential_id, address, request_id, what, kind, target, project_id, before,"
     " after, reason"
 )
-APPEND = f"INSERT INTO audit ({COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)"
 
 
 def entry_values(entry: AuditEntry) -> list[Any]:
-    """Return the parameters of ``APPEND``."""
+    """Return the values of ``COLUMNS``."""
     return [getattr(entry, column) for column in COLUMNS.split(", ")]
 
 
@@ -31,8 +31,7 @@ async def list_audit(
     where: AuditFilter = ALL_ENTRIES,
 ) -> list[AuditEntry]:
     """See AuditStore.list_audit."""
-    parameters = Parameters(sql.dialect)
-    conditions = [parameters.limited_to("project_id", project_ids)]
+    conditions = [limited_to("project_id", project_ids)]
     for comparison, value in (
         ("id <", before),
         ("who =", where.who),
@@ -40,11 +39,11 @@ async def list_audit(
         ("target =", where.target),
     ):
         if value is not None:
-            conditions.append(f"{comparison} {parameters.add(value)}")
+            conditions.append(t"{comparison:sql} {value}")
     columns = COLUMNS if where.needs_reasons else COLUMNS.removesuffix(", reason")
-    query = (
-        f"SELECT id, {columns} FROM audit WHERE {' AND '.join(conditions)}"
-        f" ORDER BY id DESC LIMIT {parameters.add(limit)}"
-    )
-    entry_rows = await sql.rows(query, *parameters.values)
+    query = t"""
+        SELECT id, {columns:sql} FROM audit WHERE {joined(" AND ", conditions)}
+        ORDER BY id DESC LIMIT {limit}
+    """
+    entry_rows = await sql.rows(query)
     return [AuditEntry(**rows.named(f"id, {columns}", row)) for row in entry_rows]

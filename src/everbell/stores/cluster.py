@@ -6,14 +6,14 @@ new work, is stored by name. Heartbeats and the detection of dead nodes are in e
 """
 
 from collections.abc import Sequence
-from typing import Any
+from string.templatelib import Template
 
 from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.cluster.resources import Uses, uses_in
 from everbell.domain.errors import no_such, node_alive
 from everbell.ports.cluster import NO_END_US
 from everbell.stores import conditions, rows
-from everbell.stores.sql import Sql, named
+from everbell.stores.sql import Sql
 from everbell.stores.waiting import forget_ended_nodes
 
 _HAS_ENDED = "state IN ('dead', 'left')"
@@ -21,24 +21,23 @@ _HAS_ENDED = "state IN ('dead', 'left')"
 
 async def list_nodes(sql: Sql) -> list[Node]:
     """See ClusterStore.list_nodes."""
-    return await _list(sql, "true")
+    return await _list(sql, t"true")
 
 
 async def current_nodes(sql: Sql, started_us: int = NO_END_US) -> list[Node]:
     """See ClusterStore.current_nodes."""
-    return await _list(
-        sql, f"{conditions.IS_LIVING} OR ({_HAS_ENDED} AND started_us >= $1)", started_us
-    )
+    is_recent = t"{_HAS_ENDED:sql} AND started_us >= {started_us}"
+    return await _list(sql, t"{conditions.IS_LIVING:sql} OR ({is_recent})")
 
 
-async def _list(sql: Sql, condition: str, *values: Any) -> list[Node]:
+async def _list(sql: Sql, condition: Template) -> list[Node]:
     # On PostgreSQL, a node may have renewed its lease in another table. The dialect reads both.
     columns = rows.NODE.replace("lease_until_us", sql.dialect.lease_until)
-    query = (
-        f"SELECT {columns}, coalesce((SELECT d.reason FROM drains d WHERE d.name = nodes.name), '')"
-        f" FROM nodes WHERE {condition} ORDER BY name, started_us, id"
-    )
-    return [rows.node(row) for row in await sql.rows(query, *values)]
+    query = t"""
+        SELECT {columns:sql}, coalesce((SELECT reason FROM drains d WHERE d.name = nodes.name), '')
+        FROM nodes WHERE {condition} ORDER BY name, started_us, id
+    """
+    return [rows.node(row) for row in await sql.rows(query)]
 
 
 async def extend_lease(sql: Sql, node_id: str, now_us: int, until_us: int, reason: str) -> None:
@@ -74,14 +73,13 @@ async def prune_other_nodes(
     # Keep the last row of a host if it is an agent's, or if jobs are bound to that host. While the
     # machine is switched off, nothing else shows that it exists.
     is_still_needed = f"{is_last_of_host} AND ({sql.dialect.is_agent} OR {has_bound_jobs})"
-    delete = f"""
-        DELETE FROM nodes WHERE {_HAS_ENDED} AND heartbeat_us < :before
-        AND NOT ({is_still_needed})
-        AND NOT (:keeps_names AND {is_last_of_name})
-        AND id NOT IN (SELECT g.node FROM {sql.dialect.given_old("node:text", ":kept")})
+    delete = t"""
+        DELETE FROM nodes WHERE {_HAS_ENDED:sql} AND heartbeat_us < {before_us}
+        AND NOT ({is_still_needed:sql})
+        AND NOT ({keeps_names} AND {is_last_of_name:sql})
+        AND NOT id {kept_ids:in text}
     """
-    kept = rows.json_list([node_id] for node_id in kept_ids)
-    return await sql.change(*named(delete, before=before_us, keeps_names=keeps_names, kept=kept))
+    return await sql.change(delete)
 
 
 async def drain(sql: Sql, name: str, reason: str, now_us: int) -> bool:
@@ -129,9 +127,8 @@ async def remove_node(sql: Sql, node_id: str, now_us: int) -> None:
     await sql.lock(t"SELECT FROM nodes WHERE id = {node_id} FOR UPDATE")
     name = await dead_node_name(sql, node_id, now_us)
     await sql.execute(t"DELETE FROM nodes WHERE id = {node_id}")
-    await sql.execute(
-        t"DELETE FROM drains WHERE name = {name} AND NOT EXISTS (SELECT 1 FROM nodes WHERE name = {name})",
-    )
+    has_no_node = t"NOT EXISTS (SELECT 1 FROM nodes WHERE name = {name})"
+    await sql.execute(t"DELETE FROM drains WHERE name = {name} AND {has_no_node}")
 
 
 async def shard_uses(sql: Sql) -> Uses:

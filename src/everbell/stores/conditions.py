@@ -9,6 +9,8 @@ A condition names the columns of its table without an alias, unless it says othe
   columns ``parked`` and ``quarantined`` have the reason, so ``''`` means that the job is neither.
 """
 
+from collections.abc import Collection
+from functools import cache
 from string.templatelib import Template
 
 from everbell.domain.runs.keys import BACKFILL, INSTEAD, LATER, OF_LATER, RETRY
@@ -50,12 +52,18 @@ MAY_START = f"held = 0 AND (NOT {_ALL_IS_HELD} OR {NOTIFIES})"
 """Whether holds let a job's new runs start."""
 
 
+@cache
 def is_plannable(dialect: Dialect) -> str:
     """Return the condition that nodes plan a job's slots. It allows the index ``jobs_due``."""
     return (
         f"{dialect.is_enabled} AND parked = '' AND quarantined = '' AND held = 0"
         f" AND NOT {_ALL_IS_HELD} AND next_slot_us IS NOT NULL"
     )
+
+
+def matches_labels(labels: Collection[str] | None) -> Template:
+    """Return the condition that a job may run on a node with these labels; None = any job may."""
+    return t"true" if labels is None else t"(run_on = '' OR run_on {labels:in text})"
 
 
 JOBS_WITH_QUEUED_RUNS = """with_queued_runs (job) AS (

@@ -11,7 +11,7 @@ from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job, JobVersion
 from everbell.stores import conditions, rows
-from everbell.stores.sql import Parameters, Sql, find_row
+from everbell.stores.sql import Sql, find_row
 
 # The first version of a job has the text CURRENT until the job is edited, which saves space.
 _VERSIONS = f"""
@@ -35,20 +35,19 @@ async def get_job(sql: Sql, key: int | str) -> Job:
 async def jobs_with_work(sql: Sql, ids: Sequence[int]) -> dict[int, bool]:
     """Return, for each of these jobs that exists, whether it has a next slot or unfinished run."""
     dialect = sql.dialect
-    parameters = Parameters(dialect)
-    query = f"""
+    query = t"""
         SELECT id, next_slot_us IS NOT NULL
             OR EXISTS (
-                SELECT 1 FROM {dialect.runs_of_job("jobs.id", "runs_waiting")} own
+                SELECT 1 FROM {dialect.runs_of_job("jobs.id", "runs_waiting"):sql} own
                 WHERE state = 'queued'
             )
             OR EXISTS (
-                SELECT 1 FROM {dialect.runs_of_job("jobs.id", "runs_active")} own
-                WHERE state IN {rows.ACTIVE_STATES}
+                SELECT 1 FROM {dialect.runs_of_job("jobs.id", "runs_active"):sql} own
+                WHERE state IN {rows.ACTIVE_STATES:sql}
             )
-        FROM jobs WHERE id {parameters.one_of(ids)}
+        FROM jobs WHERE id {ids:in}
     """
-    job_rows = await sql.rows(query, *parameters.values)
+    job_rows = await sql.rows(query)
     return {job_id: bool(has_work) for job_id, has_work in job_rows}
 
 
@@ -60,10 +59,9 @@ async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:
 
 async def versions_of_jobs(sql: Sql, job_ids: Sequence[int]) -> dict[int, list[JobVersion]]:
     """See BulkStore.versions_of_jobs."""
-    parameters = Parameters(sql.dialect)
-    query = f"{_VERSIONS} WHERE v.job_id {parameters.one_of(job_ids)} ORDER BY v.job_id, v.version"
+    query = t"{_VERSIONS:sql} WHERE v.job_id {job_ids:in} ORDER BY v.job_id, v.version"
     versions: dict[int, list[JobVersion]] = {job_id: [] for job_id in job_ids}
-    for job_id, number, since_us, enabled, name, text in await sql.rows(query, *parameters.values):
+    for job_id, number, since_us, enabled, name, text in await sql.rows(query):
         definition, _ = decode(text, name)
         version = JobVersion(
             job_id=job_id,
@@ -83,7 +81,10 @@ async def recount_holds(sql: Sql, job_id: int) -> None:
     An alert is a job too, but the hold of a project doesn't stop it. So the count can change if an
     edit turns a job into an alert, or back.
     """
-    update = t"UPDATE jobs SET held = {conditions.HELD:sql} WHERE id = {job_id} AND held <> {conditions.HELD:sql}"
+    update = t"""
+        UPDATE jobs SET held = {conditions.HELD:sql}
+        WHERE id = {job_id} AND held <> {conditions.HELD:sql}
+    """
     await sql.execute(update)
 
 
@@ -94,5 +95,8 @@ async def set_confined(sql: Sql, job_id: int, is_confined: bool) -> None:
 
 async def keep_versions(sql: Sql, job_id: int, text: str) -> None:
     """Give ``text`` to the versions that refer to the job's definition, before that is replaced."""
-    update = t"UPDATE job_versions SET definition = {text} WHERE job_id = {job_id} AND definition = {CURRENT}"
+    update = t"""
+        UPDATE job_versions SET definition = {text}
+        WHERE job_id = {job_id} AND definition = {CURRENT}
+    """
     await sql.execute(update)

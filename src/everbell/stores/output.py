@@ -31,10 +31,10 @@ _SIZE = f"""
     SELECT newest.start + length(newest.data) FROM output newest
     WHERE {_is_of_given_attempt("newest")} ORDER BY newest.start DESC LIMIT 1
 """
-# The start of the chunk that contains the first of the last $2 bytes; NULL if there are fewer.
+# The start of the chunk that has the first of the last `g.size` bytes; NULL if there are fewer.
 _FIRST_START = f"""
     SELECT max(earlier.start) FROM output earlier
-    WHERE {_is_of_given_attempt("earlier")} AND earlier.start <= ({_SIZE}) - $2
+    WHERE {_is_of_given_attempt("earlier")} AND earlier.start <= ({_SIZE}) - g.size
 """
 
 
@@ -42,15 +42,17 @@ async def output_ends(
     sql: Sql, attempt_by_run: Mapping[RunKey, int], size_bytes: int
 ) -> dict[RunKey, list[OutputChunk]]:
     """Return the last ``size_bytes`` of the output of one attempt of each run."""
+    attempts = rows.json_list(
+        (*astuple(key), attempt, size_bytes) for key, attempt in attempt_by_run.items()
+    )
     is_in_end = f"{_is_of_given_attempt('o')} AND o.start >= coalesce(({_FIRST_START}), 0)"
-    query = f"""
-        SELECT {GIVEN}, o.attempt, o.start, o.stream, o.at_us, o.data
-        FROM {sql.dialect.given_old(f"{KEY_COLUMNS} attempt")}
-        {sql.dialect.lookup("output", "o", is_in_end)}
+    query = t"""
+        SELECT {GIVEN:sql}, o.attempt, o.start, o.stream, o.at_us, o.data
+        FROM {sql.dialect.given(f"{KEY_COLUMNS} attempt size", attempts)}
+        {sql.dialect.lookup("output", "o", is_in_end):sql}
     """
-    attempts = rows.json_list((*astuple(key), attempt) for key, attempt in attempt_by_run.items())
     chunks_by_run: dict[RunKey, list[OutputChunk]] = {key: [] for key in attempt_by_run}
-    for row in await sql.rows(query, attempts, size_bytes):
+    for row in await sql.rows(query):
         key = rows.key(row)
         attempt, start, stream, at_us, data = row[3:]
         chunk = OutputChunk(
@@ -69,13 +71,12 @@ def _last_bytes(chunks: list[OutputChunk], size_bytes: int) -> list[OutputChunk]
 
 async def output_sizes(sql: Sql, attempts: Sequence[AttemptKey]) -> list[int]:
     """Return the size of each attempt's output in bytes, in the given order; 0 = it has none."""
-    query = f"""
-        SELECT ({_SIZE}) FROM {sql.dialect.given_old(f"{KEY_COLUMNS} attempt item")} ORDER BY g.item
-    """
     given = rows.json_list(
         (*astuple(key.run), key.attempt, item) for item, key in enumerate(attempts)
     )
-    return [size or 0 for [size] in await sql.rows(query, given)]
+    table = sql.dialect.given(f"{KEY_COLUMNS} attempt item", given)
+    query = t"SELECT ({_SIZE:sql}) FROM {table} ORDER BY g.item"
+    return [size or 0 for [size] in await sql.rows(query)]
 
 
 async def read_outputs(sql: Sql, size_by_attempt: Mapping[AttemptKey, int]) -> list[bytes]:
@@ -84,16 +85,16 @@ async def read_outputs(sql: Sql, size_by_attempt: Mapping[AttemptKey, int]) -> l
     Chunks that were appended since that size was read are left out.
     """
     is_wanted = f"{_is_of_given_attempt('o')} AND o.start < g.size"
-    query = f"""
-        SELECT g.item, o.data FROM {sql.dialect.given_old(f"{KEY_COLUMNS} attempt size item")}
-        {sql.dialect.lookup("output", "o", is_wanted)}
-        ORDER BY o.start
-    """
     given = rows.json_list(
         (*astuple(key.run), key.attempt, size, item)
         for item, (key, size) in enumerate(size_by_attempt.items())
     )
+    query = t"""
+        SELECT g.item, o.data FROM {sql.dialect.given(f"{KEY_COLUMNS} attempt size item", given)}
+        {sql.dialect.lookup("output", "o", is_wanted):sql}
+        ORDER BY o.start
+    """
     outputs: list[list[bytes]] = [[] for _ in size_by_attempt]
-    for item, data in await sql.rows(query, given):
+    for item, data in await sql.rows(query):
         outputs[item].append(data)
     return [b"".join(chunks) for chunks in outputs]

@@ -21,11 +21,14 @@ permit a *place*.
 
 from collections.abc import Iterable
 from copy import copy
+from functools import cache
+from string.templatelib import Template
 from typing import NamedTuple
 
 from everbell.domain.runs.waiting import Wait
 from everbell.stores import conditions, rows, waiting
 from everbell.stores.dialect import Dialect
+from everbell.stores.statements import Statement, for_sqlite
 
 _IS_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 IS_QUEUED_RETRY = "state = 'queued' AND attempt > 1"
@@ -37,17 +40,23 @@ SOON_US = 1_000_000
 permit just now, by a clock that is a little ahead."""
 
 
-def _is_executing(now: str) -> str:
+def _is_executing(now_us: int | Template) -> Template:
     """Return the condition that a run is active, and doesn't just wait for its retry's time."""
-    soon = f"CAST({now} AS bigint) + {SOON_US}"
-    return f"{_IS_ACTIVE} AND NOT (state = 'claimed' AND attempt > 1 AND due_us > {soon})"
+    is_far_off = t"due_us > CAST({now_us} AS bigint) + {SOON_US:sql}"
+    return t"{_IS_ACTIVE:sql} AND NOT (state = 'claimed' AND attempt > 1 AND {is_far_off})"
 
 
-# --- a job; `job` is an expression for its id, and `now` one for the current time ---
+# --- a job; `job` is an expression for its id. What nodes need for each claim is cached. ---
+
+
+@cache
+def _count_runs(dialect: Dialect, job: str) -> str:
+    """Return the query that counts a job's runs, without its WHERE."""
+    return f"SELECT count(*) FROM {dialect.runs_of_job(job)} own"
 
 
 def _runs_of_job(dialect: Dialect, job: str, condition: str) -> str:
-    return f"(SELECT count(*) FROM {dialect.runs_of_job(job)} own WHERE {condition})"
+    return f"({_count_runs(dialect, job)} WHERE {condition})"
 
 
 def queued_retries_of_job(dialect: Dialect, job: str) -> str:
@@ -55,18 +64,20 @@ def queued_retries_of_job(dialect: Dialect, job: str) -> str:
     return _runs_of_job(dialect, job, IS_QUEUED_RETRY)
 
 
-def first_attempts_of_job(dialect: Dialect, job: str, until: str) -> str:
+def first_attempts_of_job(dialect: Dialect, job: str, until_us: int) -> Template:
     """Return the expression for how many runs of a job are queued without a permit, up to a slot.
 
     A chained run can be set to start some time after its parent, and is in no run's way while it
-    waits for that. So it doesn't count if it is due after ``until``.
+    waits for that. So it doesn't count if it is due after ``until_us``.
     """
-    is_delayed = f"{conditions.IS_FOLLOWER} AND attempt = 1 AND due_us > {until}"
+    count = _count_runs(dialect, job)
     # A difference, because SQLite's index of a job's queued runs doesn't have their attempts.
-    is_queued = f"state = 'queued' AND slot_us <= {until} AND NOT ({is_delayed})"
-    queued = _runs_of_job(dialect, job, is_queued)
-    retries = _runs_of_job(dialect, job, f"{IS_QUEUED_RETRY} AND slot_us <= {until}")
-    return f"({queued} - {retries})"
+    return t"""(
+        (
+            {count:sql} WHERE state = 'queued' AND slot_us <= {until_us}
+            AND NOT ({conditions.IS_FOLLOWER:sql} AND attempt = 1 AND due_us > {until_us})
+        ) - ({count:sql} WHERE {IS_QUEUED_RETRY:sql} AND slot_us <= {until_us})
+    )"""
 
 
 def runs_with_permit(dialect: Dialect, job: str) -> str:
@@ -74,14 +85,16 @@ def runs_with_permit(dialect: Dialect, job: str) -> str:
     return f"({_runs_of_job(dialect, job, _IS_ACTIVE)} + {queued_retries_of_job(dialect, job)})"
 
 
+@cache
 def taken_of_job(dialect: Dialect, job: str) -> str:
     """Return the expression for how many permits of a job are taken."""
     return f"({runs_with_permit(dialect, job)} + {waiting.OF_JOB.format(job)})"
 
 
-def executing_of_job(dialect: Dialect, job: str, now: str) -> str:
+def executing_of_job(dialect: Dialect, job: str, now_us: int | Template) -> Template:
     """Return the expression for how many permits of a job count against a retry."""
-    return f"({_runs_of_job(dialect, job, _is_executing(now))} + {waiting.OF_JOB.format(job)})"
+    runs = t"({_count_runs(dialect, job):sql} WHERE {_is_executing(now_us)})"
+    return t"({runs} + {waiting.OF_JOB.format(job):sql})"
 
 
 # --- the shared limit `l`: any row with the columns `project_id` and `name` ---
@@ -107,9 +120,9 @@ _MANY_JOBS = 200
 """For a limit with more jobs, it is usually cheaper to visit each active run than each job."""
 
 
-def _sum_over_jobs(dialect: Dialect, condition: str) -> str:
-    of_job = _runs_of_job(dialect, "u.job_id", condition)
-    return f"(SELECT CAST(coalesce(sum({of_job}), 0) AS bigint) FROM {_JOBS_OF_LIMIT})"
+def _sum_over_jobs(dialect: Dialect, condition: Statement) -> Template:
+    of_job = t"({_count_runs(dialect, 'u.job_id'):sql} WHERE {condition:sql})"
+    return t"(SELECT CAST(coalesce(sum({of_job}), 0) AS bigint) FROM {_JOBS_OF_LIMIT:sql})"
 
 
 def _limits_of_runs(dialect: Dialect) -> str:
@@ -117,27 +130,34 @@ def _limits_of_runs(dialect: Dialect) -> str:
     return f"runs r {dialect.lookup('job_limits', 'u', 'u.job_id = r.job_id')}"
 
 
-def active_of_limit(dialect: Dialect, condition: str = _IS_ACTIVE) -> str:
+def _count_of_limit(dialect: Dialect, condition: Statement) -> Template:
     """Return the expression for how many runs of the limit are active, or meet a stricter rule."""
     if dialect.is_sqlite:
         return _sum_over_jobs(dialect, condition)
-    return f"""CASE WHEN EXISTS (SELECT FROM {_JOBS_OF_LIMIT} OFFSET {_MANY_JOBS}) THEN (
-        SELECT count(*) FROM {_limits_of_runs(dialect)}
-        WHERE {condition} AND u.project_id = l.project_id AND u.name = l.name
+    return t"""CASE WHEN EXISTS (SELECT FROM {_JOBS_OF_LIMIT:sql} OFFSET {_MANY_JOBS:sql}) THEN (
+        SELECT count(*) FROM {_limits_of_runs(dialect):sql}
+        WHERE {condition:sql} AND u.project_id = l.project_id AND u.name = l.name
     ) ELSE {_sum_over_jobs(dialect, condition)} END"""
 
 
+def active_of_limit(dialect: Dialect) -> str:
+    """Return the expression for how many runs of the limit are active."""
+    text, _ = for_sqlite(_count_of_limit(dialect, _IS_ACTIVE))
+    return text
+
+
+@cache
 def taken_of_limit(dialect: Dialect) -> str:
     """Return the expression for how many permits of the limit are taken."""
     # This visits each job of the limit, so it is skipped in the usual case, without retries.
-    retries = _sum_over_jobs(dialect, _KEEPS_LIMIT)
+    retries, _ = for_sqlite(_sum_over_jobs(dialect, _KEEPS_LIMIT))
     retries_if_any = f"CASE WHEN {_IS_ANY_RETRY_QUEUED} THEN {retries} ELSE 0 END"
     return f"({active_of_limit(dialect)} + {retries_if_any} + {waiting.OF_LIMIT})"
 
 
-def executing_of_limit(dialect: Dialect, now: str) -> str:
+def executing_of_limit(dialect: Dialect, now_us: int | Template) -> Template:
     """Return the expression for how many permits of the limit count against a retry."""
-    return f"({active_of_limit(dialect, _is_executing(now))} + {waiting.OF_LIMIT})"
+    return t"({_count_of_limit(dialect, _is_executing(now_us))} + {waiting.OF_LIMIT:sql})"
 
 
 def full_limits(dialect: Dialect) -> str:

@@ -10,10 +10,11 @@ index. JSON has no type for bytes, so values travel as hex strings wherever it i
 """
 
 from collections.abc import Collection, Iterable, Sequence
+from string.templatelib import Template
 
 from everbell.ports.bulk import Recall, Remembered, Revision
 from everbell.stores import rows
-from everbell.stores.sql import Parameters, Sql
+from everbell.stores.sql import Sql
 
 _ENTRY_COLUMNS = "scope:text key:text hex:text at_us"
 _IS_GIVEN = "r.scope = g.scope AND r.key = g.key"
@@ -34,8 +35,7 @@ async def revise_many(sql: Sql, revisions: Sequence[Revision]) -> list[bool]:
     """Store each new value if the present one is still ``old``; return for each whether it was."""
     entries = [revision.new for revision in revisions]
     # Sorted, so that two nodes lock the same rows in the same order.
-    lock = f"{_values_query(sql)} FOR UPDATE OF r"
-    await sql.lock(lock, _keys_json(sorted(entries)))
+    await sql.lock(t"{_values_query(sql, sorted(entries))} FOR UPDATE OF r")
     values = await _stored_values(sql, entries)
 
     # Apply the revisions in order, so that a later one for the same key sees the earlier one.
@@ -51,19 +51,18 @@ async def revise_many(sql: Sql, revisions: Sequence[Revision]) -> list[bool]:
     return answers
 
 
-def _values_query(sql: Sql) -> str:
-    """Return the query for the stored values of the keys in ``_keys_json``."""
-    given = sql.dialect.given_old("scope:text key:text")
-    stored = sql.dialect.lookup("remembered", "r", _IS_GIVEN)
-    return f"SELECT r.scope, r.key, {sql.dialect.to_hex('r.value')} FROM {given} {stored}"
-
-
-def _keys_json(entries: Iterable[Remembered]) -> str:
-    return rows.json_list((entry.scope, entry.key) for entry in entries)
+def _values_query(sql: Sql, entries: Iterable[Remembered]) -> Template:
+    """Return the query for the stored values with the keys of these entries."""
+    keys = rows.json_list((entry.scope, entry.key) for entry in entries)
+    return t"""
+        SELECT r.scope, r.key, {sql.dialect.to_hex("r.value"):sql}
+        FROM {sql.dialect.given("scope:text key:text", keys)}
+        {sql.dialect.lookup("remembered", "r", _IS_GIVEN):sql}
+    """
 
 
 async def _stored_values(sql: Sql, entries: Iterable[Remembered]) -> dict[tuple[str, str], bytes]:
-    value_rows = await sql.many_rows(_values_query(sql), _keys_json(entries), width=3)
+    value_rows = await sql.many_rows(_values_query(sql, entries), width=3)
     return {(scope, key): bytes.fromhex(value) for scope, key, value in value_rows}
 
 
@@ -71,36 +70,36 @@ async def _store(sql: Sql, entries: Collection[Remembered]) -> None:
     """Insert or replace values."""
     if not entries:
         return
+    given = ((entry.scope, entry.key, entry.value.hex(), entry.at_us) for entry in entries)
     # Without a WHERE, SQLite would take ON CONFLICT for a part of a join.
-    upsert = f"""
+    upsert = t"""
         INSERT INTO remembered (scope, key, value, at_us)
-        SELECT g.scope, g.key, {sql.dialect.from_hex("g.hex")}, g.at_us
-        FROM {sql.dialect.given_old(_ENTRY_COLUMNS)} WHERE true
+        SELECT g.scope, g.key, {sql.dialect.from_hex("g.hex"):sql}, g.at_us
+        FROM {sql.dialect.given(_ENTRY_COLUMNS, rows.json_list(given))} WHERE true
         ON CONFLICT (scope, key) DO UPDATE SET value = excluded.value, at_us = excluded.at_us
     """
-    given = ((entry.scope, entry.key, entry.value.hex(), entry.at_us) for entry in entries)
-    await sql.execute(upsert, rows.json_list(given))
+    await sql.execute(upsert)
 
 
 async def recall_many(sql: Sql, recalls: Sequence[Recall]) -> list[list[Remembered]]:
     """Return the values that each item asks for, in no particular order."""
     dialect = sql.dialect
-    given = dialect.given_old("item scope:text key:text since")
-    select = f"SELECT g.item, r.scope, r.key, r.value, r.at_us FROM {given}"
+    recalls_json = rows.json_list((item, *wanted) for item, wanted in enumerate(recalls))
+    given = dialect.given("item scope:text key:text since", recalls_json)
+    select = t"SELECT g.item, r.scope, r.key, r.value, r.at_us FROM {given}"
     is_recent = "+r.at_us >= g.since"  # the index of times would read the values of all scopes
 
     # The first half serves the items that ask for a whole scope, and the second those with a key.
     # `g.item` is the position in `recalls`.
-    query = f"""
-        {select} {dialect.lookup("remembered", "r", "r.scope = g.scope")}
-        WHERE g.key IS NULL AND {is_recent}
+    query = t"""
+        {select} {dialect.lookup("remembered", "r", "r.scope = g.scope"):sql}
+        WHERE g.key IS NULL AND {is_recent:sql}
         UNION ALL
-        {select} {dialect.lookup("remembered", "r", _IS_GIVEN)}
-        WHERE {is_recent}
+        {select} {dialect.lookup("remembered", "r", _IS_GIVEN):sql}
+        WHERE {is_recent:sql}
     """
-    recalls_json = rows.json_list((item, *wanted) for item, wanted in enumerate(recalls))
     answers: list[list[Remembered]] = [[] for _ in recalls]
-    for item, *entry in await sql.rows(query, recalls_json):
+    for item, *entry in await sql.rows(query):
         answers[item].append(Remembered(*entry))
     return answers
 
@@ -112,21 +111,17 @@ async def recall(
 
     ``key`` None = with any key.
     """
-    dialect = sql.dialect
-    parameters = Parameters(dialect)
-    conditions = [
-        f"scope {parameters.one_of(scopes, 'text')}",
-        # Without the `+`, the index of times would read the values of all scopes.
-        f"+at_us >= {parameters.add(since_us)}",
-    ]
+    query = t"""
+        SELECT scope, key, {sql.dialect.to_hex("value"):sql} FROM remembered
+        -- Without the `+`, the index of times would read the values of all scopes.
+        WHERE scope {scopes:in text} AND +at_us >= {since_us}
+    """
     if key is not None:
-        conditions.append(f"key = {parameters.add(key)}")
-    value = dialect.to_hex("value")
-    query = f"SELECT scope, key, {value} FROM remembered WHERE {' AND '.join(conditions)}"
+        query += t" AND key = {key}"
 
     # During an overload, one scope can have hundreds of thousands of an alert's events. `many_rows`
     # reads that many faster, and has to be told the number of columns.
-    entries = await sql.many_rows(query, *parameters.values, width=3)
+    entries = await sql.many_rows(query, width=3)
     return sorted((row[0], row[1], bytes.fromhex(row[2])) for row in entries)
 
 
@@ -134,9 +129,8 @@ async def revise(
     sql: Sql, scope: str, key: str, now_us: int, *, old: bytes, new: bytes | None
 ) -> bool:
     """Replace a value if it is still ``old``, and return whether it was; ``new`` None = delete."""
-    is_unchanged = "scope = $1 AND key = $2 AND value = $3"
+    is_unchanged = t"scope = {scope} AND key = {key} AND value = {old}"
     if new is None:
-        delete = f"DELETE FROM remembered WHERE {is_unchanged}"
-        return await sql.change(delete, scope, key, old) > 0
-    update = f"UPDATE remembered SET value = $4, at_us = $5 WHERE {is_unchanged}"
-    return await sql.change(update, scope, key, old, new, now_us) > 0
+        return await sql.change(t"DELETE FROM remembered WHERE {is_unchanged}") > 0
+    update = t"UPDATE remembered SET value = {new}, at_us = {now_us} WHERE {is_unchanged}"
+    return await sql.change(update) > 0

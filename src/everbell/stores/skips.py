@@ -1,7 +1,5 @@
 """Corrects or undoes a person's skip or move of a slot, on all databases."""
 
-from msgspec.structs import astuple
-
 from everbell.domain.errors import slots_decided
 from everbell.domain.ledger.decision import RevisedSkip
 from everbell.domain.run import RunKey
@@ -19,15 +17,14 @@ async def revise_skip(sql: Sql, job_id: int, revised: RevisedSkip) -> None:
     for key in revised.replacements:
         deleted = 0
         for table in dict.fromkeys(("runs", ended_runs)):
-            delete = f"DELETE FROM {table} WHERE {rows.HAS_KEY} AND {_NEVER_STARTED}"
-            deleted += await sql.change(delete, *astuple(key))
+            delete = t"DELETE FROM {table:sql} WHERE {rows.has_key(key)} AND {_NEVER_STARTED:sql}"
+            deleted += await sql.change(delete)
         if not deleted:
             raise slots_decided(job_id)
-        await sql.execute(f"DELETE FROM run_links WHERE {rows.HAS_KEY}", *astuple(key))
+        await sql.execute(t"DELETE FROM run_links WHERE {rows.has_key(key)}")
 
-    slot = astuple(RunKey(revised.slot_us, job_id))
+    is_slot = rows.has_key(RunKey(revised.slot_us, job_id))
     if revised.reason is None:
-        await sql.execute(f"DELETE FROM {ended_runs} WHERE {rows.HAS_KEY}", *slot)
+        await sql.execute(t"DELETE FROM {ended_runs:sql} WHERE {is_slot}")
     else:
-        update = f"UPDATE {ended_runs} SET reason = $4 WHERE {rows.HAS_KEY}"
-        await sql.execute(update, *slot, revised.reason)
+        await sql.execute(t"UPDATE {ended_runs:sql} SET reason = {revised.reason} WHERE {is_slot}")

@@ -44,7 +44,6 @@ _OBJECT_NAMES = f"""
     UNION SELECT proname::text FROM pg_proc WHERE pronamespace = to_regnamespace('{SCHEMA}')
 """
 _DATABASE_ID = f"SELECT value FROM {SCHEMA}.meta WHERE key = '{meta_keys.DATABASE_ID}'"
-_HAS_HEARTBEAT = "SELECT true FROM nodes WHERE id = $1 AND heartbeat_us >= $2"
 _RESTORE_STEPS = (
     "stop all nodes, run `everbell restore --after-pg-restore --activate`, and start them again"
 )
@@ -124,8 +123,13 @@ class OwnTables:
             hint = f"nodes continue after a current dump; after an older one, {_RESTORE_STEPS}"
             return StoreUnavailable(message, hint=hint)
         beat = self.last_heartbeat
-        if beat is not None and not await sql.value(_HAS_HEARTBEAT, beat.id, beat.heartbeat_us):
+        if beat is not None and not await _has_heartbeat(sql, beat):
             message = f"{self._where} has an older dump, with which this node would repeat work"
             return OlderDump(message, hint=_RESTORE_STEPS)
         self._tables = current
         return None
+
+
+async def _has_heartbeat(sql: PostgresSql, node: Node) -> bool:
+    query = t"SELECT true FROM nodes WHERE id = {node.id} AND heartbeat_us >= {node.heartbeat_us}"
+    return bool(await sql.value(query))

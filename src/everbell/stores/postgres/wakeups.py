@@ -6,8 +6,6 @@ from everbell.domain.errors import EverbellError
 from everbell.stores.postgres.presence import CHANNEL, Presence
 from everbell.stores.postgres.session import NeedsFullPath, Session
 
-_NOTIFY = "SELECT pg_notify($1, $2)"
-
 
 class PostgresWakeUps:
     """Implements ``everbell.ports.wakeups.WakeUps``. Notifications contain their sender's id, so
@@ -24,7 +22,7 @@ class PostgresWakeUps:
         if self._closed:
             return
         try:
-            await self._session.fetch_one(_NOTIFY, CHANNEL, self._presence.node_id)
+            await self._session.fetch_one(t"SELECT pg_notify({CHANNEL}, {self._presence.node_id})")
         except EverbellError, NeedsFullPath:
             return  # other nodes poll, a little later
 

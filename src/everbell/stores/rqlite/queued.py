@@ -5,7 +5,7 @@ claimed runs since. So the batch claims them first, and then guards check that t
 statement that begins with ``GUARD`` rolls the whole batch back if its condition is true.
 
 Rules that must be the same as on SQLite are imported as fragments of SQL: ``conditions`` and
-``MATCHES_LABELS`` say which runs this node may claim, and ``permits`` counts the runs under a
+``_MATCHES_LABELS`` say which runs this node may claim, and ``permits`` counts the runs under a
 limit.
 """
 
@@ -20,7 +20,7 @@ from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import GUARD
 from everbell.stores.rqlite.updates import RUNS, update
 from everbell.stores.selection import Key
-from everbell.stores.sqlite.queries.due_jobs import MATCHES_LABELS, optional_json
+from everbell.stores.statements import for_sqlite
 
 
 class _Chosen(Item, frozen=True, kw_only=True):
@@ -34,6 +34,11 @@ class _Chosen(Item, frozen=True, kw_only=True):
 
 
 _CHOSEN = _Chosen.table("chosen")
+_MATCHES_LABELS = (
+    "(run_on = '' OR :labels IS NULL OR run_on IN (SELECT value FROM json_each(:labels)))"
+)
+_EXECUTING_OF_JOB, _ = for_sqlite(permits.executing_of_job(SQLITE, "j.id", t":now"))
+_EXECUTING_OF_LIMIT, _ = for_sqlite(permits.executing_of_limit(SQLITE, t":now"))
 _CLAIM = update(
     RUNS,
     items=f"{_CHOSEN} c",
@@ -41,7 +46,7 @@ _CLAIM = update(
         slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
         AND state = 'queued'
         -- Not EXISTS, which SQLite may turn into a join that scans the jobs.
-        AND (SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE} AND {MATCHES_LABELS})
+        AND (SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE} AND {_MATCHES_LABELS})
     """,
     changes={
         "state": "'claimed'",
@@ -71,7 +76,7 @@ _FAIL_ABOVE_JOB_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN jobs j ON j.id = c.job
         WHERE j.max_active + {_ACTIVE_TESTS} < CASE
-            WHEN is_retry THEN {permits.executing_of_job(SQLITE, "j.id", ":now")}
+            WHEN is_retry THEN {_EXECUTING_OF_JOB}
             ELSE {permits.taken_of_job(SQLITE, "j.id")}
         END
     )
@@ -80,7 +85,7 @@ _FAIL_ABOVE_SHARED_LIMIT = f"""
     {GUARD} EXISTS (
         SELECT 1 FROM {_CHOSEN_RUNS} c CROSS JOIN job_limits l ON l.job_id = c.job
         WHERE {permits.MAXIMUM} < CASE
-            WHEN is_retry THEN {permits.executing_of_limit(SQLITE, ":now")}
+            WHEN is_retry THEN {_EXECUTING_OF_LIMIT}
             ELSE {permits.taken_of_limit(SQLITE)}
         END
     )
@@ -115,7 +120,7 @@ async def take_queued(
         "node": node,
         "now": now_us,
         "count": len(chosen),
-        "labels": optional_json(labels),
+        "labels": None if labels is None else rows.json_list(labels),
     }
     statements = (
         _CLAIM,

@@ -16,13 +16,13 @@ async def read_unreachable(sql: Sql) -> list[LostMachine]:
 
 async def store_unreachable(sql: Sql, replication: Replication, now_us: int) -> None:
     """Replace the stored members. One that is still unreachable keeps its time."""
-    names = rows.json_list(replication.unreachable)
-    delete = "DELETE FROM unreachable_members WHERE name NOT IN (SELECT value FROM json_each($1))"
-    await sql.execute(delete, names)
+    names = replication.unreachable
+    await sql.execute(t"DELETE FROM unreachable_members WHERE NOT name {names:in text}")
     # Without a WHERE, SQLite would take ON CONFLICT for a part of a join.
-    upsert = """
+    upsert = t"""
         INSERT INTO unreachable_members (name, since_us, may_fail)
-        SELECT value, $2, $3 FROM json_each($1) WHERE true
+        SELECT value, {now_us}, {replication.may_fail}
+        FROM json_each({rows.json_list(names)}) WHERE true
         ON CONFLICT (name) DO UPDATE SET may_fail = excluded.may_fail
     """
-    await sql.execute(upsert, names, now_us, replication.may_fail)
+    await sql.execute(upsert)

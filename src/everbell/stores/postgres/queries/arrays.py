@@ -9,6 +9,7 @@ from string.templatelib import Template
 from typing import Any
 
 import msgspec
+from msgspec.structs import astuple
 
 from everbell.domain.run import Run, RunKey
 from everbell.domain.storable import storable_text
@@ -55,9 +56,7 @@ def unnest(types: str, rows: Iterable[Sequence[Any]]) -> Template:
 
 def given_keys(run_keys: Iterable[RunKey]) -> Template:
     """Return the keys of runs as the table ``a`` of ``lookups``."""
-    slots, jobs, triggers = keys(run_keys)
-    table = t"unnest({slots}::bigint[], {jobs}::bigint[], {triggers}::text[])"
-    return t"{table} AS a (slot, job, trigger)"
+    return t"{unnest('bigint bigint text', map(astuple, run_keys))} AS a (slot, job, trigger)"
 
 
 def from_literals(first: int = 1, **types: str) -> str:

@@ -6,13 +6,8 @@ from everbell.stores.postgres.queries import arrays
 from everbell.stores.postgres.session import Operation
 from everbell.stores.postgres.transaction import PostgresSql
 
-_NAMES = COLUMNS.split(", ")
 _NUMERIC = {"at_us", "credential_id", "project_id"}
-_ARRAYS = ", ".join(
-    f"${number}::{'bigint' if name in _NUMERIC else 'text'}[]"
-    for number, name in enumerate(_NAMES, 1)
-)
-_APPEND_ALL = f"INSERT INTO audit ({COLUMNS}) SELECT * FROM unnest({_ARRAYS})"
+_TYPES = " ".join("bigint" if name in _NUMERIC else "text" for name in COLUMNS.split(", "))
 
 
 def with_entry[T](entry: AuditEntry | None, operation: Operation[T]) -> Operation[T]:
@@ -27,7 +22,8 @@ def with_entry[T](entry: AuditEntry | None, operation: Operation[T]) -> Operatio
                 [arrays.clean(value) for value in entry_values(target_entry)]
                 for target_entry in targets_of(entry, answer)
             ]
-            await sql.change(_APPEND_ALL, *arrays.columns(entry_rows, len(_NAMES)))
+            entries = arrays.unnest(_TYPES, entry_rows)
+            await sql.change(t"INSERT INTO audit ({COLUMNS:sql}) SELECT * FROM {entries}")
         return answer
 
     return change_and_record

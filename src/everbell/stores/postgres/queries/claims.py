@@ -40,18 +40,6 @@ _CLAIMS = arrays.from_literals(
     p_max_active="int8",
 )
 _DECIDE_FAST = f"SELECT * FROM decide_slots_fast(p_node => $1, p_now => $2, {_CLAIMS})"
-# Each row `a` is a range of one job, from the slot `low` to the slot `high`.
-_JOBS_WITH_OVERLAPS = """
-    SELECT DISTINCT a.job
-    FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) AS a (job, low, high)
-    CROSS JOIN LATERAL (
-        SELECT 1 FROM ledger r
-        WHERE r.job_id = a.job
-        AND r.trigger_id = ''  -- only the runs of the schedule decide a slot
-        AND r.slot_us BETWEEN a.low AND a.high
-        LIMIT 1
-    ) x
-"""
 STALE = Decided(outcome="stale")
 """Refused: the job has changed since the node read it, is held, or is locked by another session."""
 BLOCKED = Decided(outcome="blocked")
@@ -219,5 +207,15 @@ async def jobs_with_overlaps(
     ]
     if not ranges:
         return set()
-    job_rows = await sql.rows(_JOBS_WITH_OVERLAPS, *arrays.columns(ranges, 3))
-    return {row["job"] for row in job_rows}
+    query = t"""
+        SELECT DISTINCT a.job
+        FROM {arrays.unnest("bigint bigint bigint", ranges)} AS a (job, low, high)
+        CROSS JOIN LATERAL (
+            SELECT 1 FROM ledger r
+            WHERE r.job_id = a.job
+            AND r.trigger_id = ''  -- only the runs of the schedule decide a slot
+            AND r.slot_us BETWEEN a.low AND a.high
+            LIMIT 1
+        ) x
+    """
+    return {row["job"] for row in await sql.rows(query)}

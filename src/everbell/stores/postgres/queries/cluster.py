@@ -28,7 +28,6 @@ from everbell.stores.postgres.queries import arrays
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.shards import packed, unpacked
-from everbell.stores.sql import named
 
 MIN_TIMEOUT_S = 0.5
 """A heartbeat waits at least this long for its reply, however short the lease is."""
@@ -39,94 +38,9 @@ _CLOCK_US = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 # Connections through a socket file have no address.
 _IS_ELSEWHERE = "coalesce(inet_client_addr() <> inet_server_addr(), false)"
 _NODE_COLUMNS = rows.NODE.split(", ")
-_NODE_PARAMETERS = ", ".join(f":{column}" for column in _NODE_COLUMNS)
 _SET_NODE_COLUMNS = ", ".join(
     f"{column} = excluded.{column}" for column in _NODE_COLUMNS if column != "id"
 )
-# `:final_states` are the states from which a heartbeat can't return: 'left' and 'dead' for a node,
-# but only 'left' for an agent. So `'dead' <> ALL (:final_states)` means "this is an agent".
-# `store_us` is the server's clock, and `elsewhere` says whether that is another machine's clock.
-_HEARTBEAT = f"""
-    WITH own_row AS MATERIALIZED (
-        SELECT id FROM nodes WHERE id = :id FOR NO KEY UPDATE SKIP LOCKED
-    ), renewed AS (
-        INSERT INTO nodes ({rows.NODE}, presence)
-        SELECT {_NODE_PARAMETERS}, :presence
-        -- Only if this statement has locked the row, or there is none yet. So it never waits.
-        WHERE EXISTS (SELECT FROM own_row) OR NOT EXISTS (SELECT FROM nodes WHERE id = :id)
-        ON CONFLICT (id) DO UPDATE SET {_SET_NODE_COLUMNS}, presence = excluded.presence
-        WHERE nodes.state <> ALL (:final_states::text[])
-        RETURNING 1
-    ), renewed_spare AS (
-        INSERT INTO spare_leases (node, until_us)
-        SELECT id, :lease_until_us FROM nodes
-        WHERE id = :id
-        AND state <> ALL (:final_states::text[])
-        -- Another session has locked the row.
-        AND NOT EXISTS (SELECT FROM own_row)
-        ON CONFLICT (node) DO UPDATE SET until_us = excluded.until_us
-        -- 0 means that the node was declared dead. For an agent, that state isn't final.
-        WHERE spare_leases.until_us > 0 OR 'dead' <> ALL (:final_states::text[])
-        RETURNING 1
-    )
-    SELECT
-        EXISTS (SELECT FROM renewed) AS has_renewed_row,
-        EXISTS (SELECT FROM renewed_spare) AS has_renewed_spare,
-        coalesce((SELECT reason FROM drains WHERE name = :name), '') AS drained,
-        {_CLOCK_US} AS store_us,
-        (SELECT max(number) FROM schema_version) AS schema,
-        coalesce((SELECT epoch FROM assignment), 0) AS epoch,
-        {_IS_ELSEWHERE} AS elsewhere
-"""
-# `gone` locks the nodes that seem dead, and `ended` keeps those whose spare lease could be ended.
-_DECLARE_DEAD = f"""
-    WITH gone AS MATERIALIZED (
-        SELECT id FROM nodes
-        WHERE {conditions.IS_LIVING}
-        AND (
-            {LEASE} < :now
-            -- The lock of a vanished node is tested again, because the node may have reconnected.
-            -- Unlike AND, CASE ensures that no other node's lock is tried.
-            OR CASE WHEN id = ANY (:vanished::text[])
-                THEN pg_try_advisory_xact_lock_shared(presence) END
-        )
-        -- Rows that another session has locked are left for the next call.
-        FOR NO KEY UPDATE SKIP LOCKED
-    ), ended AS (
-        -- The spare lease ends first, so that the node can't renew it.
-        INSERT INTO spare_leases (node, until_us) SELECT id, 0 FROM gone
-        ON CONFLICT (node) DO UPDATE SET until_us = 0
-        -- A node that has renewed it meanwhile stays alive, unless it has vanished.
-        WHERE spare_leases.until_us < :now OR spare_leases.node = ANY (:vanished::text[])
-        RETURNING node
-    )
-    UPDATE nodes SET
-        state = 'dead',
-        has_crashed = state <> 'draining',
-        -- The lease of a vanished node ends now, but not before its last heartbeat.
-        lease_until_us = least(lease_until_us, greatest(heartbeat_us, :now))
-    FROM ended WHERE id = node
-    RETURNING id
-"""
-_SET_ASSIGNMENT = """
-    INSERT INTO assignment (epoch, nodes, owners)
-    SELECT $1::bigint, $2::text[], $3::smallint[]
-    -- Only the first epoch may create the row.
-    WHERE $1 = 1 OR EXISTS (SELECT FROM assignment)
-    -- The column `one` is always true, so the table has at most one row.
-    ON CONFLICT (one) DO UPDATE SET
-        epoch = excluded.epoch, nodes = excluded.nodes, owners = excluded.owners
-    -- Of several nodes that propose the next epoch, only the first succeeds.
-    WHERE assignment.epoch = excluded.epoch - 1
-    RETURNING 1
-"""
-_REPORT_LOADS = """
-    INSERT INTO shard_loads (shard, weight, cpu, memory, at_us)
-    SELECT a.*, $5 FROM unnest($1::integer[], $2::float8[], $3::float8[], $4::float8[]) AS a
-    ON CONFLICT (shard) DO UPDATE SET
-        weight = excluded.weight, cpu = excluded.cpu, memory = excluded.memory,
-        at_us = excluded.at_us
-"""
 
 
 class Renewal(NamedTuple):
@@ -144,9 +58,45 @@ async def heartbeat(session: Session, node: Node, presence: int | None) -> Renew
     """
     columns = {column: getattr(node, column) for column in _NODE_COLUMNS}
     columns["labels"] = rows.node_labels(node)
-    statement = named(_HEARTBEAT, **columns, presence=presence, final_states=node.final_states)
+    # The states from which a heartbeat can't return: 'left' and 'dead' for a node, but only 'left'
+    # for an agent. So if 'dead' is none of them, this is an agent.
+    final_states = node.final_states
+    # `store_us` is the server's clock, and `elsewhere` says whether that is another machine's.
+    statement = t"""
+        WITH own_row AS MATERIALIZED (
+            SELECT id FROM nodes WHERE id = {node.id} FOR NO KEY UPDATE SKIP LOCKED
+        ), renewed AS (
+            INSERT INTO nodes ({rows.NODE:sql}, presence)
+            SELECT {columns.values():each}, {presence}
+            -- Only if this statement has locked the row, or there is none yet. So it never waits.
+            WHERE EXISTS (SELECT FROM own_row)
+            OR NOT EXISTS (SELECT FROM nodes WHERE id = {node.id})
+            ON CONFLICT (id) DO UPDATE SET {_SET_NODE_COLUMNS:sql}, presence = excluded.presence
+            WHERE nodes.state <> ALL ({final_states}::text[])
+            RETURNING 1
+        ), renewed_spare AS (
+            INSERT INTO spare_leases (node, until_us)
+            SELECT id, {node.lease_until_us} FROM nodes
+            WHERE id = {node.id}
+            AND state <> ALL ({final_states}::text[])
+            -- Another session has locked the row.
+            AND NOT EXISTS (SELECT FROM own_row)
+            ON CONFLICT (node) DO UPDATE SET until_us = excluded.until_us
+            -- 0 means that the node was declared dead. For an agent, that state isn't final.
+            WHERE spare_leases.until_us > 0 OR 'dead' <> ALL ({final_states}::text[])
+            RETURNING 1
+        )
+        SELECT
+            EXISTS (SELECT FROM renewed) AS has_renewed_row,
+            EXISTS (SELECT FROM renewed_spare) AS has_renewed_spare,
+            coalesce((SELECT reason FROM drains WHERE name = {node.name}), '') AS drained,
+            {_CLOCK_US:sql} AS store_us,
+            (SELECT max(number) FROM schema_version) AS schema,
+            coalesce((SELECT epoch FROM assignment), 0) AS epoch,
+            {_IS_ELSEWHERE:sql} AS elsewhere
+    """
     lease_s = (node.lease_until_us - node.heartbeat_us) / US
-    row = await session.execute_with_deadline(max(lease_s / 2, MIN_TIMEOUT_S), *statement)
+    row = await session.execute_with_deadline(max(lease_s / 2, MIN_TIMEOUT_S), statement)
     reply = HeartbeatReply(
         accepted=row["has_renewed_row"] or row["has_renewed_spare"],
         drained=row["drained"],
@@ -184,7 +134,38 @@ async def has_expired_lease(sql: PostgresSql, now_us: int) -> bool:
 
 async def declare_dead(sql: PostgresSql, now_us: int, vanished: Sequence[str]) -> list[str]:
     """Mark nodes as dead if their lease has expired or they have vanished; return their ids."""
-    dead_rows = await sql.returning(*named(_DECLARE_DEAD, now=now_us, vanished=vanished))
+    # `gone` locks the nodes that seem dead, and `ended` keeps those whose spare lease could be
+    # ended.
+    update = t"""
+        WITH gone AS MATERIALIZED (
+            SELECT id FROM nodes
+            WHERE {conditions.IS_LIVING:sql}
+            AND (
+                {LEASE:sql} < {now_us}
+                -- The lock of a vanished node is tested again, because it may have reconnected.
+                -- Unlike AND, CASE ensures that no other node's lock is tried.
+                OR CASE WHEN id = ANY ({vanished}::text[])
+                    THEN pg_try_advisory_xact_lock_shared(presence) END
+            )
+            -- Rows that another session has locked are left for the next call.
+            FOR NO KEY UPDATE SKIP LOCKED
+        ), ended AS (
+            -- The spare lease ends first, so that the node can't renew it.
+            INSERT INTO spare_leases (node, until_us) SELECT id, 0 FROM gone
+            ON CONFLICT (node) DO UPDATE SET until_us = 0
+            -- A node that has renewed it meanwhile stays alive, unless it has vanished.
+            WHERE spare_leases.until_us < {now_us} OR spare_leases.node = ANY ({vanished}::text[])
+            RETURNING node
+        )
+        UPDATE nodes SET
+            state = 'dead',
+            has_crashed = state <> 'draining',
+            -- The lease of a vanished node ends now, but not before its last heartbeat.
+            lease_until_us = least(lease_until_us, greatest(heartbeat_us, {now_us}))
+        FROM ended WHERE id = node
+        RETURNING id
+    """
+    dead_rows = await sql.returning(update)
     return sorted(row["id"] for row in dead_rows)
 
 
@@ -235,7 +216,20 @@ async def get_assignment(sql: PostgresSql) -> ShardAssignment:
 
 async def set_assignment(session: Session, new: ShardAssignment) -> bool:
     """Store an assignment if its epoch is the next one; return whether it was stored."""
-    return await session.fetch_one(_SET_ASSIGNMENT, new.epoch, *packed(new.owners)) is not None
+    nodes, positions = packed(new.owners)
+    upsert = t"""
+        INSERT INTO assignment (epoch, nodes, owners)
+        SELECT {new.epoch}::bigint, {nodes}::text[], {positions}::smallint[]
+        -- Only the first epoch may create the row.
+        WHERE {new.epoch} = 1 OR EXISTS (SELECT FROM assignment)
+        -- The column `one` is always true, so the table has at most one row.
+        ON CONFLICT (one) DO UPDATE SET
+            epoch = excluded.epoch, nodes = excluded.nodes, owners = excluded.owners
+        -- Of several nodes that propose the next epoch, only the first succeeds.
+        WHERE assignment.epoch = excluded.epoch - 1
+        RETURNING 1
+    """
+    return await session.fetch_one(upsert) is not None
 
 
 async def report_loads(
@@ -243,7 +237,15 @@ async def report_loads(
 ) -> None:
     """Store the load, CPU and memory of shards, by which assignments are balanced."""
     # Sorted, so that nodes that report at the same time can't deadlock.
-    await session.fetch_all(_REPORT_LOADS, *arrays.columns(load_rows(loads, uses), 4), now_us)
+    given = arrays.unnest("integer float8 float8 float8", load_rows(loads, uses))
+    upsert = t"""
+        INSERT INTO shard_loads (shard, weight, cpu, memory, at_us)
+        SELECT a.*, {now_us} FROM {given} AS a
+        ON CONFLICT (shard) DO UPDATE SET
+            weight = excluded.weight, cpu = excluded.cpu, memory = excluded.memory,
+            at_us = excluded.at_us
+    """
+    await session.fetch_all(upsert)
 
 
 async def change_counter(sql: PostgresSql) -> int:

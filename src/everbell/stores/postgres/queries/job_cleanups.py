@@ -2,18 +2,14 @@
 
 from everbell.stores.postgres.transaction import PostgresSql
 
-_DELETE_HISTORY = (
-    "DELETE FROM ended_runs WHERE job_id = $1",
-    "DELETE FROM output WHERE job_id = $1",
-    "DELETE FROM attempts WHERE job_id = $1",
-)
-
 
 async def delete_history(sql: PostgresSql, job_id: int) -> None:
     """See DefinitionStore.delete_history."""
     # This row comes first: its lock makes a second caller wait until the history is gone.
     if await sql.change(t"DELETE FROM job_cleanups WHERE job_id = {job_id}"):
-        await sql.execute_together(_DELETE_HISTORY, job_id)
+        tables = ("ended_runs", "output", "attempts")
+        deletes = [t"DELETE FROM {table:sql} WHERE job_id = {job_id}" for table in tables]
+        await sql.execute_together(deletes)
 
 
 async def delete_next_history(sql: PostgresSql) -> bool:

@@ -16,26 +16,9 @@ from everbell.stores.postgres.queries import arrays, lookups
 from everbell.stores.postgres.queries.cluster import LEASE
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
-from everbell.stores.sql import named
 
 CANCEL_WAIT = "100ms"
 """How long one try to cancel a run waits for the lock on its row."""
-
-_IS_AS_READ = f"({rows.KEY}, state, token, due_us) = (:slot, :job, :trigger, :state, :token, :due)"
-_CANCEL_AT_ONCE = f"""
-    UPDATE runs SET
-        cancel_requested = true, state = 'cancelled', finished_us = :now, reason = :reason
-    WHERE {_IS_AS_READ}
-"""
-_REQUEST_CANCEL = f"UPDATE runs SET cancel_requested = true WHERE {_IS_AS_READ}"
-_STILL_CLAIMED = f"""
-    SELECT {rows.KEY}
-    FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[])
-        WITH ORDINALITY AS a (slot, job, trigger, token, place)
-    {lookups.GIVEN_RUN}
-    WHERE r.token = a.token AND r.state IN {rows.ACTIVE_STATES}
-    ORDER BY a.place
-"""
 
 
 async def mark_running(
@@ -77,19 +60,14 @@ async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int, reason: str
 
 async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int, reason: str) -> bool:
     """Cancel a run, or ask its node to. Return False if the run has changed since it was read."""
-    as_read = {
-        "slot": run.key.slot_us,
-        "job": run.key.job_id,
-        "trigger": run.key.trigger_id,
-        "state": run.state,
-        "token": run.token,
-        "due": run.due_us,
-    }
+    change = t"cancel_requested = true"
     if may_cancel(run):
-        update = named(_CANCEL_AT_ONCE, **as_read, now=now_us, reason=reason)
-    else:
-        update = named(_REQUEST_CANCEL, **as_read)
-    return await sql.change(*update) > 0
+        change += t", state = 'cancelled', finished_us = {now_us}, reason = {reason}"
+    update = t"""
+        UPDATE runs SET {change} WHERE {rows.has_key(run.key)}
+        AND (state, token, due_us) = ({run.state}, {run.token}, {run.due_us})
+    """
+    return await sql.change(update) > 0
 
 
 async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
@@ -97,7 +75,9 @@ async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
     query = t"""
         SELECT {rows.RUN:sql} FROM runs
         WHERE state IN {rows.ACTIVE_STATES:sql}
-        AND node <> ALL (ARRAY(SELECT id FROM nodes WHERE {LEASE:sql} >= {now_us} AND {conditions.IS_LIVING:sql}))
+        AND node <> ALL (ARRAY(
+            SELECT id FROM nodes WHERE {LEASE:sql} >= {now_us} AND {conditions.IS_LIVING:sql}
+        ))
         ORDER BY {rows.KEY:sql} LIMIT {limit}
     """
     return [rows.run(row) for row in await sql.rows(query)]
@@ -118,8 +98,14 @@ async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) ->
 async def still_claimed(sql: PostgresSql, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
     """Return the keys of the runs that are still active with the given token."""
     wanted = ((key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims)
-    key_rows = await sql.rows(_STILL_CLAIMED, *arrays.columns(wanted, 4))
-    return [rows.key(row) for row in key_rows]
+    query = t"""
+        SELECT {rows.KEY:sql} FROM {arrays.unnest("bigint bigint text bigint", wanted)}
+            WITH ORDINALITY AS a (slot, job, trigger, token, place)
+        {lookups.GIVEN_RUN:sql}
+        WHERE r.token = a.token AND r.state IN {rows.ACTIVE_STATES:sql}
+        ORDER BY a.place
+    """
+    return [rows.key(row) for row in await sql.rows(query)]
 
 
 async def cancel_flags(sql: PostgresSql, node: str) -> list[RunKey]:

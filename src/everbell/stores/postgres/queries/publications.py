@@ -26,9 +26,10 @@ async def has_published_history(sql: PostgresSql, day: int) -> bool:
     """Return whether a day already has rows, such as a cancelled deferred run, in a publication."""
     if not await sql.value(_IS_PUBLISHED):
         return False
+    is_of_day = t"slot_us >= {day * DAY_US} AND slot_us < {(day + 1) * DAY_US}"
     query = t"""
-        SELECT EXISTS (SELECT FROM ended_runs WHERE slot_us >= {day * DAY_US} AND slot_us < {(day + 1) * DAY_US})
-        OR EXISTS (SELECT FROM attempts WHERE slot_us >= {day * DAY_US} AND slot_us < {(day + 1) * DAY_US})
-        OR EXISTS (SELECT FROM output WHERE slot_us >= {day * DAY_US} AND slot_us < {(day + 1) * DAY_US})
+        SELECT EXISTS (SELECT FROM ended_runs WHERE {is_of_day})
+        OR EXISTS (SELECT FROM attempts WHERE {is_of_day})
+        OR EXISTS (SELECT FROM output WHERE {is_of_day})
     """
     return bool(await sql.value(query))

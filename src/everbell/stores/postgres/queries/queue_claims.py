@@ -17,163 +17,26 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from functools import partial
 from itertools import islice, starmap
-from typing import Any
+from string.templatelib import Template
 
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, round_robin
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.lanes import ALERTS, LINE_RANGE, Lane
-from everbell.stores import permits, selection
-from everbell.stores.conditions import MAX_ACTIVE, TAKEABLE
+from everbell.domain.runs.lanes import ALERTS, Lane
+from everbell.stores import selection
+from everbell.stores.conditions import TAKEABLE, matches_labels
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.postgres.queries import arrays, lookups, queue
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
-from everbell.stores.selection import Candidate, SelectedRuns
-from everbell.stores.sql import named
-from everbell.stores.waiting import FEW_DUE
+from everbell.stores.selection import CANDIDATE, ORDER, Blocked, Candidate, Position, SelectedRuns
+from everbell.stores.waiting import FEW_DUE, LANE
 
-# The queries return the columns of a `Candidate`. They share two rules with the other databases:
-# TAKEABLE says whether holds and the state of its job let a run start, and MAX_ACTIVE is the job's
-# limit on concurrent runs. `:labels` is NULL for a node that may run any job.
-#
-# A lane's number is stored in two columns, as `lane_hash * LINE_RANGE + line`.
-#
-# `NOT IN (SELECT unnest(...))` uses a hash table, whereas `<> ALL` would search a list each time.
-
-# This first finds the projects. If fewer than FEW_DUE runs are due, `first_due` has all of them,
-# and so names the projects. Otherwise `with_queued_runs` steps through the index from each project
-# to the next. `:left_out` has the ids of jobs that this claim must not take.
-_FIRST_PAGES = f"""
-    WITH RECURSIVE first_due AS MATERIALIZED (
-        SELECT project_id FROM runs WHERE state = 'queued' AND due_us <= :now
-        ORDER BY due_us LIMIT {FEW_DUE}
-    ), with_queued_runs (project) AS (
-        -- One index lookup for each project, and only if `first_due` may have left some out.
-        (SELECT project_id FROM runs
-            WHERE state = 'queued' AND (SELECT count(*) FROM first_due) = {FEW_DUE}
-            ORDER BY project_id LIMIT 1)
-        UNION ALL
-        SELECT (SELECT project_id FROM runs WHERE state = 'queued' AND project_id > project
-            ORDER BY project_id LIMIT 1)
-        FROM with_queued_runs WHERE project IS NOT NULL
-    )
-    SELECT page.*
-    FROM (SELECT project FROM with_queued_runs UNION SELECT project_id FROM first_due) projects
-    CROSS JOIN LATERAL (
-        SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
-            jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt,
-            {permits.IS_REFUSED}
-        FROM runs r
-        {lookups.JOB_OF_RUN}
-        WHERE state = 'queued' AND r.project_id = projects.project AND due_us <= :now
-        AND job_id NOT IN (SELECT unnest(:left_out::bigint[]))
-        AND {TAKEABLE}
-        AND (run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))
-        ORDER BY due_us, slot_us, job_id, trigger_id LIMIT :page
-    ) page
-"""
-"""The first page of each project."""
-
-_WITH_KEYS = f"""
-    SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
-        jobs.lane_hash * {LINE_RANGE} + jobs.line, {MAX_ACTIVE}, limited, attempt,
-        {permits.IS_REFUSED}
-    FROM unnest(:slots::bigint[], :jobs::bigint[], :triggers::text[]) AS a (slot, job, trigger)
-    {lookups.GIVEN_RUN}
-    {lookups.JOB_OF_RUN}
-    WHERE state = 'queued' AND due_us <= :now
-    AND {TAKEABLE}
-    AND (run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))
-    ORDER BY due_us, slot_us, job_id, trigger_id
-"""
-"""The candidates among the runs with certain keys."""
-
-_QUEUED_RETRIES = permits.queued_retries_of_job(POSTGRES, "jobs.id")
-# `:left_out` and `:filled_limits` are the jobs and shared limits that block a first attempt, mostly
-# because they are full. The lists that end in `_retries` are those that block even a retry. A
-# queued run stores a copy of its job's lane: `lane_of_run` is for searching, because it has an
-# index, and `lane_of_job` goes into the candidate.
-_UNBLOCKED = f"""
-    SELECT due_us, slot_us, job_id, trigger_id, jobs.project_id, needs_worker,
-        jobs.lane_hash * {LINE_RANGE} + jobs.line AS lane_of_job,
-        {MAX_ACTIVE} AS max_active, limited, attempt, {permits.IS_REFUSED} AS is_refused,
-        r.lane_hash * {LINE_RANGE} + r.line AS lane_of_run  -- as in the index runs_in_lane
-    FROM runs r
-    {lookups.JOB_OF_RUN}
-    WHERE state = 'queued' AND r.project_id = :project AND due_us <= :now
-    AND (due_us, slot_us, job_id, trigger_id)
-        > (:after_due, :after_slot, :after_job, :after_trigger)
-    AND (
-        -- Neither the job nor one of its shared limits is known to be full.
-        job_id NOT IN (SELECT unnest(ARRAY(
-            SELECT unnest(:left_out::bigint[])
-            UNION ALL
-            SELECT job_id FROM unnest(:filled_limits::text[]) AS filled (name)
-            JOIN job_limits USING (name) WHERE job_limits.project_id = :project
-        )))
-        -- A retry has its place already, so fewer jobs and limits are full for it.
-        OR attempt > 1 AND job_id NOT IN (SELECT unnest(ARRAY(
-            SELECT unnest(:left_out_retries::bigint[])
-            UNION ALL
-            SELECT job_id FROM unnest(:filled_limits_retries::text[]) AS filled (name)
-            JOIN job_limits USING (name) WHERE job_limits.project_id = :project
-        )))
-    )
-    AND {TAKEABLE}
-    AND (run_on = '' OR :labels::text[] IS NULL OR run_on = ANY (:labels::text[]))
-    -- The node has room for this kind of job. Alerts have their own places.
-    AND (
-        jobs.lane_hash * {LINE_RANGE} + jobs.line = {ALERTS}
-        OR needs_worker AND :has_workers
-        OR NOT needs_worker AND :has_connections
-    )
-    -- The lists above lack the jobs that only queued retries fill. An outage can leave very many.
-    AND (attempt > 1 OR coalesce({MAX_ACTIVE} > {_QUEUED_RETRIES}, true))
-"""
-"""The candidates of a project after a position, except those that are known to be blocked."""
-
-_PAGE_OF_QUEUE = f"""
-    SELECT due_us, slot_us, job_id, trigger_id, project_id, needs_worker,
-        lane_of_job, max_active, limited, attempt, is_refused
-    FROM ({_UNBLOCKED}) unblocked
-    WHERE lane_of_run NOT IN (SELECT unnest(:full_lanes::bigint[]))
-    ORDER BY due_us, slot_us, job_id, trigger_id LIMIT :page
-"""
-"""A later page, found by scanning the project's queue."""
-
-_PAGE_OF_LANES = f"""
-    WITH RECURSIVE lanes (number) AS (
-        -- One index lookup for each lane that has queued runs.
-        SELECT CASE WHEN :only_alerts THEN {ALERTS} ELSE (
-            SELECT lane_hash * {LINE_RANGE} + line AS lane FROM runs
-            WHERE state = 'queued' AND project_id = :project
-            ORDER BY lane LIMIT 1
-        ) END
-        UNION ALL
-        SELECT (
-            SELECT lane_hash * {LINE_RANGE} + line AS lane FROM runs
-            WHERE state = 'queued' AND project_id = :project
-            AND lane_hash * {LINE_RANGE} + line > number
-            ORDER BY lane LIMIT 1
-        )
-        FROM lanes WHERE number IS NOT NULL AND NOT :only_alerts
-    )
-    SELECT page.* FROM lanes
-    CROSS JOIN LATERAL (
-        SELECT due_us, slot_us, job_id, trigger_id, project_id, needs_worker,
-            lane_of_job, max_active, limited, attempt, is_refused
-        FROM ({_UNBLOCKED}) unblocked
-        -- With a range and this order, only the index of lanes can serve the query. With an
-        -- equality, the plan may read the project's whole queue to find the runs of one lane.
-        WHERE lane_of_run BETWEEN number AND number
-        ORDER BY lane_of_run, due_us, slot_us, job_id, trigger_id LIMIT :page
-    ) page
-    WHERE number IS NOT NULL AND number NOT IN (SELECT unnest(:full_lanes::bigint[]))
-    ORDER BY due_us, slot_us, job_id, trigger_id LIMIT :page
-"""
-"""A later page, found by looking up each lane that isn't full."""
-
+_LANE = LANE.format("r")
+"""The lane of the queued run ``r``, which is a copy of its job's that has an index."""
+_CANDIDATE_NAMES = (
+    f"{ORDER}, project_id, needs_worker, lane_of_job, max_active, limited, attempt, is_refused"
+)
 CONFLICT_RETRIES = 20
 """How many times other runs are selected right away if some could not be claimed."""
 LOCKED_RETRIES = 3
@@ -183,6 +46,102 @@ PAGES_MAX = 20
 runs that are known to be blocked, so each page normally has some that can start."""
 PAGE = 100
 """Minimum number of queued runs of each project that are considered for a claim."""
+
+
+def _first_pages(now_us: int, may_take: Template, left_out: list[int], size: int) -> Template:
+    """Return the query for the first page of each project, without the jobs in ``left_out``."""
+    # This first finds the projects. If fewer than FEW_DUE runs are due, `first_due` has all of
+    # them, and so names the projects. Otherwise `with_queued_runs` steps through the index from
+    # each project to the next.
+    #
+    # `NOT IN (SELECT unnest(...))` uses a hash table, whereas `<> ALL` searches a list each time.
+    return t"""
+        WITH RECURSIVE first_due AS MATERIALIZED (
+            SELECT project_id FROM runs WHERE state = 'queued' AND due_us <= {now_us}
+            ORDER BY due_us LIMIT {FEW_DUE:sql}
+        ), with_queued_runs (project) AS (
+            -- One index lookup for each project, and only if `first_due` may have left some out.
+            (SELECT project_id FROM runs
+                WHERE state = 'queued' AND (SELECT count(*) FROM first_due) = {FEW_DUE:sql}
+                ORDER BY project_id LIMIT 1)
+            UNION ALL
+            SELECT (SELECT project_id FROM runs WHERE state = 'queued' AND project_id > project
+                ORDER BY project_id LIMIT 1)
+            FROM with_queued_runs WHERE project IS NOT NULL
+        )
+        SELECT page.*
+        FROM (SELECT project FROM with_queued_runs UNION SELECT project_id FROM first_due) projects
+        CROSS JOIN LATERAL (
+            SELECT {CANDIDATE:sql} FROM runs r {lookups.JOB_OF_RUN:sql}
+            WHERE r.project_id = projects.project
+            AND job_id NOT IN (SELECT unnest({left_out}::bigint[]))
+            AND {may_take}
+            ORDER BY {ORDER:sql} LIMIT {size}
+        ) page
+    """
+
+
+def _unblocked(project_id: int, may_take: Template, after: Position, blocked: Blocked) -> Template:
+    """Return the query for a project's further candidates that aren't known to be blocked."""
+
+    def blocked_jobs(job_ids: list[int], limit_names: list[str]) -> Template:
+        return t"""SELECT unnest(ARRAY(
+            SELECT unnest({job_ids}::bigint[])
+            UNION ALL
+            SELECT job_id FROM unnest({limit_names}::text[]) AS filled (name)
+            JOIN job_limits USING (name) WHERE job_limits.project_id = {project_id}
+        ))"""
+
+    for_first_attempts = blocked_jobs(blocked.job_ids, blocked.limit_names)
+    for_retries = blocked_jobs(blocked.job_ids_for_retries, blocked.limit_names_for_retries)
+    return t"""
+        SELECT {CANDIDATE:sql}, {_LANE:sql} AS lane_of_run FROM runs r {lookups.JOB_OF_RUN:sql}
+        WHERE r.project_id = {project_id} AND ({ORDER:sql}) > ({after:each})
+        AND (
+            job_id NOT IN ({for_first_attempts})
+            -- A retry has its place already, so fewer jobs and limits are full for it.
+            OR attempt > 1 AND job_id NOT IN ({for_retries})
+        )
+        AND {may_take} AND {selection.may_fit(POSTGRES, blocked)}
+    """
+
+
+def _page_of_queue(unblocked: Template, full_lanes: list[int], size: int) -> Template:
+    """Return the query for a later page that scans the project's queue."""
+    return t"""
+        SELECT {_CANDIDATE_NAMES:sql} FROM ({unblocked}) unblocked
+        WHERE lane_of_run NOT IN (SELECT unnest({full_lanes}::bigint[]))
+        ORDER BY {ORDER:sql} LIMIT {size}
+    """
+
+
+def _page_of_lanes(
+    project_id: int, unblocked: Template, full_lanes: list[int], size: int, *, only_alerts: bool
+) -> Template:
+    """Return the query for a later page that looks up each lane that isn't full."""
+    of_runs = t"""
+        SELECT {_LANE:sql} AS lane FROM runs r WHERE state = 'queued' AND project_id = {project_id}
+    """
+    return t"""
+        WITH RECURSIVE lanes (number) AS (
+            -- One index lookup for each lane that has queued runs.
+            SELECT CASE WHEN {only_alerts} THEN {ALERTS:sql}
+                ELSE ({of_runs} ORDER BY lane LIMIT 1) END
+            UNION ALL
+            SELECT ({of_runs} AND {_LANE:sql} > number ORDER BY lane LIMIT 1)
+            FROM lanes WHERE number IS NOT NULL AND NOT {only_alerts}
+        )
+        SELECT page.* FROM lanes
+        CROSS JOIN LATERAL (
+            SELECT {_CANDIDATE_NAMES:sql} FROM ({unblocked}) unblocked
+            -- With a range and this order, only the index of lanes can serve the query. With an
+            -- equality, the plan may read the project's whole queue to find the runs of one lane.
+            WHERE lane_of_run BETWEEN number AND number
+            ORDER BY lane_of_run, {ORDER:sql} LIMIT {size}
+        ) page
+        WHERE number IS NOT NULL AND number NOT IN (SELECT unnest({full_lanes}::bigint[]))
+        ORDER BY {ORDER:sql} LIMIT {size}
+    """
 
 
 async def take_queued(
@@ -217,7 +176,10 @@ class QueueClaimer:
         self._session = session
         self._keys = keys
         self._capacity = selection.capacity_or_unlimited(capacity)
-        self._labels = None if labels is None else list(labels)
+        # The condition for a candidate, on a run that is joined with its job.
+        self._may_take = t"""
+            state = 'queued' AND due_us <= {now_us} AND {TAKEABLE:sql} AND {matches_labels(labels)}
+        """
         self._now_us = now_us
 
     async def take(self, node: str, limit: int) -> list[Run]:
@@ -271,9 +233,14 @@ class QueueClaimer:
         """Return a page of each project, or all candidates among the requested keys."""
         if self._keys is None:
             left_out = list(self._capacity.without_jobs)
-            return await self._read(sql, _FIRST_PAGES, left_out=left_out, page=_page_size(limit))
-        slots, jobs, triggers = arrays.keys(dict.fromkeys(self._keys))
-        return await self._read(sql, _WITH_KEYS, slots=slots, jobs=jobs, triggers=triggers)
+            query = _first_pages(self._now_us, self._may_take, left_out, _page_size(limit))
+        else:
+            query = t"""
+                SELECT {CANDIDATE:sql} FROM {arrays.given_keys(dict.fromkeys(self._keys))}
+                {lookups.GIVEN_RUN:sql} {lookups.JOB_OF_RUN:sql}
+                WHERE {self._may_take} ORDER BY {ORDER:sql}
+            """
+        return await _read(sql, query)
 
     async def _read_later_pages(
         self, sql: PostgresSql, selected: SelectedRuns, first_page: list[Candidate], limit: int
@@ -296,21 +263,26 @@ class QueueClaimer:
             # Alerts can start even if nothing else of the project can.
             only_alerts = trial.capacity.is_full(project_id)
             reads_by_lane = only_alerts or (full_lanes and _has_long_lanes(page))
-            query = _PAGE_OF_LANES if reads_by_lane else _PAGE_OF_QUEUE
 
             # `load_full` reads all full jobs and limits once, so that the query can leave them out.
             # `load` then reads the counts that `take` needs for the new page.
             await trial.load_full(sql)
-            parameters = trial.page_parameters(project_id, page[-1].position)
-            parameters.update(page=page_size, full_lanes=full_lanes, only_alerts=only_alerts)
-            page = await self._read(sql, query, **parameters)
+            blocked = trial.blocked(project_id)
+            unblocked = _unblocked(project_id, self._may_take, page[-1].position, blocked)
+            if reads_by_lane:
+                query = _page_of_lanes(
+                    project_id, unblocked, full_lanes, page_size, only_alerts=only_alerts
+                )
+            else:
+                query = _page_of_queue(unblocked, full_lanes, page_size)
+            page = await _read(sql, query)
             await trial.load(sql, page)
             later += page
         return later
 
-    async def _read(self, sql: PostgresSql, query: str, **parameters: Any) -> list[Candidate]:
-        arguments = named(query, now=self._now_us, labels=self._labels, **parameters)
-        return list(starmap(Candidate, await sql.rows(*arguments)))
+
+async def _read(sql: PostgresSql, query: Template) -> list[Candidate]:
+    return list(starmap(Candidate, await sql.rows(query)))
 
 
 def _page_size(limit: int) -> int:

@@ -1,27 +1,11 @@
 """Remembers values in one round trip. ``stores.remembered`` has the other operations on them."""
 
 from collections.abc import Sequence
+from string.templatelib import Template
 
 from everbell.ports.bulk import Remembered
+from everbell.stores.postgres.queries import arrays
 from everbell.stores.postgres.session import Session
-
-_REMEMBER = """
-    WITH given AS (
-        SELECT * FROM unnest($1::text[], $2::text[], $3::bytea[], $4::bigint[])
-        AS g (scope, key, value, at_us)
-    ), inserted AS (
-        -- Sorted, so that two nodes lock the same rows in the same order.
-        INSERT INTO remembered (scope, key, value, at_us) SELECT * FROM given ORDER BY scope, key
-        ON CONFLICT DO NOTHING RETURNING scope, key
-    )
-    SELECT scope, key, NULL AS earlier FROM inserted
-    UNION ALL
-    SELECT scope, key, stored.value
-    FROM (SELECT scope, key FROM given EXCEPT SELECT scope, key FROM inserted) refused
-    CROSS JOIN LATERAL (
-        SELECT value FROM remembered WHERE scope = refused.scope AND key = refused.key OFFSET 0
-    ) stored
-"""
 
 
 async def remember_many(session: Session, entries: Sequence[Remembered]) -> list[bytes | None]:
@@ -29,7 +13,27 @@ async def remember_many(session: Session, entries: Sequence[Remembered]) -> list
     answers: dict[tuple[str, str], bytes | None] = {}
     # A statement can't read a value that another node stores meanwhile, but the next one can.
     while unanswered := [entry for entry in entries if (entry.scope, entry.key) not in answers]:
-        columns = zip(*unanswered, strict=True)
-        for scope, key, earlier in await session.fetch_all(_REMEMBER, *columns):
+        for scope, key, earlier in await session.fetch_all(_insert_or_read(unanswered)):
             answers[scope, key] = earlier
     return [answers[entry.scope, entry.key] for entry in entries]
+
+
+def _insert_or_read(entries: Sequence[Remembered]) -> Template:
+    return t"""
+        WITH given AS (
+            SELECT * FROM {arrays.unnest("text text bytea bigint", entries)}
+            AS g (scope, key, value, at_us)
+        ), inserted AS (
+            -- Sorted, so that two nodes lock the same rows in the same order.
+            INSERT INTO remembered (scope, key, value, at_us)
+            SELECT * FROM given ORDER BY scope, key
+            ON CONFLICT DO NOTHING RETURNING scope, key
+        )
+        SELECT scope, key, NULL AS earlier FROM inserted
+        UNION ALL
+        SELECT scope, key, stored.value
+        FROM (SELECT scope, key FROM given EXCEPT SELECT scope, key FROM inserted) refused
+        CROSS JOIN LATERAL (
+            SELECT value FROM remembered WHERE scope = refused.scope AND key = refused.key OFFSET 0
+        ) stored
+    """

@@ -17,7 +17,7 @@ async def location(sql: PostgresSql) -> str:
 
 async def restarts(sql: PostgresSql, now_us: int) -> restoring.Restarts:
     """Return the jobs that a node would start."""
-    late = await sql.rows(restoring.LATE_JOBS.format(now_us))
+    late = await sql.rows(restoring.late_jobs(now_us))
     active = await sql.rows(restoring.ACTIVE_JOBS)
     # The dump of an early release has no copies.
     has_copies = await sql.value("SELECT to_regclass('everbell.jobs_copies') IS NOT NULL")

@@ -24,12 +24,8 @@ from everbell.stores.sqlite.queries import unclaimed
 from everbell.stores.sqlite.queries.claims import follow
 from everbell.stores.sqlite.queries.failures import list_failures
 from everbell.stores.sqlite.queries.ledger import HAS_KEY, IS_ACTIVE, keep_attempt
-from everbell.stores.sqlite.queries.shared import run_shared
+from everbell.stores.sqlite.queries.shared import execute, run_shared
 
-_CANCEL = f"""
-    UPDATE runs SET state = 'cancelled', cancel_requested = 1, finished_us = ?, reason = ?
-    WHERE {HAS_KEY}
-"""
 # The assignments that return a run to the queue. A *lane* groups the runs that call the same thing,
 # such as one server, and so wait together. `line` and `lane_hash` store its number.
 _QUEUED_AGAIN = """
@@ -82,11 +78,6 @@ _STILL_CLAIMED = f"""
         AND token = claim ->> 3
     WHERE {IS_ACTIVE}
 """
-_TO_CANCEL = f"""
-    SELECT {rows.KEY} FROM runs
-    WHERE cancel_requested = 1 AND node = ? AND {IS_ACTIVE}
-    ORDER BY {rows.KEY}
-"""
 
 
 def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int, reason: str = "") -> Run:
@@ -94,17 +85,27 @@ def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int, reason: str = "")
     run = run_shared(sql, get_run, key)
     if may_cancel(run):
         # It is queued, so there is no node that would have to stop it.
-        sql.execute(_CANCEL, (now_us, reason or cancel_reason(run), *key_of(run)))
+        cancel = t"""
+            UPDATE runs SET state = 'cancelled', cancel_requested = 1,
+                finished_us = {now_us}, reason = {reason or cancel_reason(run)}
+            WHERE {rows.has_key(key)}
+        """
+        execute(sql, cancel)
         run_shared(sql, future_counts.count_cancelled, run, now_us)
     elif run.state not in FINAL:
         # Only its node can stop it. That node finds this flag through `cancel_flags`.
-        sql.execute(f"UPDATE runs SET cancel_requested = 1 WHERE {HAS_KEY}", key_of(run))
+        execute(sql, t"UPDATE runs SET cancel_requested = 1 WHERE {rows.has_key(key)}")
     return run_shared(sql, get_run, key)
 
 
 def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
     """Return the active runs of this node that it has been asked to cancel."""
-    return [rows.key(row) for row in sql.execute(_TO_CANCEL, (node,)).fetchall()]
+    query = t"""
+        SELECT {rows.KEY:sql} FROM runs
+        WHERE cancel_requested = 1 AND node = {node} AND {IS_ACTIVE:sql}
+        ORDER BY {rows.KEY:sql}
+    """
+    return [rows.key(row) for row in execute(sql, query).fetchall()]
 
 
 def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:

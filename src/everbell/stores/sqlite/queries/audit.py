@@ -5,7 +5,7 @@ from collections.abc import Callable
 import apsw
 
 from everbell.domain.audit import AuditEntry, targets_of
-from everbell.stores.audit import APPEND, entry_values
+from everbell.stores.audit import COLUMNS, entry_values
 from everbell.stores.sqlite.queries.shared import execute
 
 TOTAL_CHANGES = "SELECT total_changes()"
@@ -25,7 +25,8 @@ def with_entry[T](
         # As a statement: this ends the previous one, whose changes are only counted then.
         if sql.execute(TOTAL_CHANGES).get != untouched:
             for target_entry in targets_of(entry, answer):
-                execute(sql, APPEND, *entry_values(target_entry))
+                values = entry_values(target_entry)
+                execute(sql, t"INSERT INTO audit ({COLUMNS:sql}) VALUES ({values:each})")
         return answer
 
     return both

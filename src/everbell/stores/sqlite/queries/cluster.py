@@ -14,13 +14,11 @@ from everbell.domain.cluster.resources import NO_USES, Uses, load_rows
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
 from everbell.stores import conditions, rows
 from everbell.stores.shards import packed, unpacked
-from everbell.stores.sql import named
 from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.queries.shared import execute
 
 _NAMES = rows.NODE.split(", ")
 _NOT_INDEXED = [name for name in _NAMES if name not in {"id", "state", "started_us"}]
-_RENEW = f"UPDATE nodes SET {', '.join(f'{name} = ?' for name in _NOT_INDEXED)} WHERE id = ?"
 _AGENT = " ".join(AGENT_ROLES)
 """The column ``roles`` of an agent."""
 
@@ -43,18 +41,19 @@ def node_values(node: Node) -> list[Any]:
 
 def heartbeat(sql: apsw.Cursor, node: Node) -> HeartbeatReply:
     """See ClusterStore.heartbeat."""
-    row: Any = sql.execute("SELECT state, started_us FROM nodes WHERE id = ?", (node.id,)).get
+    row: Any = execute(sql, t"SELECT state, started_us FROM nodes WHERE id = {node.id}").get
     state, started_us = row or (None, None)
     accepted = state not in node.final_states
     values = node_values(node)
     if accepted and state == node.state and started_us == node.started_us:
         # REPLACE would also rewrite the index, and so double what an idle node writes to disk.
         by_name = dict(zip(_NAMES, values, strict=True))
-        sql.execute(_RENEW, [*(by_name[name] for name in _NOT_INDEXED), node.id])
+        renewed = [by_name[name] for name in _NOT_INDEXED]
+        columns = ", ".join(_NOT_INDEXED)
+        execute(sql, t"UPDATE nodes SET ({columns:sql}) = ({renewed:each}) WHERE id = {node.id}")
     elif accepted:
-        placeholders = rows.question_marks(len(values))
-        sql.execute(f"REPLACE INTO nodes ({rows.NODE}) VALUES ({placeholders})", values)
-    drained = sql.execute("SELECT reason FROM drains WHERE name = ?", (node.name,)).get
+        execute(sql, t"REPLACE INTO nodes ({rows.NODE:sql}) VALUES ({values:each})")
+    drained = execute(sql, t"SELECT reason FROM drains WHERE name = {node.name}").get
     return HeartbeatReply(
         accepted=accepted,
         drained=drained or "",
@@ -65,20 +64,21 @@ def heartbeat(sql: apsw.Cursor, node: Node) -> HeartbeatReply:
 
 def leave(sql: apsw.Cursor, node_id: str, now_us: int) -> None:
     """See ClusterStore.leave."""
-    update = """
-        UPDATE nodes
-        SET state = 'left', heartbeat_us = :now, lease_until_us = :now, running = 0, queued = 0
-        WHERE id = :node
+    update = t"""
+        UPDATE nodes SET
+            state = 'left', heartbeat_us = {now_us}, lease_until_us = {now_us},
+            running = 0, queued = 0
+        WHERE id = {node_id}
     """
-    execute(sql, *named(update, now=now_us, node=node_id))
+    execute(sql, update)
 
 
 def check_liveness(sql: apsw.Cursor, now_us: int, presence: Presence) -> Liveness:
     """Return whether ``declare_dead`` has anything to do, without a write."""
-    node_rows: list[Any] = sql.execute(
-        f"SELECT id, lease_until_us < ?, roles FROM nodes WHERE {conditions.IS_LIVING}",
-        (now_us,),
-    ).fetchall()
+    query = t"""
+        SELECT id, lease_until_us < {now_us}, roles FROM nodes WHERE {conditions.IS_LIVING:sql}
+    """
+    node_rows: list[Any] = execute(sql, query).fetchall()
     # Agents hold no lock file.
     with_locks = (node_id for node_id, _, roles in node_rows if roles != _AGENT)
     return Liveness(
@@ -89,22 +89,20 @@ def check_liveness(sql: apsw.Cursor, now_us: int, presence: Presence) -> Livenes
 
 def declare_dead(sql: apsw.Cursor, now_us: int, ended: Sequence[str]) -> list[str]:
     """See ClusterStore.declare_dead; ``ended``: nodes whose processes have ended."""
-    query = f"""
+    query = t"""
         SELECT id FROM nodes
-        WHERE {conditions.IS_LIVING}
-        AND (lease_until_us < :now OR id IN (SELECT value FROM json_each(:ended)))
+        WHERE {conditions.IS_LIVING:sql} AND (lease_until_us < {now_us} OR id {ended:in text})
     """
-    dead_rows = execute(sql, *named(query, now=now_us, ended=rows.json_list(ended)))
-    dead = sorted(str(node_id) for (node_id,) in dead_rows)
+    dead = sorted(str(node_id) for (node_id,) in execute(sql, query))
     if dead:
-        update = """
+        update = t"""
             UPDATE nodes SET
                 state = 'dead',
                 -- The lease ends now at the latest, but not before the last heartbeat.
-                lease_until_us = min(lease_until_us, max(heartbeat_us, :now))
-            WHERE id IN (SELECT value FROM json_each(:dead))
+                lease_until_us = min(lease_until_us, max(heartbeat_us, {now_us}))
+            WHERE id {dead:in text}
         """
-        execute(sql, *named(update, now=now_us, dead=rows.json_list(dead)))
+        execute(sql, update)
     return dead
 
 
@@ -124,15 +122,15 @@ def get_assignment(sql: apsw.Cursor) -> ShardAssignment:
 def set_assignment(sql: apsw.Cursor, new: ShardAssignment) -> bool:
     """See ClusterStore.set_assignment."""
     nodes, positions = packed(new.owners)
-    update = """
-        UPDATE assignment SET epoch = :epoch, nodes = :nodes, owners = :owners
+    update = t"""
+        UPDATE assignment SET
+            epoch = {new.epoch},
+            nodes = {rows.json_list(nodes)},
+            owners = {rows.json_list(positions)}
         -- No other node has stored this epoch first.
-        WHERE epoch = :epoch - 1
+        WHERE epoch = {new.epoch - 1}
     """
-    nodes_json = rows.json_list(nodes)
-    execute(
-        sql, *named(update, epoch=new.epoch, nodes=nodes_json, owners=rows.json_list(positions))
-    )
+    execute(sql, update)
     return sql.connection.changes() > 0
 
 

@@ -16,6 +16,7 @@ from everbell.ports.store import Finish, Verdict
 from everbell.stores import rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.failed_work import FAILURE_COLUMNS, failures_json, failures_of
+from everbell.stores.statements import for_sqlite
 from everbell.stores.work import GIVEN, IS_DONE, NEVER_RAN, Key, has_key, is_superseded
 
 
@@ -26,6 +27,8 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
     already, ``renews`` makes the given run its latest one. Otherwise that entry stays as it is.
     """
     work = Key("f.work_slot", "f.job", "f.work_trigger")
+    given, _ = for_sqlite(SQLITE.given(FAILURE_COLUMNS, ""))
+    given = given.replace("?1", parameter)
     on_conflict = "NOTHING"
     if renews:
         on_conflict = (
@@ -52,7 +55,7 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
                 coalesce(l.work_slot_us, g.work_slot) AS work_slot,
                 coalesce(l.work_trigger_id, g.work_trigger) AS work_trigger,
                 r.input IS NOT NULL OR NOT g.needs_input AS meets_rule
-            FROM {SQLITE.given_old(FAILURE_COLUMNS, parameter)}
+            FROM {given}
             CROSS JOIN runs r ON {has_key("r", GIVEN)}
             LEFT JOIN run_links l ON {has_key("l", GIVEN)}
             WHERE r.state IN {FAILED} OR {NEVER_RAN}

@@ -11,9 +11,9 @@ from msgspec.structs import astuple
 
 from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk
-from everbell.stores.rows import window
+from everbell.stores.rows import has_key, window
 from everbell.stores.sqlite.connection import insert_rows
-from everbell.stores.sqlite.queries.ledger import HAS_KEY
+from everbell.stores.sqlite.queries.shared import execute
 
 # `column2` is SQLite's name for the second of the values: the job, which may have been deleted.
 _APPEND = """
@@ -37,24 +37,17 @@ def read_output(
     sql: apsw.Cursor, key: RunKey, attempt: int, offset: int, limit_bytes: int
 ) -> list[OutputChunk]:
     """See OutputStore.read_output."""
-    attempt_key = (key.slot_us, key.job_id, key.trigger_id, attempt)
+    of_attempt = t"FROM output WHERE {has_key(key)} AND attempt = {attempt}"
     if offset < 0:  # counted from the end
-        end = sql.execute(
-            f"SELECT start + length(data) FROM output WHERE {HAS_KEY} AND attempt = ?"
-            " ORDER BY start DESC LIMIT 1",
-            attempt_key,
-        ).get
-        offset = max((end or 0) + offset, 0)
+        last_end = t"SELECT start + length(data) {of_attempt} ORDER BY start DESC LIMIT 1"
+        offset = max((execute(sql, last_end).get or 0) + offset, 0)
     # The offset may be within a chunk, so reading begins at the start of that chunk.
-    first = sql.execute(
-        f"SELECT max(start) FROM output WHERE {HAS_KEY} AND attempt = ? AND start <= ?",
-        (*attempt_key, offset),
-    ).get
-    chunk_rows = sql.execute(
-        f"SELECT start, stream, at_us, data FROM output WHERE {HAS_KEY} AND attempt = ?"
-        " AND start >= ? ORDER BY start",
-        (*attempt_key, offset if first is None else first),
-    )
+    query = t"""
+        SELECT start, stream, at_us, data {of_attempt}
+        AND start >= coalesce((SELECT max(start) {of_attempt} AND start <= {offset}), {offset})
+        ORDER BY start
+    """
+    chunk_rows = execute(sql, query)
     chunks = (
         OutputChunk(
             key=key, attempt=attempt, offset=start, stream=stream, at_us=at_us, data=bytes(data)

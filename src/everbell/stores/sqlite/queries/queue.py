@@ -15,7 +15,8 @@ room for a lane, the queries skip it as a whole.
 
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from itertools import islice, starmap
-from typing import Any, Literal, NamedTuple
+from string.templatelib import Template
+from typing import Any, NamedTuple
 
 import apsw
 
@@ -24,9 +25,16 @@ from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS
 from everbell.stores import conditions, permits, rows, selection, waiting
 from everbell.stores.dialect import SQLITE
-from everbell.stores.selection import BEGIN, ORDER, Candidate, Key, Position, SelectedRuns
-from everbell.stores.sql import named
-from everbell.stores.sqlite.queries.due_jobs import MATCHES_LABELS, optional_json
+from everbell.stores.selection import (
+    BEGIN,
+    CANDIDATE,
+    ORDER,
+    Blocked,
+    Candidate,
+    Key,
+    Position,
+    SelectedRuns,
+)
 from everbell.stores.sqlite.queries.shared import execute, run_shared
 
 PAGE = 256
@@ -35,7 +43,6 @@ SCAN_MAX = 5000
 
 _NO_LANE = -1
 """A number that no lane has, for a query that must find nothing."""
-_IS_TAKEABLE = f"{conditions.TAKEABLE} AND {MATCHES_LABELS}"
 # The index of the queue doesn't have the attempt. Most jobs have no retry, which is cheaper to see.
 _IS_RETRY = f"""(
     EXISTS (SELECT 1 FROM runs WHERE job_id = scanned.job_id AND {permits.IS_QUEUED_RETRY})
@@ -44,40 +51,8 @@ _IS_RETRY = f"""(
         WHERE ({rows.KEY}) = (scanned.slot_us, scanned.job_id, scanned.trigger_id)
     )
 )"""
-# `:left_out` has the ids of the jobs to skip, mostly because they are full, and `:filled_limits`
-# the names of the full shared limits. `scanned` is the run to test.
-_IS_UNBLOCKED = f"""(
-    job_id NOT IN (
-        SELECT value FROM json_each(:left_out)
-        UNION ALL
-        SELECT job_id FROM json_each(:filled_limits)
-        CROSS JOIN job_limits WHERE project_id = :project AND name = value
-    )
-    -- A retry has its place already, so fewer jobs and limits are full for it.
-    OR {_IS_RETRY} AND job_id NOT IN (
-        SELECT value FROM json_each(:left_out_retries)
-        UNION ALL
-        SELECT job_id FROM json_each(:filled_limits_retries)
-        CROSS JOIN job_limits WHERE project_id = :project AND name = value
-    )
-)"""
-_LANE_OF_JOB = waiting.LANE.format("jobs")
-_MAY_FIT = f"""
-    -- The node has room for this kind of job. Alerts have their own places.
-    (
-        {_LANE_OF_JOB} = {ALERTS}
-        OR needs_worker AND :has_workers
-        OR NOT needs_worker AND :has_connections
-    )
-    -- `left_out` lacks the jobs that only queued retries fill. An outage can leave very many.
-    AND (
-        attempt > 1
-        OR coalesce(
-            {conditions.MAX_ACTIVE} > {permits.queued_retries_of_job(SQLITE, "jobs.id")}, true
-        )
-    )
-"""
-"""Whether a run, which is joined with ``jobs``, is worth reading in a later page."""
+_LANE = waiting.LANE.format("runs")
+_KEYS = "SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger_name"
 
 
 class FullScan(NamedTuple):
@@ -122,77 +97,40 @@ class _ScanProgress:
         return FullScan(self._positions, unfinished=self._previous.unfinished & with_more_runs)
 
 
-def _candidates_query(keys: str, condition: str = "true") -> str:
-    """Return the query for ``Candidate``; the query ``keys`` returns slot, job and trigger_name."""
-    return f"""
-        SELECT {ORDER}, jobs.project_id, needs_worker, {_LANE_OF_JOB},
-            {conditions.MAX_ACTIVE}, limited, attempt, {permits.IS_REFUSED}, {_IS_TAKEABLE}
-        FROM ({keys})
-        CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = trigger_name
-        CROSS JOIN jobs ON id = job_id
-        WHERE state = 'queued' AND due_us <= :now AND {condition}
-        ORDER BY {ORDER}
+def _is_unblocked(project_id: int, blocked: Blocked) -> Template:
+    """Return the condition that neither the job of the run ``scanned`` nor its limits are full."""
+
+    def blocked_jobs(job_ids: list[int], limit_names: list[str]) -> Template:
+        return t"""
+            SELECT value FROM json_each({rows.json_list(job_ids)})
+            UNION ALL
+            SELECT job_id FROM json_each({rows.json_list(limit_names)})
+            CROSS JOIN job_limits WHERE project_id = {project_id} AND name = value
+        """
+
+    for_first_attempts = blocked_jobs(blocked.job_ids, blocked.limit_names)
+    for_retries = blocked_jobs(blocked.job_ids_for_retries, blocked.limit_names_for_retries)
+    return t"""(
+        job_id NOT IN ({for_first_attempts})
+        -- A retry has its place already, so fewer jobs and limits are full for it.
+        OR {_IS_RETRY:sql} AND job_id NOT IN ({for_retries})
+    )"""
+
+
+def _queued_lanes(project_id: int) -> Template:
+    """Return the query for the lanes of a project's queued runs, with one index lookup for each."""
+    of_runs = t"SELECT {_LANE:sql} FROM runs WHERE state = 'queued' AND project_id = {project_id}"
+    return t"""
+        WITH RECURSIVE lanes (number) AS (
+            SELECT ({of_runs} ORDER BY {_LANE:sql} LIMIT 1)
+            UNION ALL
+            SELECT ({of_runs} AND {_LANE:sql} > number ORDER BY {_LANE:sql} LIMIT 1)
+            FROM lanes WHERE number IS NOT NULL
+        )
+        SELECT number FROM lanes WHERE number IS NOT NULL
     """
 
 
-class _QueueQueries(NamedTuple):
-    """The queries that look at the runs of a project's queue, after a position."""
-
-    first_page: str
-    """The next ``PAGE`` runs, whether they can start or not."""
-    later_page: str
-    """The first ``PAGE`` of the next ``SCAN_MAX`` runs that aren't known to be blocked."""
-    last_scanned: str
-    """The position of the last of these ``SCAN_MAX`` runs; no row = the queue ends earlier."""
-
-
-_QueryName = Literal["first_page", "later_page", "last_scanned"]
-
-
-def _queue_queries(index: str, condition: str) -> _QueueQueries:
-    """Return the queries for the runs of a queue that meet a condition."""
-    # This query only reads an index, so the runs of blocked jobs cost little.
-    positions = f"""
-        SELECT {ORDER} FROM runs INDEXED BY {index}
-        WHERE state = 'queued' AND project_id = :project
-        AND {condition}
-        AND due_us <= :now
-        AND ({ORDER}) > (:after_due, :after_slot, :after_job, :after_trigger)
-        ORDER BY {ORDER}
-    """
-    keys = "SELECT slot_us AS slot, job_id AS job, trigger_id AS trigger_name"
-    unblocked = f"{keys} FROM ({positions} LIMIT {SCAN_MAX}) scanned WHERE {_IS_UNBLOCKED}"
-    may_start = f"{_IS_TAKEABLE} AND {_MAY_FIT}"
-    return _QueueQueries(
-        first_page=_candidates_query(f"{keys} FROM ({positions} LIMIT {PAGE})"),
-        later_page=f"{_candidates_query(unblocked, may_start)} LIMIT {PAGE}",
-        last_scanned=f"{positions} LIMIT 1 OFFSET {SCAN_MAX - 1}",
-    )
-
-
-_LANE = waiting.LANE.format("runs")
-_LANES = "<lanes>"
-"""Stands for a list of lane numbers in a query."""
-_LANES_OF_RUNS = f"SELECT {_LANE} FROM runs WHERE state = 'queued' AND project_id = :project"
-_QUEUED_LANES = f"""
-    WITH RECURSIVE lanes (number) AS (
-        SELECT ({_LANES_OF_RUNS} ORDER BY {_LANE} LIMIT 1)
-        UNION ALL
-        SELECT ({_LANES_OF_RUNS} AND {_LANE} > number ORDER BY {_LANE} LIMIT 1)
-        FROM lanes WHERE number IS NOT NULL
-    )
-    SELECT number FROM lanes WHERE number IS NOT NULL
-"""
-"""The distinct lanes of a project's queued runs, with one index lookup for each."""
-_ALL_LANES = _queue_queries("runs_queued_of", "true")
-_ONLY_LANES = _queue_queries("runs_in_lane", f"{_LANE} IN ({_LANES})")
-_OTHER_LANES = _queue_queries(
-    "runs_in_lane", f"{_LANE} IN ({_QUEUED_LANES} AND number NOT IN ({_LANES}))"
-)
-_BY_KEYS = _candidates_query("""
-    SELECT DISTINCT value ->> 0 AS slot, value ->> 1 AS job, value ->> 2 AS trigger_name
-    FROM json_each(:keys)
-""")
 _FIRST_DUE = f"""
     SELECT project_id, due_us FROM runs INDEXED BY runs_queued
     WHERE state = 'queued' AND due_us <= ?
@@ -224,7 +162,7 @@ class RunSelector:
         self._now_us = now_us
         self._selection = SelectedRuns(capacity, now_us)
         self.full_scan = full_scan
-        self._labels_json = optional_json(labels)
+        self._is_takeable = t"{conditions.TAKEABLE:sql} AND {conditions.matches_labels(labels)}"
 
     def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[Key]:
         """Return the keys of queued runs that can start, in the order of their turns."""
@@ -265,9 +203,12 @@ class RunSelector:
 
     def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[ProjectQueue[Key]]:
         keys_json = rows.json_list((key.slot_us, key.job_id, key.trigger_id) for key in keys)
-        query = named(_BY_KEYS, now=self._now_us, keys=keys_json, labels=self._labels_json)
+        given = t"""
+            SELECT DISTINCT value ->> 0 AS slot, value ->> 1 AS job, value ->> 2 AS trigger_name
+            FROM json_each({keys_json})
+        """
         of_project: dict[int, list[Candidate]] = {}
-        for candidate in self._read_candidates(query):
+        for candidate in self._read_candidates(given):
             of_project.setdefault(candidate.project_id, []).append(candidate)
         for project_id, candidates in of_project.items():
             yield ProjectQueue(project_id, candidates[0].due_us, self._select(candidates))
@@ -277,7 +218,8 @@ class RunSelector:
 
     def _queue(self, project_id: int, progress: _ScanProgress) -> Iterator[Candidate]:
         """Yield a queue's first page and first part, and then the next part of the full scan."""
-        page = self._read_candidates(self._query("first_page", project_id, BEGIN))
+        positions = self._positions(project_id, BEGIN)
+        page = self._read_candidates(t"{_KEYS:sql} FROM ({positions} LIMIT {PAGE:sql})")
         yield from page
 
         # `end` is where reading has stopped; None = the queue has no more runs.
@@ -296,42 +238,68 @@ class RunSelector:
         """Yield runs page by page. Return where the part ended; None = there are no more."""
         run_shared(self._sql, self._selection.load_full)
         for _ in range(0, SCAN_MAX, PAGE):
-            # Both queries must skip the same lanes. Build them together, because more lanes may
+            # Both queries must skip the same lanes. They share `positions`, because more lanes may
             # fill up while the caller takes runs from the page.
-            last_scanned = self._query("last_scanned", project_id, after)
-            page = self._read_candidates(self._query("later_page", project_id, after))
+            positions = self._positions(project_id, after)
+            page = self._read_later_page(project_id, positions)
             yield from page
             if len(page) < PAGE:
                 # The page is short because the queue has ended, or because the scan has.
-                end: Position | None = execute(self._sql, *last_scanned).fetchone()
+                last_scanned = t"{positions} LIMIT 1 OFFSET {SCAN_MAX - 1:sql}"
+                end: Position | None = execute(self._sql, last_scanned).fetchone()
                 return end
             after = page[-1].position
         return after
 
-    def _query(self, name: _QueryName, project_id: int, after: Position) -> tuple[Any, ...]:
-        """Return the arguments for ``execute``, for a query that leaves out the full lanes."""
-        queries, lanes = self._queries_and_lanes(project_id)
-        parameters = self._selection.page_parameters(project_id, after)
-        for list_name in selection.LIST_PARAMETERS:
-            parameters[list_name] = rows.json_list(parameters[list_name])
-        statement = getattr(queries, name)
-        query, *values = named(statement, now=self._now_us, labels=self._labels_json, **parameters)
-        # The lanes go in last, because `named` remembers each statement that it is given.
-        return query.replace(_LANES, rows.id_list(lanes)), *values
+    def _positions(self, project_id: int, after: Position) -> Template:
+        """Return the query for the positions of a queue's further runs, except in full lanes.
 
-    def _queries_and_lanes(self, project_id: int) -> tuple[_QueueQueries, list[int]]:
-        """Return the queries that leave out a project's full lanes, and their ``_LANES``."""
+        It only reads an index, so the runs of blocked jobs cost little.
+        """
+        index = "runs_in_lane"
         lanes_to_skip = self._selection.full_lanes(project_id)
         if self._selection.capacity.is_full(project_id):
             # Only alerts can still start, because they have their own capacity.
-            lanes_to_read = [_NO_LANE] if ALERTS in lanes_to_skip else [ALERTS]
-            return _ONLY_LANES, lanes_to_read
-        if lanes_to_skip:
-            return _OTHER_LANES, lanes_to_skip
-        return _ALL_LANES, []
+            lane = _NO_LANE if ALERTS in lanes_to_skip else ALERTS
+            is_in_lane = t"{_LANE:sql} IN ({lane:sql})"
+        elif lanes_to_skip:
+            is_not_full = f"number NOT IN ({rows.id_list(lanes_to_skip)})"
+            is_in_lane = t"{_LANE:sql} IN ({_queued_lanes(project_id)} AND {is_not_full:sql})"
+        else:
+            index = "runs_queued_of"
+            is_in_lane = t"true"
+        return t"""
+            SELECT {ORDER:sql} FROM runs INDEXED BY {index:sql}
+            WHERE state = 'queued' AND project_id = {project_id} AND {is_in_lane}
+            AND due_us <= {self._now_us} AND ({ORDER:sql}) > ({after:each})
+            ORDER BY {ORDER:sql}
+        """
 
-    def _read_candidates(self, query: tuple[Any, ...]) -> list[Candidate]:
-        """Return the runs of a query, and read the free capacity of their jobs and limits."""
-        candidates = list(starmap(Candidate, execute(self._sql, *query).fetchall()))
+    def _read_later_page(self, project_id: int, positions: Template) -> list[Candidate]:
+        """Return a page of the next ``SCAN_MAX`` runs that aren't known to be blocked."""
+        blocked = self._selection.blocked(project_id)
+        unblocked = t"""
+            {_KEYS:sql} FROM ({positions} LIMIT {SCAN_MAX:sql}) scanned
+            WHERE {_is_unblocked(project_id, blocked)}
+        """
+        may_start = t"{self._is_takeable} AND {selection.may_fit(SQLITE, blocked)}"
+        return self._read_candidates(unblocked, may_start, f"LIMIT {PAGE}")
+
+    def _read_candidates(
+        self, keys: Template, condition: Template = t"true", limit_clause: str = ""
+    ) -> list[Candidate]:
+        """Return the due runs among ``keys``, and read the free capacity of their jobs and limits.
+
+        ``keys`` is a query with the columns slot, job and trigger_name.
+        """
+        query = t"""
+            SELECT {CANDIDATE:sql}, {self._is_takeable}
+            FROM ({keys})
+            CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = trigger_name
+            CROSS JOIN jobs ON id = job_id
+            WHERE state = 'queued' AND due_us <= {self._now_us} AND {condition}
+            ORDER BY {ORDER:sql} {limit_clause:sql}
+        """
+        candidates = list(starmap(Candidate, execute(self._sql, query).fetchall()))
         run_shared(self._sql, self._selection.load, candidates)
         return candidates

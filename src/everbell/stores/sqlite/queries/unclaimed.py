@@ -10,7 +10,6 @@ import apsw
 
 from everbell.domain.ledger.decision import ReplacementRun, UnclaimedSlot
 from everbell.domain.run import RunKey
-from everbell.stores.sql import named
 from everbell.stores.sqlite.connection import insert_rows
 from everbell.stores.sqlite.queries.shared import execute
 
@@ -25,13 +24,6 @@ _ROW = "(?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _HAS_ROW_IN_RANGE = """
     SELECT 1 FROM runs WHERE job_id = ? AND slot_us BETWEEN ? AND ? AND trigger_id = '' LIMIT 1
 """
-_QUEUE = """
-    INSERT INTO runs (
-        slot_us, job_id, trigger_id, project_id, version, state, cause, reason, due_us
-    )
-    VALUES (:at, :job, :trigger, :project, :version, 'queued', 'manual', :reason, :due)
-    ON CONFLICT DO NOTHING
-"""
 # `ranged_until_us` is the end of a job's last range. After a clock was ahead, it shows which jobs
 # have a range that extends into the future, without a search of their runs.
 _EXTEND_RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHERE id = ?"
@@ -42,13 +34,6 @@ NEVER_STARTS = """
     AND attempt = 1 AND cause <> 'manual'
 """
 """Whether a run that hasn't started is skipped, because its job is disabled."""
-_SKIP_OF_DISABLED = f"""
-    UPDATE runs INDEXED BY runs_waiting
-    SET state = 'skipped', reason = 'disabled', finished_us = ?
-    -- The runs of an enabled job aren't even read.
-    WHERE job_id IN (SELECT id FROM jobs WHERE id = ? AND enabled = 0)
-    AND state = 'queued' AND {NEVER_STARTS}
-"""
 _SKIP_IF_DISABLED = f"""
     UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = ?
     WHERE slot_us = ? AND job_id = ? AND trigger_id = ?
@@ -97,17 +82,17 @@ def queue(sql: apsw.Cursor, job: JobOfSlot, run: ReplacementRun) -> None:
 
     A user has requested it, so it is stored as a manual run.
     """
-    insert = named(
-        _QUEUE,
-        at=run.at_us,
-        due=run.due_us,
-        job=job.id,
-        trigger=run.trigger_id,
-        project=job.project_id,
-        version=job.version,
-        reason=run.reason,
-    )
-    execute(sql, *insert)
+    insert = t"""
+        INSERT INTO runs (
+            slot_us, job_id, trigger_id, project_id, version, state, cause, reason, due_us
+        )
+        VALUES (
+            {run.at_us}, {job.id}, {run.trigger_id}, {job.project_id}, {job.version},
+            'queued', 'manual', {run.reason}, {run.due_us}
+        )
+        ON CONFLICT DO NOTHING
+    """
+    execute(sql, insert)
 
 
 def overlap(sql: apsw.Cursor, job_id: int, unclaimed_slots: Iterable[UnclaimedSlot]) -> bool:
@@ -125,4 +110,11 @@ def skip_if_disabled(sql: apsw.Cursor, key: RunKey, now_us: int) -> None:
 
 def skip_of_disabled(sql: apsw.Cursor, job_id: int, now_us: int) -> None:
     """Do ``skip_if_disabled`` for all queued runs of a job."""
-    sql.execute(_SKIP_OF_DISABLED, (now_us, job_id))
+    update = t"""
+        UPDATE runs INDEXED BY runs_waiting
+        SET state = 'skipped', reason = 'disabled', finished_us = {now_us}
+        -- The runs of an enabled job aren't even read.
+        WHERE job_id IN (SELECT id FROM jobs WHERE id = {job_id} AND enabled = 0)
+        AND state = 'queued' AND {NEVER_STARTS:sql}
+    """
+    execute(sql, update)
