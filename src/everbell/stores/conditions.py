@@ -1,7 +1,6 @@
 """The SQL conditions on jobs, runs and nodes that several statements use, on all databases.
 
-A condition names the columns of its table without an alias, unless it says otherwise. One with
-``{}`` must be formatted with a parameter.
+A condition names the columns of its table without an alias, unless it says otherwise.
 
 - An *alert* is stored as a job whose action is ``notify``, and its runs are its messages.
 - A *future* run was requested for a later time that hasn't come yet.
@@ -106,9 +105,6 @@ IS_FOR_NOW = f"(trigger_id <> '' AND NOT {IS_REPLACEMENT} AND NOT {IS_LATER})"
 IS_FOLLOWER = "(replace(trigger_id, '-', '') <> trigger_id AND cause = 'chain')"
 """Whether another run has started this one, as with ``then``. The first test is redundant: it looks
 for the dash in such a ``trigger_id``, which SQLite can do in an index."""
-FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
-"""Whether a run is a future run; format it with the current time."""
-NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"
 
 
 def is_future(now_us: int) -> Template:
