@@ -134,21 +134,22 @@ async def test_an_event_that_is_stored_while_its_period_ends_is_counted_once(
 ):
     alert = await make_alert(small)
     event = AlertEvent(on="failure", run="9-1", job_id=9, job="a", at_us=1, failures=1)
-    remember = small.store.remember
+    remember_many = small.store.remember_many
     periods = []  # the scope of each period to which the event is written
 
     # The first write of the event takes so long that the period's summary is sent meanwhile.
-    async def remember_slowly(scope, *args):
+    async def remember_slowly(entries):
+        scope = entries[0].scope
         if scope.startswith("alert "):
             periods.append(scope)
         if periods == [scope]:
             if is_stored_in_time:
-                await remember(scope, *args)
+                await remember_many(entries)
             await passes(PERIOD_S + 5)
             await close_period(small.store, scope, small.clock.now_us())
-        return await remember(scope, *args)
+        return await remember_many(entries)
 
-    small.store.remember = remember_slowly
+    small.store.remember_many = remember_slowly
 
     await messages(small.store, small.clock, alert, event, reason="")
 

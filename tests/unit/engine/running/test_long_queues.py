@@ -3,6 +3,7 @@
 import pytest
 
 from everbell.engine.running.queued_runs import SCAN_PAUSE_FACTOR
+from everbell.stores.sqlite import SqliteStore
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import on_small_cluster
 
@@ -11,11 +12,12 @@ CALL_S = 0.005
 SCAN_S = CALLS_IN_SCAN * CALL_S
 
 
-def lengthen_queue(small) -> list[int]:
+def lengthen_queue(small, monkeypatch) -> list[int]:
     """Let only the last call of each traversal reach the queued runs; return all calls."""
     calls = []
     proxy = small.cluster.lives[0].store
     take_queued = proxy.take_queued
+    monkeypatch.setattr(SqliteStore, "is_queue_searched", True)  # so that `take_part` can set it
 
     async def take_part(*arguments, **named):
         await passes(CALL_S)
@@ -28,22 +30,22 @@ def lengthen_queue(small) -> list[int]:
 
 
 @on_small_cluster()
-async def test_a_search_continues_at_once_until_it_reaches_the_end(small):
+async def test_a_search_continues_at_once_until_it_reaches_the_end(small, monkeypatch):
     job = await small.job("a")
-    lengthen_queue(small)
+    lengthen_queue(small, monkeypatch)
     await small.start(job)
     await passes(2 * SCAN_S)
     assert small.calls == [("a", "work", 1)]
 
 
 @on_small_cluster()
-async def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time(small):
+async def test_a_queue_that_stays_blocked_takes_a_small_part_of_the_time(small, monkeypatch):
     job = await small.job("a", overlap="queue")
     small.script["a", "work"] = [(600, None)]
     for _ in range(2):
         await small.start(job)
     await passes(1)
-    calls = lengthen_queue(small)
+    calls = lengthen_queue(small, monkeypatch)
     await passes(30)
 
     assert len(calls) * CALL_S / 30 == pytest.approx(1 / (1 + SCAN_PAUSE_FACTOR), abs=0.1)
