@@ -9,7 +9,7 @@ from collections.abc import Collection
 from everbell.ports.store import BOUND_MAX, BoundRun
 from everbell.stores import conditions, permits, rows
 from everbell.stores.selection import ORDER
-from everbell.stores.sql import Parameters, Sql
+from everbell.stores.sql import Sql
 
 
 async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[BoundRun]:
@@ -21,9 +21,8 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
     before any second one.
     """
     dialect = sql.dialect
-    parameters = Parameters(dialect)
-    now = parameters.add(now_us)
-    executing = permits.executing_of_job(dialect, "jobs.id", now)
+    taken = permits.taken_of_job(dialect, "jobs.id")
+    executing = permits.executing_of_job(dialect, "jobs.id", now_us)
     with_job = dialect.lookup("jobs", "jobs", "id = job")
 
     # `room` is how many of a job's runs may start their first attempt. It is 0 while one of the
@@ -34,11 +33,10 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
     # taken permits, so with `max_active` 1, it would leave no room for itself. Only work that is
     # executing counts against it.
     #
-    # NOT_FUTURE leaves out the runs that were requested for a time that is still to come. TAKEABLE
-    # tests that holds and the job's state, such as disabled, let the run start.
-    query = f"""
-        WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS},
-        full_limits AS MATERIALIZED ({permits.full_limits(dialect)}),
+    # TAKEABLE tests that holds and the job's state, such as disabled, let the run start.
+    query = t"""
+        WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS:sql},
+        full_limits AS MATERIALIZED ({permits.full_limits(dialect):sql}),
         -- The jobs with one of the labels, and how many more of their runs may be active.
         bound AS MATERIALIZED (
             SELECT id AS job,
@@ -49,34 +47,37 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
                         SELECT 1 FROM full_limits WHERE project_id = u.project_id AND name = u.name
                     )
                 ) THEN 0
-                ELSE coalesce(max_active - {permits.taken_of_job(dialect, "jobs.id")}, {BOUND_MAX})
+                ELSE coalesce(max_active - {taken:sql}, {BOUND_MAX:sql})
                 END AS room,
-                CASE WHEN {permits.queued_retries_of_job(dialect, "jobs.id")} = 0 THEN 0
-                ELSE coalesce(max_active - {executing}, {BOUND_MAX})
+                CASE WHEN {permits.queued_retries_of_job(dialect, "jobs.id"):sql} = 0 THEN 0
+                ELSE coalesce(max_active - {executing}, {BOUND_MAX:sql})
                 END AS room_for_retries
-            FROM with_queued_runs {with_job}
-            WHERE run_on {parameters.one_of(labels, "text")}
+            FROM with_queued_runs {with_job:sql}
+            WHERE run_on {labels:in text}
         ),
         -- Their runs that can start, numbered for each job; its retries are numbered separately.
         of_job AS (
-            SELECT {ORDER}, jobs.project_id, jobs.version, run_on,
+            SELECT {ORDER:sql}, jobs.project_id, jobs.version, run_on,
                 CASE WHEN attempt > 1 THEN room_for_retries ELSE room END AS room,
-                row_number() OVER (PARTITION BY job_id, attempt > 1 ORDER BY {ORDER}) AS place
-            FROM bound {with_job} {dialect.join_runs_of_job("job")}
+                row_number() OVER (PARTITION BY job_id, attempt > 1 ORDER BY {ORDER:sql}) AS place
+            FROM bound {with_job:sql} {dialect.join_runs_of_job("job"):sql}
             WHERE (room > 0 OR room_for_retries > 0)
             AND state = 'queued'
-            AND {conditions.NOT_FUTURE.format(now)} AND due_us <= {now} AND {conditions.TAKEABLE}
+            AND {conditions.is_not_future(now_us)} AND due_us <= {now_us}
+            AND {conditions.TAKEABLE:sql}
         ),
         -- For each label and project, the jobs take turns.
         of_label AS (
-            SELECT {ORDER}, project_id, version, run_on,
-                row_number() OVER (PARTITION BY run_on, project_id ORDER BY place, {ORDER}) AS turn
+            SELECT {ORDER:sql}, project_id, version, run_on,
+                row_number() OVER (
+                    PARTITION BY run_on, project_id ORDER BY place, {ORDER:sql}
+                ) AS turn
             FROM of_job WHERE place <= room
         )
-        SELECT {rows.KEY}, project_id, version, run_on FROM of_label
-        WHERE turn <= {BOUND_MAX} ORDER BY {ORDER}
+        SELECT {rows.KEY:sql}, project_id, version, run_on FROM of_label
+        WHERE turn <= {BOUND_MAX:sql} ORDER BY {ORDER:sql}
     """
     return [
         BoundRun(key=rows.key(row), project_id=row[3], version=row[4], run_on=row[5])
-        for row in await sql.rows(query, *parameters.values)
+        for row in await sql.rows(query)
     ]

@@ -44,19 +44,6 @@ class Dialect(NamedTuple):
         source = "json_each" if self.is_sqlite else "jsonb_array_elements"
         return t"(SELECT {_fields_of_list(columns):sql} FROM {source:sql}({lists_json})) g"
 
-    def given_old(self, columns: str, parameter: str = "$1") -> str:
-        """Return the table ``g``, which reads a parameter that is a JSON list of lists.
-
-        ``columns`` names the items of each inner list. They are numbers, unless their name is
-        followed by ``:text``, as in ``"slot job trigger:text"``.
-        """
-        fields = []
-        for position, column in enumerate(columns.split()):
-            name, _, kind = column.partition(":")
-            fields.append(f"CAST(value ->> {position} AS {kind or 'bigint'}) AS {name}")
-        source = "json_each" if self.is_sqlite else "jsonb_array_elements"
-        return f"(SELECT {', '.join(fields)} FROM {source}({parameter})) g"
-
     def lookup(self, table: str, alias: str, condition: str, *, is_optional: bool = False) -> str:
         """Return a join that searches an index for each row, whatever the statistics say."""
         join = "LEFT JOIN" if is_optional else "CROSS JOIN"

@@ -1,6 +1,6 @@
 """The locks that changes take on PostgreSQL, and their order. The other databases need none.
 
-Operations on running jobs are one function call each (``schema.sql``). They never wait for a
+Operations on running jobs are one function call each (``functions.sql``). They never wait for a
 job or run (``finish`` waits at most 20 ms), and skip those that another session has locked. So only
 changes of definitions can wait for each other. They lock in a fixed order: definitions, jobs by id,
 runs by key, then the change counter, which is updated by the commit itself.
@@ -9,7 +9,7 @@ runs by key, then the change counter, which is updated by the commit itself.
 from everbell.stores.sql import Sql
 
 _CLAIMS = 1163281971
-"""The key of the advisory lock that each claim shares (``may_claim`` in ``schema.sql``)."""
+"""The key of the advisory lock that each claim shares (``may_claim`` in ``functions.sql``)."""
 
 
 async def lock_definitions(sql: Sql) -> None:

@@ -15,19 +15,13 @@ a condition for each read (``stores.rqlite.replay``). Therefore an operation
 - reads no ``REAL`` columns if it writes, because the condition for a read can't compare fractions.
 """
 
-import functools
-import re
-from collections.abc import Callable, Collection, Coroutine, Sequence
-from typing import Any, Literal, Protocol
+from collections.abc import Callable, Coroutine, Sequence
+from string.templatelib import Template
+from typing import Any, Protocol
 
 from everbell.stores import rows
 from everbell.stores.dialect import Dialect
 from everbell.stores.statements import Statement, joined
-
-_NAMED_PARAMETER = re.compile(r"(?<!:):([a-z_]+)")  # two colons are a cast
-_LISTED_MAX = 100
-"""Longer lists go to SQLite as one JSON text, because a statement can't have any number of
-parameters. With shorter ones, SQLite knows the length when it chooses an index."""
 
 
 class Sql(Protocol):
@@ -37,34 +31,34 @@ class Sql(Protocol):
     duplicate_key: type[Exception]
     """The error of a statement that violates a unique key."""
 
-    async def rows(self, query: Statement, *values: Any) -> list[Any]:
+    async def rows(self, query: Statement) -> list[Any]:
         """Return all rows of a query."""
 
-    async def many_rows(self, query: Statement, *values: Any, width: int) -> list[Any]:
+    async def many_rows(self, query: Statement, *, width: int) -> list[Any]:
         """Return thousands of short rows faster, in any order: ``width`` integers or strings."""
 
-    async def row(self, query: Statement, *values: Any) -> Any:
+    async def row(self, query: Statement) -> Any:
         """Return the only row of a query, or None."""
 
-    async def value(self, query: Statement, *values: Any) -> Any:
+    async def value(self, query: Statement) -> Any:
         """Return the first column of the only row of a query, or None."""
 
-    async def execute(self, statement: Statement, *values: Any) -> None:
+    async def execute(self, statement: Statement) -> None:
         """Run a change. Prefer this to ``change``: on rqlite, it takes no round trip."""
 
-    async def change(self, statement: Statement, *values: Any) -> int:
+    async def change(self, statement: Statement) -> int:
         """Run a change, and return the number of changed rows."""
 
-    async def returning(self, statement: Statement, *values: Any) -> list[Any]:
+    async def returning(self, statement: Statement) -> list[Any]:
         """Run a change, and return the rows of its RETURNING."""
 
-    async def execute_together(self, statements: Sequence[Statement], *values: Any) -> None:
-        """Run changes with the same parameters, so that no other transaction gets between them.
+    async def execute_together(self, statements: Sequence[Template]) -> None:
+        """Run changes so that no other transaction gets between them.
 
         On PostgreSQL, they don't see each other's rows either.
         """
 
-    async def lock(self, query: Statement, *values: Any) -> None:
+    async def lock(self, query: Statement) -> None:
         """Run a query that takes locks on PostgreSQL. The other databases have only one writer."""
 
     async def new_id(self, table: str) -> int | None:
@@ -85,48 +79,6 @@ class Sql(Protocol):
 
 type Operation[T] = Callable[[Sql], Coroutine[Any, Any, T]]
 """A shared operation that has been given its other arguments."""
-
-
-class Parameters:
-    """Collects the ``values`` of a statement whose conditions depend on the call."""
-
-    def __init__(self, dialect: Dialect) -> None:
-        self.dialect = dialect
-        self.values: list[Any] = []
-
-    def add(self, *values: Any) -> str:
-        """Add values, and return their parameters, such as ``$3, $4``."""
-        first = len(self.values) + 1
-        self.values += values
-        return ", ".join([f"${number}" for number in range(first, len(self.values) + 1)])
-
-    def one_of(self, values: Collection[Any], kind: Literal["bigint", "text"] = "bigint") -> str:
-        """Add a list, and return what follows a column to test whether it is in that list."""
-        if not self.dialect.is_sqlite:
-            return f"= ANY ({self.add(list(values))}::{kind}[])"
-        if len(values) > _LISTED_MAX:
-            return f"IN (SELECT value FROM json_each({self.add(rows.json_list(values))}))"
-        return f"IN ({self.add(*values)})"
-
-    def limited_to(self, column: str, ids: Collection[int] | None) -> str:
-        """Return the condition that a column has one of these ids; None = any id."""
-        return "true" if ids is None else f"{column} {self.one_of(ids)}"
-
-
-def named(statement: str, **values: Any) -> tuple[Any, ...]:
-    """Return the arguments for a method of ``Sql``, from a statement with parameters like ``:now``.
-
-    Use it for statements with too many parameters to tell ``$1`` to ``$7`` apart.
-    """
-    numbered, names = _numbered(statement)
-    return numbered, *[values[name] for name in names]
-
-
-@functools.cache
-def _numbered(statement: str) -> tuple[str, list[str]]:
-    """Return a statement with numbers instead of names, and the names in that order."""
-    names = list(dict.fromkeys(_NAMED_PARAMETER.findall(statement)))
-    return _NAMED_PARAMETER.sub(lambda match: f"${names.index(match[1]) + 1}", statement), names
 
 
 async def find_row(sql: Sql, query: str, key: int | str, columns: tuple[str, ...]) -> Any:

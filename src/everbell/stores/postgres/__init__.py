@@ -1,7 +1,7 @@
 """The store on PostgreSQL, which many nodes share.
 
-Start with ``store``, which maps each method to its module. ``schema.sql`` has the tables, and the
-functions that claim and finish runs; ``queries.claims`` and ``queries.finish`` call them.
+Start with ``store``, which maps each method to its module. ``schema.sql`` shows the tables.
+``functions.sql`` claims and finishes runs; ``queries.claims`` and ``queries.finish`` call it.
 ``session`` runs the statements, and ``queries.lookups`` explains the unusual forms of their SQL.
 """
 

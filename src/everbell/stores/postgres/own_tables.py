@@ -57,12 +57,13 @@ class _Tables(NamedTuple):
 
 @functools.cache
 def _own_names() -> frozenset[str]:
-    """Return every word in ``schema.sql``, which includes the names of all our objects.
+    """Return every word in our two SQL files, which includes the names of all our objects.
 
     Only these must exist again after a restore, and not an index that an administrator has added.
     """
-    schema = Path(__file__).with_name("schema.sql").read_text(encoding="utf-8")
-    return frozenset(re.findall(r"\w+", schema))
+    tables = Path(__file__).with_name("schema.sql").read_text(encoding="utf-8")
+    functions = Path(__file__).with_name("functions.sql").read_text(encoding="utf-8")
+    return frozenset(re.findall(r"\w+", f"{tables}\n{functions}"))
 
 
 async def _read_tables(sql: PostgresSql) -> _Tables:

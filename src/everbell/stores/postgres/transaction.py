@@ -2,18 +2,13 @@
 
 import re
 from collections.abc import Sequence
+from string.templatelib import Template
 from typing import Any
 
 import asyncpg
 
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.statements import Statement, for_postgres, joined
-
-
-def bound(statement: Statement, values: Sequence[Any]) -> tuple[Any, ...]:
-    """Return a statement's text and values, as the driver's arguments."""
-    text, own_values = for_postgres(statement)
-    return text, *own_values, *values
 
 
 class PostgresSql:
@@ -34,55 +29,56 @@ class PostgresSql:
         self.changed = False
         self.affects_claims = False
 
-    async def rows(self, query: Statement, *values: Any) -> list[Any]:
+    def _arguments(self, statement: Statement) -> tuple[Any, ...]:
+        """Return a statement's text and values, as the driver takes them."""
+        text, values = for_postgres(statement)
+        return text, *values
+
+    async def rows(self, query: Statement) -> list[Any]:
         """Return all rows of a query."""
-        records: list[Any] = await self._con.fetch(*bound(query, values), timeout=self._timeout_s)
+        records: list[Any] = await self._con.fetch(*self._arguments(query), timeout=self._timeout_s)
         return records
 
-    async def many_rows(self, query: Statement, *values: Any, width: int) -> list[Any]:  # noqa: ARG002
+    async def many_rows(self, query: Statement, *, width: int) -> list[Any]:  # noqa: ARG002
         """Return all rows of a query. Only SQLite needs ``width``, their number of columns."""
-        return await self.rows(query, *values)
+        return await self.rows(query)
 
-    async def row(self, query: Statement, *values: Any) -> Any:
+    async def row(self, query: Statement) -> Any:
         """Return the first row, or None."""
-        return await self._con.fetchrow(*bound(query, values), timeout=self._timeout_s)
+        return await self._con.fetchrow(*self._arguments(query), timeout=self._timeout_s)
 
-    async def value(self, query: Statement, *values: Any) -> Any:
+    async def value(self, query: Statement) -> Any:
         """Return the first column of the first row, or None."""
-        return await self._con.fetchval(*bound(query, values), timeout=self._timeout_s)
+        return await self._con.fetchval(*self._arguments(query), timeout=self._timeout_s)
 
-    async def execute(self, statement: Statement, *values: Any) -> None:
+    async def execute(self, statement: Statement) -> None:
         """Run a change."""
-        await self.change(statement, *values)
+        await self.change(statement)
 
-    async def change(self, statement: Statement, *values: Any) -> int:
+    async def change(self, statement: Statement) -> int:
         """Run a change and return the number of changed rows."""
-        status = await self._con.execute(*bound(statement, values), timeout=self._timeout_s)
+        status = await self._con.execute(*self._arguments(statement), timeout=self._timeout_s)
         count = int(status.rpartition(" ")[2])  # the status is like "UPDATE 3"
         self.changed = self.changed or count > 0
         return count
 
-    async def returning(self, statement: Statement, *values: Any) -> list[Any]:
+    async def returning(self, statement: Statement) -> list[Any]:
         """Run a change and return its rows (RETURNING)."""
-        changed_rows = await self.rows(statement, *values)
+        changed_rows = await self.rows(statement)
         self.changed = self.changed or bool(changed_rows)
         return changed_rows
 
-    async def execute_together(self, statements: Sequence[Statement], *values: Any) -> None:
+    async def execute_together(self, statements: Sequence[Template]) -> None:
         """Run changes as one statement, so that they all read the same rows."""
         *others, last = statements
-        if isinstance(last, str):
-            texts = ", ".join(f"step{number} AS ({text})" for number, text in enumerate(others))
-            await self.change(f"WITH {texts} {last}", *values)
-            return
         steps = joined(
             ", ", (t"step{number:sql} AS ({step})" for number, step in enumerate(others))
         )
         await self.change(t"WITH {steps} {last}")
 
-    async def lock(self, query: Statement, *values: Any) -> None:
+    async def lock(self, query: Statement) -> None:
         """Run a query that takes locks."""
-        await self.rows(query, *values)
+        await self.rows(query)
 
     async def new_id(self, table: str) -> int:
         """Return the id for a new row."""
@@ -91,21 +87,21 @@ class PostgresSql:
 
     async def new_ids(self, table: str, count: int) -> range:
         """Reserve unused ids. A rollback also undoes the counter, so it leaves no gap."""
-        update = "UPDATE counters SET value = value + $2 WHERE name = $1 RETURNING value"
-        last = await self.value(update, table, count)
+        update = t"UPDATE counters SET value = value + {count} WHERE name = {table} RETURNING value"
+        last = await self.value(update)
         return range(last - count + 1, last + 1)
 
     async def has_table(self, table: str) -> bool:
         """Return whether a table exists."""
-        return bool(await self.value("SELECT to_regclass($1) IS NOT NULL", table))
+        return bool(await self.value(t"SELECT to_regclass({table}) IS NOT NULL"))
 
     async def add_failures(self, failures_json: str) -> int:
         """Add runs to ``everbell failed list``, and return how many entries are new.
 
         Work that is on the list already keeps the run that it shows as its last.
         """
-        query = "SELECT add_failed_work($1, p_updates_last_run => false)"
-        added = int(await self.value(query, failures_json))
+        query = t"SELECT add_failed_work({failures_json}, p_updates_last_run => false)"
+        added = int(await self.value(query))
         self.changed = self.changed or added > 0
         return added
 
@@ -120,12 +116,6 @@ class OlderSql(PostgresSql):
         super().__init__(con, timeout_s)
         self._missing = re.compile(rf"\b(r\.)?({'|'.join(missing)})\b")
 
-    async def rows(self, query: Statement, *values: Any) -> list[Any]:
-        """Return all rows of a query."""
-        text, *values_ = bound(query, values)
-        return await super().rows(self._missing.sub("NULL::bigint", text), *values_)
-
-    async def row(self, query: Statement, *values: Any) -> Any:
-        """Return the first row, or None."""
-        text, *values_ = bound(query, values)
-        return await super().row(self._missing.sub("NULL::bigint", text), *values_)
+    def _arguments(self, statement: Statement) -> tuple[Any, ...]:
+        text, *values = super()._arguments(statement)
+        return self._missing.sub("NULL::bigint", text), *values

@@ -33,7 +33,7 @@ LOWEST = (-(2**63), 0, "")
 
 
 def call(function: str, select: str = "*", /, **arguments: Any) -> tuple[Any, ...]:
-    """Return the query and the values that call a function of ``schema.sql`` with named arguments.
+    """Return the query and the values that call a database function with named arguments.
 
     For example, ``call("f", p_now=5)`` returns ``SELECT * FROM f(p_now => $1)`` and 5.
     """

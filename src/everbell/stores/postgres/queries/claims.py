@@ -1,4 +1,4 @@
-"""Stores the decisions of a node about slots, with one call of a function in ``schema.sql``.
+"""Stores the decisions of a node about slots, with one call of a function in ``functions.sql``.
 
 A ``Decision`` is about one due job, such as "01:00 was missed, claim 02:00, and move the cursor to
 03:00". The *cursor* is the job's first undecided slot. Skipped, missed and queued slots are

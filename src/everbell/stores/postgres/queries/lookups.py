@@ -2,7 +2,7 @@
 
 The statistics of ``runs`` are nearly always wrong: they describe an empty table, or only runs for
 next week, when thousands of runs arrive. An ordinary join may then read all runs for each given
-key. So each statement leaves the planner only one plan. ``schema.sql`` follows the same rules:
+key. So each statement leaves the planner only one plan. ``functions.sql`` follows the same rules:
 
 - A *lookup* is a subquery that compares each column of the key with ``=``. In FROM, it is LATERAL
   and ends with ``OFFSET 0``, so that it can't become a join (``Dialect.lookup``).

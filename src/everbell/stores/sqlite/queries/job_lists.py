@@ -1,4 +1,4 @@
-"""Lists the jobs that match a filter. ``stores.job_lists`` has the parts that all databases share."""
+"""Lists jobs by a filter; ``jobs`` reads and changes single ones."""
 
 from string.templatelib import Template
 from typing import Any
@@ -12,6 +12,7 @@ from everbell.ports.store import JobFilter, Page
 from everbell.stores import rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.job_lists import MENTIONS_BOOT, count_query, is_after, job_terms, order_by
+from everbell.stores.sqlite.queries.jobs import by_ids
 from everbell.stores.sqlite.queries.shared import execute
 from everbell.stores.statements import Statement, joined, limited_to
 
@@ -38,13 +39,7 @@ def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job]
     page_rows = fitting(listed, lambda row: int(row[1] or 0), page.max_bytes)
     total = execute(sql, counting).get
 
-    # In the order of the ids: sorting complete rows would copy every definition.
-    ids_json = rows.json_list(job_id for job_id, _ in page_rows)
-    whole_jobs = t"""
-        SELECT {rows.JOB:sql} FROM (SELECT value AS wanted FROM json_each({ids_json}))
-        CROSS JOIN jobs ON id = wanted
-        LEFT JOIN definitions ON job_id = id
-    """
+    whole_jobs = by_ids(job_id for job_id, _ in page_rows)
     return [rows.job(row) for row in execute(sql, whole_jobs)], total
 
 

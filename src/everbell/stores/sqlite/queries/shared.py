@@ -4,9 +4,8 @@ They are ``async`` functions because PostgreSQL needs that. A cursor answers at 
 never wait, and run to their end in one step, in the thread that has the connection.
 """
 
-import functools
-import re
 from collections.abc import Callable, Coroutine, Sequence
+from string.templatelib import Template
 from typing import Any, Concatenate
 
 import apsw
@@ -16,8 +15,6 @@ from everbell.stores.dialect import SQLITE
 from everbell.stores.sql import Sql
 from everbell.stores.sqlite.queries import failures
 from everbell.stores.statements import Statement, for_sqlite
-
-_PARAMETER = re.compile(r"\$(?=[0-9])")
 
 
 def run_shared[**P, T](
@@ -36,32 +33,22 @@ def run_shared[**P, T](
     raise AssertionError("a shared operation may only wait for its transaction")
 
 
-def execute(cursor: apsw.Cursor, statement: Statement, *values: Any) -> apsw.Cursor:
+def execute(cursor: apsw.Cursor, statement: Statement) -> apsw.Cursor:
     """Run a statement on a cursor."""
-    if not isinstance(statement, str):
-        return cursor.execute(*for_sqlite(statement))
-    return cursor.execute(_with_question_marks(statement), values)
+    return cursor.execute(*for_sqlite(statement))
 
 
-def many_rows(cursor: apsw.Cursor, query: Statement, *values: Any, width: int) -> list[Any]:
+def many_rows(cursor: apsw.Cursor, query: Statement, *, width: int) -> list[Any]:
     """Return the rows of a query that has ``width`` columns, faster than ``fetchall``.
 
     SQLite packs all rows into one JSON value, because the thread would wait for the GIL after each.
     """
     columns = ", ".join(f"c{number}" for number in range(width))
-    if not isinstance(query, str):
-        as_list = f"json_group_array(json_array({columns}))"
-        packed = t"WITH many ({columns:sql}) AS ({query}) SELECT {as_list:sql} FROM many"
-        return msgspec.json.decode(execute(cursor, packed).get, type=list[Any])
-    as_json = f"""
-        WITH many ({columns}) AS ({query}) SELECT json_group_array(json_array({columns})) FROM many
+    as_json = t"""
+        WITH many ({columns:sql}) AS ({query:sql})
+        SELECT json_group_array(json_array({columns:sql})) FROM many
     """
-    return msgspec.json.decode(execute(cursor, as_json, *values).get, type=list[Any])
-
-
-@functools.lru_cache(maxsize=200)  # as many as a connection keeps prepared
-def _with_question_marks(statement: str) -> str:
-    return _PARAMETER.sub("?", statement)
+    return msgspec.json.decode(execute(cursor, as_json).get, type=list[Any])
 
 
 class SqliteSql:
@@ -74,42 +61,42 @@ class SqliteSql:
     def __init__(self, cursor: apsw.Cursor) -> None:
         self._cursor = cursor
 
-    async def rows(self, query: Statement, *values: Any) -> list[Any]:
+    async def rows(self, query: Statement) -> list[Any]:
         """See Sql."""
-        return execute(self._cursor, query, *values).fetchall()
+        return execute(self._cursor, query).fetchall()
 
-    async def many_rows(self, query: Statement, *values: Any, width: int) -> list[Any]:
+    async def many_rows(self, query: Statement, *, width: int) -> list[Any]:
         """See Sql."""
-        return many_rows(self._cursor, query, *values, width=width)
+        return many_rows(self._cursor, query, width=width)
 
-    async def row(self, query: Statement, *values: Any) -> Any:
+    async def row(self, query: Statement) -> Any:
         """See Sql."""
-        return execute(self._cursor, query, *values).fetchone()
+        return execute(self._cursor, query).fetchone()
 
-    async def value(self, query: Statement, *values: Any) -> Any:
+    async def value(self, query: Statement) -> Any:
         """See Sql."""
-        row = execute(self._cursor, query, *values).fetchone()
+        row = execute(self._cursor, query).fetchone()
         return None if row is None else row[0]
 
-    async def execute(self, statement: Statement, *values: Any) -> None:
+    async def execute(self, statement: Statement) -> None:
         """See Sql."""
-        execute(self._cursor, statement, *values)
+        execute(self._cursor, statement)
 
-    async def change(self, statement: Statement, *values: Any) -> int:
+    async def change(self, statement: Statement) -> int:
         """See Sql."""
-        execute(self._cursor, statement, *values)
+        execute(self._cursor, statement)
         return self._cursor.connection.changes()
 
-    async def returning(self, statement: Statement, *values: Any) -> list[Any]:
+    async def returning(self, statement: Statement) -> list[Any]:
         """See Sql."""
-        return execute(self._cursor, statement, *values).fetchall()
+        return execute(self._cursor, statement).fetchall()
 
-    async def execute_together(self, statements: Sequence[Statement], *values: Any) -> None:
+    async def execute_together(self, statements: Sequence[Template]) -> None:
         """See Sql."""
         for statement in statements:
-            execute(self._cursor, statement, *values)
+            execute(self._cursor, statement)
 
-    async def lock(self, query: Statement, *values: Any) -> None:
+    async def lock(self, query: Statement) -> None:
         """Do nothing: there is only one writer at a time, so rows need no locks."""
 
     async def new_id(self, table: str) -> int | None:  # noqa: ARG002
