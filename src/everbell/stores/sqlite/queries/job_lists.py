@@ -1,4 +1,4 @@
-"""Lists jobs by a filter; ``jobs`` reads and changes single ones."""
+"""Lists the jobs that match a filter. ``stores.job_lists`` has the shared parts."""
 
 from string.templatelib import Template
 from typing import Any
