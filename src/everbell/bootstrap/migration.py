@@ -71,7 +71,9 @@ async def _source(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
     if url.startswith("rqlite"):
         return RqliteMigrationSource(*_cluster(loaded, url), directory)
     with requires_driver():
-        from everbell.stores.postgres.migration_source import PostgresMigrationSource  # noqa: PLC0415
+        from everbell.stores.postgres.migration_source import (  # noqa: PLC0415
+            PostgresMigrationSource,
+        )
     snapshot = SqliteSnapshot.open(directory / "source.db")
     tls = postgres_tls(loaded.settings, home)
     return await PostgresMigrationSource.open(url, snapshot, tls=tls)
@@ -85,7 +87,9 @@ async def _target(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
         directory = scratch()
         return RqliteMigrationTarget(*_cluster(loaded, url), directory)
     with requires_driver():
-        from everbell.stores.postgres.migration_target import PostgresMigrationTarget  # noqa: PLC0415
+        from everbell.stores.postgres.migration_target import (  # noqa: PLC0415
+            PostgresMigrationTarget,
+        )
     how_to_replace = ""
     # This is the advice for a target that already has jobs. Normally we say to create another
     # database, but that wouldn't have the Django project's tables.

@@ -50,7 +50,10 @@ class Traces:
             from opentelemetry.sdk.resources import OTELResourceDetector, Resource  # noqa: PLC0415
             from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415
             from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
-            from opentelemetry.sdk.trace.sampling import ParentBased, TraceIdRatioBased  # noqa: PLC0415
+            from opentelemetry.sdk.trace.sampling import (  # noqa: PLC0415
+                ParentBased,
+                TraceIdRatioBased,
+            )
         except ImportError as error:
             raise _missing(error) from error
         from_environment = OTELResourceDetector().detect().attributes
@@ -118,7 +121,9 @@ class _Attempt:
 
 def _otlp(settings: Telemetry) -> SpanExporter:
     try:  # a lazy import would fail only later
-        from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415
+        from opentelemetry.exporter.otlp.proto.http.trace_exporter import (  # noqa: PLC0415
+            OTLPSpanExporter,
+        )
     except ImportError as error:
         raise _missing(error) from error
     endpoint = settings.traces_endpoint or None

@@ -46,7 +46,7 @@ _LIVE_NODES = conditions.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1
 _CREATED = re.compile(
     r"(?:CREATE (?:OR REPLACE |UNLOGGED )?(?:TABLE|VIEW|SEQUENCE|FUNCTION)|RENAME TO) (\w+)"
 )
-_DROPPED_FUNCTIONS = re.compile(r"DROP FUNCTION IF EXISTS ([\w,\s]+);")
+_DROPPED_FUNCTIONS = re.compile(r"DROP FUNCTION IF EXISTS ([^;]+)")
 # Roles that may use the jobs table may also use new tables. That includes its owner, in case the
 # migrating role couldn't switch to it.
 _GRANTS_OF_SAME_RIGHTS = f"""
