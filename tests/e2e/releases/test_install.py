@@ -272,3 +272,24 @@ def test_a_node_of_the_previous_release_finishes_its_runs_after_an_install(
     node.stop()
     until(lambda: has_ended(dump), 10, "the function's program has ended")
     assert "Traceback" not in node.log()
+
+
+@pytest.mark.parametrize("running", [THIS_VERSION])
+@pytest.mark.parametrize("words", ["job run backup --wait", "run watch {run}", "run logs {run} -f"])
+def test_a_command_that_follows_a_run_ends_although_its_files_are_removed(words, node, tmp_path):
+    run_id = Gate(node, tmp_path).start("backup", max_running=2)
+    command = [sys.executable, "-P", "-m", "everbell", *words.format(run=run_id).split()]
+    env = os.environ | {"PYTHONPATH": str(tmp_path / "installed"), "PYTHONUNBUFFERED": "1"}
+    with subprocess.Popen(
+        command, cwd=node.directory, env=env, stdout=subprocess.PIPE, text=True
+    ) as following:
+        try:
+            assert "begun\n" in following.stdout
+
+            shutil.rmtree(tmp_path / "installed")
+            (tmp_path / "backup").touch()
+
+            assert following.wait(20) == 0
+            assert "ended" in following.stdout.read()
+        finally:
+            following.kill()

@@ -53,7 +53,7 @@ class _NoLines(UsageError):
     """A crontab has only comments and variables."""
 
 
-@click.command(cls=Command, layout=_CRONTAB)
+@click.command(cls=Command, layout=_CRONTAB, is_long_running=True)
 @click.argument("file")
 @click.option("--user", help="Owner of the crontab; its commands run as this user.")
 @click.option("--system", is_flag=True, help="Lines name a user before the command (/etc/crontab).")

@@ -34,7 +34,7 @@ def service() -> None:
     """Run Everbell as a systemd service."""
 
 
-@service.command("install")
+@service.command("install", is_long_running=True)
 @click.option("--agent", is_flag=True, help=f"Install an agent; {JOIN} has its token.")
 @allow_http_option
 @click.option(

@@ -26,7 +26,7 @@ from everbell.domain.errors import ConflictError, UsageError
 from everbell.importing import record
 
 
-@click.command("uninstall", cls=Command)
+@click.command("uninstall", cls=Command, is_long_running=True)
 @click.option("--agent", is_flag=True, help="Uninstall the agent.")
 @click.option(
     "--restore/--no-restore",
