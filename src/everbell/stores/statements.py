@@ -100,6 +100,7 @@ class _Writer:
     def _one_of(self, values: Collection[Any], postgres_type: str) -> str:
         if self._sign == "$":
             return f"= ANY ({self._parameter(list(values))}::{postgres_type}[])"
-        if len(values) > _LISTED_MAX:
+        # With `IN ()`, SQLite drops the other conditions, and then refuses a partial INDEXED BY.
+        if not values or len(values) > _LISTED_MAX:
             return f"IN (SELECT value FROM json_each({self._parameter(rows.json_list(values))}))"
         return f"IN ({', '.join(map(self._parameter, values))})"
