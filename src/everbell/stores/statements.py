@@ -57,34 +57,39 @@ class _Writer:
 
     def __init__(self, sign: str) -> None:
         self._sign = sign
+        self._parts: list[str] = []
         self._values: list[Any] = []
         self._parameters: dict[tuple[str, int], str] = {}
 
     def written(self, statement: Statement) -> tuple[str, list[Any]]:
-        text = statement if isinstance(statement, str) else self._text(statement)
-        return text, self._values
+        if isinstance(statement, str):
+            return statement, []
+        self._write(statement)
+        return "".join(self._parts), self._values
 
-    def _text(self, template: Template) -> str:
-        parts = []
+    def _write(self, template: Template) -> None:
+        # Every poll of a node comes through here, so the usual cases call no other method.
+        parts = self._parts
         for part in template:
             if isinstance(part, str):
                 parts.append(part)
-            elif isinstance(part.value, Template):
-                parts.append(self._text(part.value))
-            elif part.format_spec:
-                parts.append(self._formatted(part.value, part.format_spec))
+                continue
+            value, form = part.value, part.format_spec
+            if isinstance(value, Template):
+                self._write(value)
+            elif form == "sql":
+                parts.append(f"{value}")
+            elif form:
+                parts.append(self._list(value, form))
             else:
                 # A repeated value is one parameter, so PostgreSQL infers its type from any place.
-                identity = part.expression, id(part.value)
+                identity = part.expression, id(value)
                 if identity not in self._parameters:
-                    self._parameters[identity] = self._parameter(part.value)
+                    self._parameters[identity] = self._parameter(value)
                 parts.append(self._parameters[identity])
-        return "".join(parts)
 
-    def _formatted(self, value: Any, form: str) -> str:
+    def _list(self, value: Any, form: str) -> str:
         match form:
-            case "sql":
-                return str(value)
             case "each":
                 return ", ".join(map(self._parameter, value))
             case "in":
