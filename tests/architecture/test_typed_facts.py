@@ -27,7 +27,7 @@ GROUPS = {
 OTHER_LISTS = {
     "cli/runs/run.py": "the choices of `run cancel --state`",
     "client/records.py": "generated",
-    "core/pipelines/repair.py": "states of needed slots",
+    "core/pipelines/advice.py": "states of needed slots",
     "domain/jobs/policies.py": "a stored default, which must never change",
     "domain/pipelines/needs.py": "states of needed slots",
     "telemetry/traces.py": "the status of a span",

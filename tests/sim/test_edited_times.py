@@ -9,7 +9,7 @@ from everbell.domain.jobs.policies import Needs
 from everbell.domain.schedule.base import to_us
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions
-from everbell.usecases.ledger.backfill import BackfillRequest
+from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.virtual.calendar_life import WITH_DATE, WITH_PERIOD, in_calendar_life
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from everbell.core.ledger import note_deletion
-from everbell.core.pipelines.repair import repair_of
+from everbell.core.pipelines.advice import remedies_of
 from everbell.domain.errors import ConflictError, LimitError, ValidationError
 from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.jobs.definition import Definition
@@ -19,10 +19,10 @@ from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger import backfill_passes, backfill_pipeline
-from everbell.usecases.ledger.backfill import BackfillRequest
-from everbell.usecases.runs import marks, runs
-from everbell.usecases.runs.work_requests import WorkSelection
+from everbell.usecases.runs import runs
+from everbell.usecases.work import backfill_passes, backfill_pipeline, marks
+from everbell.usecases.work.backfill import BackfillRequest
+from everbell.usecases.work.selection import WorkSelection
 from support.databases import direct
 from support.sim.agent_site import with_agent
 from support.virtual.engine_bench import BASE_US, passes
@@ -364,7 +364,7 @@ async def test_the_advice_for_the_latest_day_of_a_pass_repairs_its_older_days_to
     await passes(20)
 
     latest = max(await small.rows(report), key=lambda run: run.key)
-    repair = await repair_of(small.store, report, latest)
+    repair = await remedies_of(small.store, report, latest)
     await small.retry_failed(WorkSelection(from_us=repair.selection.since_us))
     await passes(30)
 

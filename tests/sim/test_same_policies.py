@@ -21,8 +21,9 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
-from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.runs import runs
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
@@ -58,7 +59,7 @@ async def skipped_by_a_hold(small):
 async def test_a_bulk_retry_leaves_out_a_job_that_never_ran(small):
     await skipped_by_a_hold(small)
 
-    handled = await handle(failed_work.retry, small.services)
+    handled = await handle(undone_work.retry, small.services)
 
     assert handled.amount == 0
     assert handled.left_out == {"never_ran": 1}
@@ -67,9 +68,9 @@ async def test_a_bulk_retry_leaves_out_a_job_that_never_ran(small):
 @on_small_cluster()
 async def test_a_bulk_retry_sends_a_job_that_never_ran_on_request(small):
     await skipped_by_a_hold(small)
-    await handle(failed_work.retry, small.services)  # leaves it out
+    await handle(undone_work.retry, small.services)  # leaves it out
 
-    await handle(failed_work.retry, small.services, include=["never_ran"])
+    await handle(undone_work.retry, small.services, include=["never_ran"])
     await passes(3)
 
     assert len(small.calls) == 1
@@ -122,7 +123,7 @@ async def test_a_dismissal_cancels_a_waiting_retry(small):
     await passes(4)
     notes = []
 
-    await handle(failed_work.dismiss, warning_to(small, notes))
+    await handle(undone_work.dismiss, warning_to(small, notes))
     await holds.release(small.services, LOCAL, hold.id, "skip")
     await small.ended(failure.job, count=2)
 
@@ -138,7 +139,7 @@ async def test_a_dismissal_warns_of_a_running_retry_and_outlasts_its_failure(sma
     await passes(4)
     notes = []
 
-    await handle(failed_work.dismiss, warning_to(small, notes))
+    await handle(undone_work.dismiss, warning_to(small, notes))
     await small.ended(failure.job, count=2)
 
     assert len(small.calls) == 2

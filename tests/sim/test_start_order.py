@@ -15,9 +15,9 @@ from everbell.domain.times import US
 from everbell.ports.store import RunFilter
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.runs import runs
+from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.contracts.making import NOW, add_job, decision, unclaimed
 from support.sim.agent_site import with_agent

@@ -25,8 +25,9 @@ from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import failed_work, future_runs, runs
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.runs import future_runs, runs
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
@@ -143,7 +144,7 @@ class Twin:
                 await runs.retry(self.services, LOCAL, work.run.id)
 
     async def dismiss(self, job):
-        await failed_work.dismiss(self.services, LOCAL, WorkSelection(job=job.id), self.cursor())
+        await undone_work.dismiss(self.services, LOCAL, WorkSelection(job=job.id), self.cursor())
 
     def update_receiver(self):
         outcome = FAILED if self.is_receiver_down else DONE
@@ -193,7 +194,7 @@ class Twin:
         self.clock_doubt_ends_s = self.small.clock.monotonic() + CLOCK_DOUBT_S
 
     async def on_retry_all(self):
-        await failed_work.retry(self.services, LOCAL, WorkSelection(), self.cursor())
+        await undone_work.retry(self.services, LOCAL, WorkSelection(), self.cursor())
 
     async def on_dismiss(self):
         if job := await self.random_reminder("failed", "retrying", "expired"):
@@ -260,7 +261,7 @@ class RunAtTime(Twin):
         await future_runs.run_at(self.services, LOCAL, job, at_us)
 
     async def redo(self, job):
-        await failed_work.retry(self.services, LOCAL, WorkSelection(job=job.id), self.cursor())
+        await undone_work.retry(self.services, LOCAL, WorkSelection(job=job.id), self.cursor())
 
 
 def play(kind, roles, seed, *, with_recurring_jobs=False):

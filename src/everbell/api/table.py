@@ -11,7 +11,6 @@ from everbell.api import (
     routes_batches,
     routes_cluster,
     routes_deletions,
-    routes_failed_work,
     routes_hosts,
     routes_jobs,
     routes_ledger,
@@ -25,6 +24,7 @@ from everbell.api import (
     routes_sessions,
     routes_setup,
     routes_versions,
+    routes_work,
 )
 from everbell.api.call import Call, Endpoint, raw_answer
 from everbell.api.openapi import document
@@ -51,7 +51,7 @@ _MODULES = (
     routes_apply,
     routes_runs,
     routes_run_keys,
-    routes_failed_work,
+    routes_work,
     routes_limits,
     routes_secrets,
     routes_cluster,

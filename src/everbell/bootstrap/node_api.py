@@ -17,7 +17,7 @@ from everbell.telemetry.metrics import MAX_JOBS, JobReading, Metrics, Reading
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
-from everbell.usecases.runs.owed import counts
+from everbell.usecases.work.search import counts
 from everbell.web.app import routes as dashboard_routes
 
 FAILING = 200

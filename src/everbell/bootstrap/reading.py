@@ -4,13 +4,13 @@ from collections.abc import Callable
 from functools import partial
 
 from everbell.config.schema import Settings
-from everbell.domain.runs.undone import CountUndone
+from everbell.domain.work.counts import CountUndone
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
 from everbell.system import SystemEntropy
 from everbell.usecases.context import Services
 from everbell.usecases.offload import InPlace, Offload
-from everbell.usecases.runs.owed.counts import count_of_job
+from everbell.usecases.work.search.counts import count_of_job
 
 
 def reading_services(

@@ -77,7 +77,7 @@ COMMANDS = {
     ),
     "job": ("everbell.cli.jobs.job:job", "Create, edit, run and list jobs."),
     "run": ("everbell.cli.runs.run:run", "List runs, read their output, cancel and retry them."),
-    "failed": ("everbell.cli.runs.failed:failed", "List, retry and dismiss work that has failed."),
+    "failed": ("everbell.cli.work.failed:failed", "List, retry and dismiss work that has failed."),
     "ping": ("everbell.cli.urls.ping:ping", "Report a job that runs elsewhere."),
     "why": ("everbell.cli.ledger.why:why", "Explain why a job ran, or didn't."),
     "schedule": (
@@ -104,7 +104,7 @@ COMMANDS = {
         "everbell.cli.ledger.simulate:simulate",
         "Show what would happen during an outage.",
     ),
-    "backfill": ("everbell.cli.pipelines.backfill:backfill", "Run jobs for times in the past."),
+    "backfill": ("everbell.cli.work.backfill:backfill", "Run jobs for times in the past."),
     "project": ("everbell.cli.projects:project", "Manage projects, the namespaces of jobs."),
     "limit": ("everbell.cli.projects:limit", "Limit how many jobs run at the same time."),
     "secret": (

@@ -48,7 +48,7 @@ from everbell.domain.run_input import RunInput, decode_input, encode_input
 from everbell.domain.runs.states import FINAL
 from everbell.domain.times import US
 from everbell.ports.store import Store
-lazy from everbell.core.runs import read_work
+lazy from everbell.core.work.runs import read_work
 lazy from everbell.django.models import RequestedRun
 lazy from everbell.django.waiting import find_run
 lazy from everbell.integrations import declare

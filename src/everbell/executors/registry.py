@@ -2,7 +2,7 @@
 
 from everbell.config.schema import Settings
 from everbell.core.attempts.functions import Functions
-from everbell.domain.runs.undone import CountUndone
+from everbell.domain.work.counts import CountUndone
 from everbell.executors.container.executor import ContainerExecutor
 from everbell.executors.external import ExternalExecutor
 from everbell.executors.http.executor import HttpExecutor

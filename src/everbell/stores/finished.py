@@ -13,7 +13,7 @@ from everbell.domain.machines.machines import EACH
 from everbell.ports.job_filter import JobFilter
 from everbell.stores import conditions, rows
 from everbell.stores.dialect import Dialect
-from everbell.stores.work import NEVER_RAN, Key, is_listed, is_superseded
+from everbell.stores.work.fragments import NEVER_RAN, Key, is_listed, is_superseded
 
 
 def finished_terms(where: JobFilter, dialect: Dialect) -> list[str]:

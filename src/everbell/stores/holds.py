@@ -18,10 +18,10 @@ from everbell.domain.ledger.decision import Release
 from everbell.domain.ledger.passed_slots import earlier_slots
 from everbell.stores import conditions, rows
 from everbell.stores.dialect import Dialect
-from everbell.stores.failed_work import add_failures
 from everbell.stores.finished import is_one_time
 from everbell.stores.locks import lock_definitions, stop_claims
 from everbell.stores.sql import Sql
+from everbell.stores.work.undone_requests import add_failures
 
 COLUMNS = "id, scope, target_id, reason, who, created_us, until_us, choice, pause_retries"
 

@@ -19,7 +19,7 @@ from everbell.ports.bulk import AttemptKey
 from everbell.ports.output import OutputChunk
 from everbell.stores import rows
 from everbell.stores.sql import Sql
-from everbell.stores.work import GIVEN, KEY_COLUMNS, has_key
+from everbell.stores.work.fragments import GIVEN, KEY_COLUMNS, has_key
 
 
 def _is_of_given_attempt(alias: str) -> str:

@@ -17,7 +17,7 @@ from everbell.domain.runs.summaries import KEPT, ExpiredRun, Summary
 from everbell.ports.summaries import OldRunsPage
 from everbell.stores import rows
 from everbell.stores.sql import Sql
-from everbell.stores.work import GIVEN, KEY_COLUMNS, keys_json
+from everbell.stores.work.fragments import GIVEN, KEY_COLUMNS, keys_json
 
 _FIELD_BY_COLUMN = {
     "project_id": "project_id",

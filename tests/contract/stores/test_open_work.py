@@ -15,9 +15,10 @@ from everbell.ports.store import RunFilter
 from everbell.testing.virtual import SimClock, SimEntropy
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL, Services
-from everbell.usecases.ledger.backfill import BackfillRequest
-from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.runs import runs
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.backfill import BackfillRequest
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.callers.backfills import backfill
 from support.contracts.making import NOW, SEC, add_job, decision, unclaimed
 from support.contracts.open_work import keep_failed_work
@@ -71,7 +72,7 @@ async def test_old_failed_work_is_retried_with_its_input(store, services):
     await purge(store)
     await purge(store)
 
-    await failed_work.retry(services, LOCAL, WorkSelection(), Cursor(LATER))
+    await undone_work.retry(services, LOCAL, WorkSelection(), Cursor(LATER))
 
     [queued] = await stored(store, ("queued",))
     assert await store.read_input(queued) == INPUT
@@ -128,7 +129,7 @@ async def test_work_beyond_the_limit_expires(store):
 
 @pytest.mark.usefixtures("too_much_work")
 async def test_only_work_beyond_the_limit_has_a_date_of_expiry(store, services):
-    times = await failed_work.expiry_times(services, LOCAL, await store.list_failed(ALL, 9))
+    times = await undone_work.expiry_times(services, LOCAL, await store.list_failed(ALL, 9))
 
     assert list(times.values()) == [NOW + 30 * DAY_US, FOREVER_US, FOREVER_US]
 
@@ -173,7 +174,7 @@ async def test_a_failed_slot_expires_once_the_job_has_a_later_one(store):
 async def test_simultaneous_retries_give_one_run(store, services):
     work = await failed(store, await add_job(store), "a")
     single = [runs.retry(services, LOCAL, work.id) for _ in range(6)]
-    bulk = [failed_work.retry(services, LOCAL, WorkSelection(), Cursor(LATER)) for _ in range(3)]
+    bulk = [undone_work.retry(services, LOCAL, WorkSelection(), Cursor(LATER)) for _ in range(3)]
 
     results = await asyncio.gather(*single, *bulk, return_exceptions=True)
 

@@ -16,7 +16,7 @@ from everbell.cli import main
 atexit.register(lambda: print(*sys.modules))
 main.{entry}(["job", "list"])
 """
-RARE = "everbell.usecases.jobs.left_undone"
+RARE = "everbell.usecases.work.left_undone"
 
 
 @pytest.fixture

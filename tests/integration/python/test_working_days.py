@@ -19,9 +19,10 @@ from everbell.testing.kit import freeze
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import job_warnings, jobs
-from everbell.usecases.ledger import backfill, backfill_pipeline, explain_run, verify
+from everbell.usecases.ledger import explain_run, verify
 from everbell.usecases.runs import skipping
 from everbell.usecases.schedule import preview
+from everbell.usecases.work import backfill, backfill_pipeline
 
 PAYDAY = {"exclude": ["--12-25"], "on_day_off": "previous"}
 

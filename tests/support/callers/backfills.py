@@ -1,6 +1,6 @@
 """The backfill of one job, as the API requests it."""
 
-from everbell.usecases.ledger import backfill_pipeline
+from everbell.usecases.work import backfill_pipeline
 
 
 async def backfill(services, actor, job, request):

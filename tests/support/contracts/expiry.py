@@ -20,9 +20,9 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.run import RunKey
 from everbell.domain.runs.expiry import kept_from_us
-from everbell.domain.runs.owed import Dismissal
 from everbell.domain.secrets.idempotent_responses import RequestAnswer
 from everbell.domain.times import DAY_US
+from everbell.domain.work.slots import Dismissal
 from everbell.engine.upkeep import retention
 from everbell.engine.upkeep.retention import Retention
 from everbell.stores import expiry

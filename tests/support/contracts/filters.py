@@ -181,8 +181,11 @@ class FiltersContract:
         like_once = {"schedule": once, "repeat": False}
         await add_job(store, "decoy", schedule="@daily", misfire=catch_up, data=like_once)
 
-        assert await names(store, may_owe_each_slot=True) == ["template", "override", "decoy"]
-        assert await names(store, may_owe_each_slot=True, up_to=last.id) == ["template", "override"]
+        assert await names(store, each_slot_may_count=True) == ["template", "override", "decoy"]
+        assert await names(store, each_slot_may_count=True, up_to=last.id) == [
+            "template",
+            "override",
+        ]
 
     async def test_jobs_with_exclusions_are_found(self, store):
         await add_job(store, "decoy", description='"exclude":["')

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.run import BackfillPass, RunKey
-from everbell.domain.runs.owed import Dismissal
+from everbell.domain.work.slots import Dismissal
 from everbell.ports.store import RunFilter
 from everbell.ports.work import SlotEnd
 from support.contracts.making import NOW, SEC, add_job, decision, new_run, unclaimed
@@ -161,14 +161,14 @@ class OwedSlotsContract:
         checked = replace(retry(job, "r1", slot), asks_check=True)
         plain = replace(retry(job, "r2", slot), retried_trigger_id="r1")
 
-        await store.retry_slots([checked])
+        await store.queue_work([checked])
         await store.enqueue(plain, NOW)
 
         assert await store.asks_check(checked.key)
         assert not await store.asks_check(plain.key)
 
     async def test_a_slot_gets_one_retry_at_a_time_until_it_is_done(self, store):
-        """``retry_slots`` returns how many retries it has queued."""
+        """``queue_work`` returns how many retries it has queued."""
         job = await add_job(store)
         slot = RunKey(NOW, job.id)
         first, rival, second, third = [
@@ -176,22 +176,22 @@ class OwedSlotsContract:
         ]
 
         # A retry for another version of the job is refused.
-        assert await store.retry_slots([replace(first, version=9)]) == 0
+        assert await store.queue_work([replace(first, version=9)]) == 0
 
         # Of two simultaneous retries, one is queued.
-        counts = await asyncio.gather(store.retry_slots([first]), store.retry_slots([rival]))
+        counts = await asyncio.gather(store.queue_work([first]), store.queue_work([rival]))
         assert sorted(counts) == [0, 1]
         [(_, winner)] = await store.stand_ins([slot])
         assert winner.parent == "7-1"
 
         # Once it has failed, the slot gets another retry, but only under a new key.
         await ended(store, winner.key, state="failed", listing="no")
-        assert await store.retry_slots([replace(first, key=winner.key)]) == 0
-        assert await store.retry_slots([second]) == 1
+        assert await store.queue_work([replace(first, key=winner.key)]) == 0
+        assert await store.queue_work([second]) == 1
 
         # After a success, the slot gets no more retries.
         await ended(store, second.key, state="succeeded", listing="no")
-        assert await store.retry_slots([third]) == 0
+        assert await store.queue_work([third]) == 0
 
     async def test_dismissals_are_stored_once_and_deleted_with_their_job(self, store):
         job = await add_job(store)

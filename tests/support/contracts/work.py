@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.ledger.decision import ReplacementRun, UndecidedSlots
 from everbell.domain.run import RunKey
-from everbell.domain.runs.work import PASSED_OVER, FailedCount
+from everbell.domain.work.results import PASSED_OVER
+from everbell.domain.work.undone import FailedCount
 from everbell.ports.health import PendingReport
 from everbell.ports.store import JobFilter, Page, Verdict
 from everbell.ports.work import WorkFilter, WorkPosition

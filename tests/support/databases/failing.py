@@ -1,6 +1,6 @@
 """Ends queued runs in a store, as a node would."""
 
-from everbell.domain.runs.work import listing_of
+from everbell.domain.work.undone import listing_of
 from everbell.ports.store import Finish
 
 

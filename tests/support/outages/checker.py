@@ -18,10 +18,10 @@ class Checker:
         self._first_calls = {Work(call.caller, call.slot): call for call in reversed(calls)}
         self._done = {Work(call.caller, call.slot) for call in calls if call.is_accepted}
 
-    def _owes_each_slot(self, job):
+    def _each_slot_counts(self, job):
         if job.has_template or job.misfire == "all":
             return True
-        return bool(job.follows) and self._owes_each_slot(self._jobs[job.follows])
+        return bool(job.follows) and self._each_slot_counts(self._jobs[job.follows])
 
     def owed(self):
         """Return the work that is owed now. A follower owes a slot once its leader has done it."""
@@ -32,7 +32,7 @@ class Checker:
             slots = self._story.slots(job)
             if job.follows:
                 slots = sorted(work.slot for work in self._done if work.caller == job.follows)
-            if not self._owes_each_slot(job):
+            if not self._each_slot_counts(job):
                 slots = slots[-1:]
             owed |= {Work(caller, slot) for slot in slots}
         return owed - self._done

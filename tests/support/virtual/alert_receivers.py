@@ -17,7 +17,7 @@ from everbell.ports.executor import ProgramMail
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.runs.owed.counts import count_of_job
+from everbell.usecases.work.search.counts import count_of_job
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE
 

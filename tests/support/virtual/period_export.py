@@ -14,8 +14,8 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import runs
+from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.virtual.engine_bench import BASE_US, passes
 

@@ -17,8 +17,9 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import failed_work, runs
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.runs import runs
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.sim.cluster import SECRET, Cluster, SimProcess
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.scenarios import as_test
@@ -121,7 +122,7 @@ class Small:
         include = ("scheduled", "never_ran")
         cursor = Cursor(self.clock.now_us())
         while cursor is not None:
-            handled = await failed_work.retry(
+            handled = await undone_work.retry(
                 self.services, LOCAL, selection or WorkSelection(), cursor, include=include
             )
             cursor = handled.next

@@ -7,7 +7,8 @@ import pytest
 
 from everbell.cli import values
 from everbell.cli.ledger.verify import verify
-from everbell.cli.runs import failed, report, run
+from everbell.cli.runs import report, run
+from everbell.cli.work import failed
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from everbell.shapes.job_draft import Draft
 from everbell.usecases import holds, planned_holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.ledger.verify import VerifyRequest, verify
+from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import DONE, on_small_cluster

@@ -12,7 +12,7 @@ from everbell.domain.pipelines.needs import Need, has_waited
 from everbell.domain.reasons import Reason, ReasonCode
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_backfill
-from everbell.domain.runs.owed import needs_order
+from everbell.domain.work.each_slot import needs_order
 from everbell.ports.store import RunFilter, Store
 
 SCHEDULED_RUNS_READ = 10

@@ -22,11 +22,11 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.holidays import day_of, last_day
 from everbell.domain.jobs.run_values import depends_on_schedule
 from everbell.domain.pipelines.needs import wait_us
-from everbell.domain.runs.owed import as_planned
-from everbell.domain.runs.work import does_work
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.zones import get_zone
 from everbell.domain.times import US, duration_text, time_text
+from everbell.domain.work.each_slot import as_planned
+from everbell.domain.work.results import does_work
 
 NEAR_SHARE = 4
 """A needed job runs shortly after a slot if it does so within a quarter of both jobs' intervals."""

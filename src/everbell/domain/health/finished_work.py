@@ -16,10 +16,10 @@ from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, slot_in_key
-from everbell.domain.runs.repair_advice import Origin, advise
 from everbell.domain.runs.states import ATTEMPT_FAILED, NOT_RUN
-from everbell.domain.runs.work import gave_way
 from everbell.domain.times import US
+from everbell.domain.work.advice import Origin, advise
+from everbell.domain.work.results import gave_way
 
 INTENDED = (
     ReasonCode.DISABLED,

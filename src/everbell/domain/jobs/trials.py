@@ -13,8 +13,8 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edited_job import Moment
 from everbell.domain.jobs.edits import with_schedule_of
 from everbell.domain.jobs.importers import is_importer
-from everbell.domain.runs.owed import owes_each_slot
 from everbell.domain.times import HOUR_US, MINUTE_US
+from everbell.domain.work.each_slot import each_slot_counts
 
 JUST_SET_US = 15 * MINUTE_US
 """A trial runs, and a typo is corrected, within this time after the schedule was set."""
@@ -69,4 +69,4 @@ def may_run_again(definition: Definition) -> bool:
     import only sets ``at_most_once`` because cron repeats nothing after a crash.
     """
     is_repeatable = definition.delivery == "at_least_once" or is_importer(definition.owner)
-    return is_repeatable and not owes_each_slot(definition)
+    return is_repeatable and not each_slot_counts(definition)

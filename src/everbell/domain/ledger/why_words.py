@@ -15,14 +15,14 @@ from everbell.domain.ledger.why import (
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_replacement
-from everbell.domain.runs.owed import as_planned
-from everbell.domain.runs.repair_advice import Advice
 from everbell.domain.runs.states import ACTIVE, FAILED
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
 from everbell.domain.schedule.own_bounds import text_in_use
 from everbell.domain.schedule.parse import zone_in_prefix
 from everbell.domain.times import duration_text
+from everbell.domain.work.advice import Advice
+from everbell.domain.work.each_slot import as_planned
 
 
 class Circumstances(NamedTuple):

@@ -21,8 +21,8 @@ from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.runs.keys import is_backfill, is_of_slot, is_replacement, is_retry
-from everbell.domain.runs.work import deciding_run
 from everbell.domain.times import US, time_text
+from everbell.domain.work.results import deciding_run
 
 WAIT_SHARE = 0.9
 """A slot waits for at most this part of the time to the next one."""

@@ -40,9 +40,9 @@ from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, NewRun, RetryDecision, Run, RunKey
-from everbell.domain.runs.owed import as_planned
 from everbell.domain.runs.states import FAILED, State
-from everbell.domain.runs.work import may_be_other_work
+from everbell.domain.work.each_slot import as_planned
+from everbell.domain.work.results import may_be_other_work
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.ports.clock import Clock
 from everbell.ports.health import Trouble

@@ -23,7 +23,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import RetryDecision, Run, RunKey
-from everbell.domain.runs.work import listing_of
+from everbell.domain.work.undone import listing_of
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.base.node_clock import NodeClock
 from everbell.engine.base.service import Service

@@ -72,10 +72,10 @@ def headers_of(
 ) -> dict[str, str]:
     """Return all headers of one attempt; ``now_s`` is the attempt's time, seconds since the epoch.
 
-    ``webhook-id`` and ``idempotency-key`` are the same for all attempts of a run.
+    ``webhook-id`` and ``idempotency-key`` are the same as long as the work may be done.
     """
     run = work.run
-    name = run.id
+    name = work.call_id or run.id
     if work.traceparent:
         job_headers = {key: value for key, value in headers.items() if key.lower() != "traceparent"}
         headers = job_headers | {"traceparent": work.traceparent}
@@ -90,7 +90,7 @@ def headers_of(
             work.webhook_secret, work.old_webhook_secret, name, now_s, body or b""
         ),
         "idempotency-key": name,
-        "everbell-work-id": work.work_id or name,
+        "everbell-work-id": work.work_id or run.id,
         "everbell-slot": iso(work.slot_us),
         "everbell-attempt": str(run.attempt),
         "everbell-token": str(run.token),

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import slot_in_key
-from everbell.domain.runs.owed import is_undone
 from everbell.domain.runs.states import FAILED, FINAL, UNDONE, UNFINISHED
+from everbell.domain.work.slots import is_undone
 from everbell.ports.store import RunFilter, RunStore
 
 STREAK_MAX = 2000

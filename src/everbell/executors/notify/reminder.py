@@ -6,13 +6,13 @@ Old failures pile up until a person resolves them, and their runs leave the hist
 from collections.abc import Sequence
 
 from everbell.core.health.records import read_record
-from everbell.core.pipelines.repair import Repair
+from everbell.core.pipelines.advice import Remedies
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.repair_advice import Selection
-from everbell.domain.runs.undone import UndoneSlots
-from everbell.domain.runs.work import does_work
+from everbell.domain.work.advice import Selection
+from everbell.domain.work.counts import UndoneSlots
+from everbell.domain.work.results import does_work
 from everbell.executors.notify.report import Remedy, Report, Undone
 from everbell.ports.store import DefinitionStore
 
@@ -44,11 +44,11 @@ async def read_expired_run(store: DefinitionStore, event: AlertEvent) -> Run | N
     return next((run for run in record.runs if run.id == event.run), None)
 
 
-def owed_report(event: AlertEvent, job: Job, project: str) -> Report:
+def undone_report(event: AlertEvent, job: Job, project: str) -> Report:
     """Return the report about a job's slots that are still not done."""
     first_us = RunKey.parse(event.run).slot_us
     selection = Selection(job.name, first_us, never_ran=event.on == "missed")
-    repair = Repair(project, selection=selection if does_work(job.definition) else None)
+    repair = Remedies(project, selection=selection if does_work(job.definition) else None)
     return Report(
         event,
         definition=None if job.quarantined else job.definition,

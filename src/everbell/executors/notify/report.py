@@ -9,20 +9,20 @@ the options of one ``failed retry``. A job is *stalled* if its work is overdue.
 from typing import NamedTuple
 
 from everbell.core.health.failures import Comparison
-from everbell.core.pipelines.repair import Repair
+from everbell.core.pipelines.advice import Remedies
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.alerts.events import EventKind
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Run
-from everbell.domain.runs.repair_advice import Selection, SlotRetry
-from everbell.domain.runs.undone import UndoneSlots
-from everbell.domain.runs.work import FailedCount
+from everbell.domain.work.advice import Selection, SlotRetry
+from everbell.domain.work.counts import UndoneSlots
+from everbell.domain.work.undone import FailedCount
 
 
 class Remedy(NamedTuple):
     """What the user can type to get an incident's work done. By default, nothing."""
 
-    repair: Repair = Repair()
+    repair: Remedies = Remedies()
     """The main advice: what repeats the undone work, and lets the job's pipeline continue."""
     slot_retry: SlotRetry | None = None
     """A slot that needs its own command: ``repair`` leaves it out, as its job runs at most once."""

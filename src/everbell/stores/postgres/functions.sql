@@ -817,9 +817,9 @@ BEGIN
 END
 $$;
 
--- Lists the work of failed runs, and returns how many rows it wrote. stores/work.py has the terms.
+-- Lists the work of failed runs, and returns how many rows it wrote. stores/work/fragments.py has the terms.
 CREATE OR REPLACE FUNCTION add_failed_work(
-    p_failed_work jsonb,  -- from `failures_json` (stores/failed_work.py)
+    p_failed_work jsonb,  -- from `failures_json` (stores/work/undone_requests.py)
     p_updates_last_run boolean  -- whether work that is listed already should show the new run
 ) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
@@ -856,7 +856,7 @@ BEGIN
         AND trigger_id = failure.trigger_id
         AND (
             state IN ('failed', 'lost', 'timed_out', 'missed')
-            -- Other reasons mean that the work isn't wanted (PASSED_OVER in domain/runs/work.py).
+            -- Other reasons mean that the work isn't wanted (PASSED_OVER in domain/work/results.py).
             OR (state = 'skipped' AND reason IN ('held', 'overlap', 'backlog', 'queue_full'))
         );
         CONTINUE WHEN NOT FOUND;

@@ -124,7 +124,7 @@ def can_upgrade(owner: Owner) -> bool:
     return owner.is_reachable or (owner.is_inherited and not owner.can_log_in)
 
 
-def repair_hint(misowned: Sequence[MisownedObject]) -> str:
+def remedy_hint(misowned: Sequence[MisownedObject]) -> str:
     """Return the statements that give all objects to the owner, and who can run them."""
     if not misowned:
         return ""

@@ -211,7 +211,7 @@ async def _not_allowed(con: Any, what: str, where: str) -> StoreUnavailable:
         grantor = "the owner" if owner is None else owner.name
         return StoreUnavailable(message, hint=f"as {grantor}: {grants}")
     # The owner can't grant rights to objects that belong to another role.
-    hint = ownership.repair_hint(misowned)
+    hint = ownership.remedy_hint(misowned)
     # Unless this role inherits the owner's rights, it still needs grants after that repair.
     if not owner.is_inherited:
         hint += f"; {grants}"
@@ -274,7 +274,7 @@ async def _upgrade(con: Any, where: str, version: int) -> None:
         if not may_be_refused:
             raise await _not_owner(con, where) from error
         message = f"{where} can't be upgraded, because {misowned[0].name} has the wrong owner"
-        raise StoreUnavailable(message, hint=ownership.repair_hint(misowned)) from error
+        raise StoreUnavailable(message, hint=ownership.remedy_hint(misowned)) from error
 
 
 async def _migrate(con: Any, where: str, number: int, sql: str) -> None:

@@ -18,13 +18,13 @@ from everbell.domain.ledger.decision import Decision, claimed
 from everbell.ports.store import Decided
 from everbell.stores import permits, rows
 from everbell.stores.dialect import SQLITE
-from everbell.stores.failed_work import failed_work_of, failures_json
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.updates import JOBS, update
 from everbell.stores.sqlite.queries.claims import BLOCKED, DONE, OVERLAPS, STALE
 from everbell.stores.sqlite.queries.failures import listing_statement
+from everbell.stores.work.undone_requests import failed_work_of, failures_json
 
 
 class _Decision(Item, frozen=True, kw_only=True):

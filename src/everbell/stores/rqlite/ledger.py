@@ -18,13 +18,13 @@ from collections.abc import Iterator, Sequence
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Finish, Finished, WriteOutcome
 from everbell.stores import conditions, rows
-from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_POSITIONS, USE_TOKENS, Item
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.updates import JOBS, RUNS, update
 from everbell.stores.sqlite.queries import unclaimed
 from everbell.stores.sqlite.queries.failures import listing_statement
+from everbell.stores.work.undone_requests import failures_json, failures_of
 
 
 class _Attempt(Item, frozen=True, kw_only=True):

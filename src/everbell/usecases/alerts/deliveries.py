@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from everbell.core.alerts.alerts import read_alerts
-from everbell.core.runs import work_keys
+from everbell.core.work.runs import work_keys
 from everbell.domain.alerts.alerts import AlertEvent, decode_event, first_of, reports, scope_of
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs
-from everbell.core.runs import link_earlier_runs
 from everbell.core.secrets.idempotent_responses import reseal_batch
+from everbell.core.work.runs import link_earlier_runs
 from everbell.domain import meta_keys
 from everbell.domain.cluster.formats import Since
 from everbell.domain.database.first_jobs import with_first_leftovers

@@ -31,9 +31,10 @@ from everbell.usecases.jobs import job_status, job_views
 from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
 from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.rights import credential_views, credentials
-from everbell.usecases.runs import failed_work, future_runs, lingering, run_views
-from everbell.usecases.runs.owed import counts
-from everbell.usecases.runs.work_requests import WorkSelection
+from everbell.usecases.runs import future_runs, lingering, run_views
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.search import counts
+from everbell.usecases.work.selection import WorkSelection
 
 UNSTARTED_US = 300 * US
 """The field ``overdue`` has the jobs that should have started this long ago.
@@ -109,7 +110,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         ),
         waiting=await _explained(services, await runs("waiting", waiting)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
-        failed_work=await failed_work.summary(services, actor, WorkSelection()),
+        failed_work=await undone_work.summary(services, actor, WorkSelection()),
         long_runs=await health_views.long_runs(
             services, await long_runs(store, now_us, project_ids=project_ids)
         ),

@@ -16,8 +16,8 @@ from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.passed_slots import caught_up_slots
 from everbell.domain.ledger.planner import STALL_US, due_slots, missed_slots
 from everbell.domain.reasons import ReasonCode
-from everbell.domain.runs.owed import as_planned
 from everbell.domain.times import US
+from everbell.domain.work.each_slot import as_planned
 from everbell.usecases.context import Services
 
 

@@ -6,8 +6,8 @@ from functools import partial
 import msgspec
 
 from everbell.domain.job import Job
-from everbell.domain.runs.owed import as_planned
 from everbell.domain.times import local_text
+from everbell.domain.work.each_slot import as_planned
 from everbell.shapes.forms import show
 from everbell.shapes.ledger import (
     BackfillCancelOut,
@@ -29,12 +29,12 @@ from everbell.shapes.records import (
 )
 from everbell.shapes.times import iso, iso_in, zone_or_utc
 from everbell.usecases.jobs.job_views import job_status
-from everbell.usecases.ledger.backfill import Filled
-from everbell.usecases.ledger.backfill_passes import Cancelled
 from everbell.usecases.ledger.explain_run import SlotOutcome, Why
 from everbell.usecases.ledger.simulate import JobResult, Simulated
 from everbell.usecases.ledger.verify import Verified
 from everbell.usecases.runs.run_views import run
+from everbell.usecases.work.backfill import Filled
+from everbell.usecases.work.backfill_passes import Cancelled
 
 
 def filled(results: Sequence[Filled]) -> BackfillOut:

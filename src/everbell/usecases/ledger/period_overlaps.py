@@ -30,9 +30,9 @@ from everbell.domain.jobs.slot_versions import schedule_of
 from everbell.domain.questions import Doubt
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
-from everbell.domain.runs.owed import OwedSlot
 from everbell.domain.runs.states import FINAL, UNFINISHED
 from everbell.domain.times import time_text
+from everbell.domain.work.slots import UndoneSlot
 from everbell.ports.cluster import ClusterStore
 from everbell.ports.store import RunFilter, RunStore, Store
 from everbell.usecases.context import Services
@@ -124,7 +124,7 @@ async def refuse_covered(
     return cover
 
 
-async def without_covered(store: Store, slots: Sequence[OwedSlot]) -> list[OwedSlot]:
+async def without_covered(store: Store, slots: Sequence[UndoneSlot]) -> list[UndoneSlot]:
     """Return the owed slots (those that `failed retry` would repeat), without the covered ones.
 
     A slot that an edit skipped isn't owed. But if a user retries or backfills it and that run

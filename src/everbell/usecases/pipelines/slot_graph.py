@@ -13,10 +13,10 @@ from datetime import UTC, datetime, tzinfo
 from functools import partial
 from typing import NamedTuple
 
+from everbell.core.pipelines.advice import remedies_of
 from everbell.core.pipelines.needed import needing, needs_of, read_needs, read_slots
-from everbell.core.pipelines.repair import repair_of
 from everbell.core.pipelines.slots import replaced_until_us
-from everbell.core.runs import with_replacements, work_key
+from everbell.core.work.runs import with_replacements, work_key
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
@@ -29,8 +29,8 @@ from everbell.domain.pipelines.needs import (
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, is_replacement
 from everbell.domain.runs.states import FINAL
-from everbell.domain.runs.work import deciding_run
 from everbell.domain.times import US
+from everbell.domain.work.results import deciding_run
 from everbell.ports.needs import NeedsStore
 from everbell.ports.store import RunFilter, Store
 from everbell.shapes.times import zone_of
@@ -236,9 +236,9 @@ def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:
     return f"{day}{moment:%H:%M}{seconds} {moment:%Z}"
 
 
-async def repair_hint(store: Store, job: Job, run: Run) -> str:
+async def remedy_hint(store: Store, job: Job, run: Run) -> str:
     """Return the command that unblocks a run that waits or gave up, or "" if there is none."""
-    return (await repair_of(store, job, run)).hint
+    return (await remedies_of(store, job, run)).hint
 
 
 async def run_needs(services: Services, actor: Actor, job: Job, run: Run) -> list[Need]:

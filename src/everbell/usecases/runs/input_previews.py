@@ -7,7 +7,7 @@ import msgspec
 
 from everbell.domain.run import RunKey
 from everbell.domain.run_input import shown_input
-from everbell.domain.runs.work import FailedWork
+from everbell.domain.work.undone import FailedWork
 from everbell.shapes.input_previews import MAX_INPUT_BYTES, input_previews
 from everbell.usecases.context import Actor, Services, require_on
 from everbell.usecases.runs import run_views

@@ -5,8 +5,8 @@ from shlex import quote
 
 from msgspec.structs import replace
 
+from everbell.core.pipelines.advice import blocked_by, remedies_for
 from everbell.core.pipelines.needed import needs_of
-from everbell.core.pipelines.repair import blocked_by, repair_for
 from everbell.core.projects import read_hint_project
 from everbell.domain.amounts import count
 from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
@@ -18,8 +18,8 @@ from everbell.domain.projects.hints import project_flag
 from everbell.domain.questions import Doubt
 from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import NO_INPUT, RunInput
-from everbell.domain.runs.repair_advice import repair_command
 from everbell.domain.runs.states import FINAL
+from everbell.domain.work.advice import retry_command
 from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.runs import runs
@@ -72,7 +72,7 @@ async def period_doubts(services: Services, job: Job) -> list[Doubt]:
         return []
     project = await read_hint_project(services.store, job.project_id)
     advice = (
-        f"to fill a gap, use `{repair_command(project, job.name)}`, or for times that you choose,"
+        f"to fill a gap, use `{retry_command(project, job.name)}`, or for times that you choose,"
         f" `everbell backfill {quote(job.name)} --from TIME{project_flag(project)}`"
     )
     statement = (
@@ -117,7 +117,7 @@ async def _still_blocked(services: Services, job: Job) -> list[Doubt]:
         f" {need.text()}"
     )
 
-    advice = (await repair_for(services.store, job, blocked)).hint
+    advice = (await remedies_for(services.store, job, blocked)).hint
     if need.run is not None and need.run.state in FINAL and need.run.key.slot_us == need.slot_us:
         hint = coded_hint(HintCode.RETRY_SCHEDULED_RUN, advice, need.run.id)
     else:  # the slot has no run of its own that could be retried

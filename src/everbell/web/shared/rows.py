@@ -17,9 +17,9 @@ from everbell.domain.ledger.why import (
     shows_lateness,
 )
 from everbell.domain.run import Run
-from everbell.domain.runs.marks import is_mark
 from everbell.domain.runs.run_rules import awaits_ping
 from everbell.domain.times import US
+from everbell.domain.work.marks import is_mark
 from everbell.usecases import hold_views
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.shared.hints import worded

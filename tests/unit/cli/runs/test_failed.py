@@ -9,7 +9,7 @@ import json
 import pytest
 
 from everbell.cli.messages import EXIT_OK, EXIT_USAGE
-from everbell.usecases.runs import failed_work
+from everbell.usecases.work import undone_work
 from support.callers.interfaces import Interfaces
 from support.databases.failing import end_queued
 
@@ -24,7 +24,7 @@ def fail_queued_runs(interfaces, **result):
 @pytest.fixture
 def failed_runs(cli, monkeypatch):
     """Five failed runs of `remind`, and then one of the disabled job `off`."""
-    monkeypatch.setattr(failed_work, "PAGE", 2)  # so that commands need several pages
+    monkeypatch.setattr(undone_work, "PAGE", 2)  # so that commands need several pages
     with Interfaces(cli, ()) as interfaces:
         for name, number in (("remind", 5), ("off", 1)):
             assert cli("job", "create", name, "--", "true") == EXIT_OK
@@ -110,8 +110,8 @@ def test_replacing_the_reboot_tag_warns(cli, boot_job):
 
 @pytest.mark.parametrize(("status", "times"), [(429, 1), (503, 0)])
 def test_a_retry_gives_the_advice_about_429_once(cli, monkeypatch, status, times):
-    monkeypatch.setattr(failed_work, "PAGE", 2)
-    monkeypatch.setattr("everbell.cli.runs.failed.confirm", lambda *_, **__: None)
+    monkeypatch.setattr(undone_work, "PAGE", 2)
+    monkeypatch.setattr("everbell.cli.work.failed.confirm", lambda *_, **__: None)
     cli("job", "create", "hook", "--http", "http://example.com/")
     with Interfaces(cli, ()) as interfaces:
         for data in range(3):

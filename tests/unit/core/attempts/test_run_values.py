@@ -26,9 +26,9 @@ from everbell.domain.times import DAY_US, US, iso
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
+from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.databases import direct
 from support.effort import EFFORT

@@ -18,9 +18,9 @@ from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import totals, verify
-from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
+from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, on_small_cluster

@@ -23,7 +23,7 @@ from everbell.domain.alerts.push import stored_address
 from everbell.domain.jobs.actions import CommandAction, NotifyAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Outcome, Run, RunKey
-from everbell.domain.runs.repair_advice import Selection
+from everbell.domain.work.advice import Selection
 from everbell.executors.notify import chat
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.executors.notify.message import (

@@ -20,18 +20,19 @@ from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Needs, OnFailure, Then
 from everbell.domain.run_input import RunInput
-from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import US, iso
+from everbell.domain.work.undone import FailedCount
 from everbell.engine.upkeep import retention
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.ledger.explain_run import why
-from everbell.usecases.runs import failed_work, future_runs, runs
+from everbell.usecases.runs import future_runs, runs
 from everbell.usecases.runs.skipping import SkipRequest, skip
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.backfill import BackfillRequest
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.callers.backfills import backfill
 from support.databases import direct
 from support.virtual.engine_bench import passes
@@ -41,14 +42,14 @@ ALL = WorkSelection()
 
 
 async def count_listed(small):
-    return await failed_work.count(small.services, LOCAL, ALL)
+    return await undone_work.count(small.services, LOCAL, ALL)
 
 
 async def retry_all(small, **options):
     """Do what `everbell failed retry` does, and return how much work it has retried."""
     cursor, amount = Cursor(small.clock.now_us()), 0
     while cursor:
-        page = await failed_work.retry(small.services, LOCAL, ALL, cursor, **options)
+        page = await undone_work.retry(small.services, LOCAL, ALL, cursor, **options)
         cursor, amount = page.next, amount + page.amount
         await passes(0.3)
     return amount
@@ -58,7 +59,7 @@ async def retry_all(small, **options):
 async def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retried(
     small, monkeypatch
 ):
-    monkeypatch.setattr(failed_work, "PAGE", 3)  # retries and the clean-up need several pages
+    monkeypatch.setattr(undone_work, "PAGE", 3)  # retries and the clean-up need several pages
     monkeypatch.setattr(retention, "PURGE_MAX", 3)
 
     # The reminders for eight users fail.
@@ -126,7 +127,7 @@ async def test_the_work_of_a_parked_job_is_retried_only_if_stopped_jobs_are_incl
     assert job.enabled
     assert job.parked
 
-    by_default = await failed_work.retry(small.services, LOCAL, ALL, Cursor(small.clock.now_us()))
+    by_default = await undone_work.retry(small.services, LOCAL, ALL, Cursor(small.clock.now_us()))
     assert by_default.amount == 0
     assert by_default.left_out == {"stopped": 1}
 
@@ -142,12 +143,12 @@ async def test_work_that_fails_again_during_a_pass_waits_for_the_next_pass(small
     await runs.trigger(small.services, job, given=RunInput(data=1))
     await small.ended(job)
     cursor = Cursor(small.clock.now_us())
-    first_request = await failed_work.retry(small.services, LOCAL, ALL, cursor)
+    first_request = await undone_work.retry(small.services, LOCAL, ALL, cursor)
     assert first_request.amount == 1
     await small.ended(job, count=2)
 
     # A client repeats its request with the same cursor, for example after a lost response.
-    repeated_request = await failed_work.retry(small.services, LOCAL, ALL, cursor)
+    repeated_request = await undone_work.retry(small.services, LOCAL, ALL, cursor)
 
     assert repeated_request.amount == 0
     assert await retry_all(small) == 1

@@ -8,8 +8,8 @@ from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import US, iso
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from everbell.usecases.ledger.backfill import BackfillRequest
 from everbell.usecases.runs import runs
+from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import CHECK, DONE, FAILED, on_small_cluster

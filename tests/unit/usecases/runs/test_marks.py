@@ -7,11 +7,12 @@ import pytest
 from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.jobs.policies import Misfire, Needs, OnFailure
-from everbell.domain.runs.marks import is_mark
 from everbell.domain.times import US
+from everbell.domain.work.marks import is_mark
 from everbell.usecases.context import LOCAL, Actor
-from everbell.usecases.runs import marks, runs
-from everbell.usecases.runs.owed.counts import count_of_job
+from everbell.usecases.runs import runs
+from everbell.usecases.work import marks
+from everbell.usecases.work.search.counts import count_of_job
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import FAILED, on_small_cluster
 

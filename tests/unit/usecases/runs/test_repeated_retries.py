@@ -35,15 +35,24 @@ async def test_a_second_retry_is_refused(small, lasts_s):
     assert len(small.calls) == 2
 
 
-@pytest.mark.parametrize("lasts_s", [0, 60], ids=["done", "under way"])
 @on_small_cluster()
-async def test_repeat_does_the_work_again(small, lasts_s):
-    run_id = await ended_run(small, (0, FAILED), (lasts_s, DONE))
+async def test_repeat_does_the_work_again(small):
+    run_id = await ended_run(small, (0, FAILED), (0, DONE))
     await retry(small, run_id)
 
     await retry(small, run_id, repeat=True)
 
     assert len(small.calls) == 3
+
+
+@on_small_cluster()
+async def test_repeat_starts_nothing_beside_a_run_that_is_doing_the_work(small):
+    run_id = await ended_run(small, (0, FAILED), (60, DONE))
+    await retry(small, run_id)
+
+    await retry(small, run_id, repeat=True)
+
+    assert len(small.calls) == 2
 
 
 @on_small_cluster()

@@ -9,8 +9,8 @@ from everbell.domain.jobs.policies import Misfire, OnFailure
 from everbell.domain.times import US
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.runs import failed_work
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.virtual.engine_bench import BASE_US, passes
 from support.virtual.small_cluster import FAILED, on_small_cluster
 
@@ -42,7 +42,7 @@ async def test_the_work_of_a_parked_job_runs_once(small, misfire, resolved_s, is
         include = re.findall(r"--include (\w+)", warning)
         cursor = Cursor(small.clock.now_us())
         while cursor:
-            page = await failed_work.retry(
+            page = await undone_work.retry(
                 small.services, LOCAL, WorkSelection(), cursor, include=include
             )
             cursor = page.next

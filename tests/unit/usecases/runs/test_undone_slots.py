@@ -4,9 +4,9 @@ from everbell.bootstrap.node_api import _job_reading
 from everbell.domain.jobs.policies import Misfire, Then
 from everbell.telemetry.metrics import Exposition, JobReading, Metrics
 from everbell.usecases.context import LOCAL, Actor
-from everbell.usecases.runs import failed_work
-from everbell.usecases.runs.owed import counts
-from everbell.usecases.runs.work_requests import Cursor, WorkSelection
+from everbell.usecases.work import undone_work
+from everbell.usecases.work.search import counts
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.virtual.alert_receivers import MAIL, Receivers
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
@@ -78,7 +78,7 @@ async def fail_twice_then_work(small):
 async def retry_failed_slots(small):
     cursor = Cursor(small.clock.now_us())
     while cursor:
-        page = await failed_work.retry(
+        page = await undone_work.retry(
             small.services, LOCAL, WorkSelection(), cursor, include=("scheduled",)
         )
         cursor = page.next

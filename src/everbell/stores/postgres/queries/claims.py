@@ -23,10 +23,10 @@ from everbell.domain.ledger.decision import (
 )
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Decided
-from everbell.stores.failed_work import failed_work_of, failures_json
 from everbell.stores.postgres.queries import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.postgres.transaction import PostgresSql
+from everbell.stores.work.undone_requests import failed_work_of, failures_json
 
 _CLAIMS = arrays.from_literals(
     first=3,

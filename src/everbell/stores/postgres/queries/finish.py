@@ -24,11 +24,11 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.ports.store import Finish, Finished
 from everbell.stores import rows
-from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.postgres.errors import unstorable
 from everbell.stores.postgres.queries import arrays, lookups
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
+from everbell.stores.work.undone_requests import failures_json, failures_of
 
 _END_PARAMETERS = arrays.from_literals(
     p_slots="int8",

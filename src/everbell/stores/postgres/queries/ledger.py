@@ -10,12 +10,12 @@ from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.domain.runs.states import FINAL
 from everbell.ports.store import Verdict, WriteOutcome
 from everbell.stores import conditions, future_counts, rows
-from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.history import get_run
 from everbell.stores.postgres.queries import arrays, lookups
 from everbell.stores.postgres.queries.cluster import LEASE
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
+from everbell.stores.work.undone_requests import failures_json, failures_of
 
 CANCEL_WAIT = "100ms"
 """How long one try to cancel a run waits for the lock on its row."""

@@ -15,9 +15,9 @@ from everbell.domain.runs.states import FAILED
 from everbell.ports.store import Finish, Verdict
 from everbell.stores import rows
 from everbell.stores.dialect import SQLITE
-from everbell.stores.failed_work import FAILURE_COLUMNS, failures_json, failures_of
 from everbell.stores.statements import for_sqlite
-from everbell.stores.work import GIVEN, IS_DONE, NEVER_RAN, Key, has_key, is_superseded
+from everbell.stores.work.fragments import GIVEN, IS_DONE, NEVER_RAN, Key, has_key, is_superseded
+from everbell.stores.work.undone_requests import FAILURE_COLUMNS, failures_json, failures_of
 
 
 def listing_statement(parameter: str, *, renews: bool) -> str:

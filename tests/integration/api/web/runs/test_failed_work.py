@@ -9,8 +9,8 @@ import pytest
 from everbell.domain.run import NewRun
 from everbell.domain.runs.keys import retry_key
 from everbell.usecases.database.earlier_rows import upgrade_earlier_rows
-from everbell.usecases.runs import failed_work
-from everbell.web.runs import failed_work as pages
+from everbell.usecases.work import undone_work
+from everbell.web.work import undone_work as pages
 from support.contracts.open_work import keep_failed_work
 from support.databases.failing import end_queued
 
@@ -169,13 +169,13 @@ async def test_risky_work_is_only_retried_on_request_and_with_the_rights(world, 
 
 async def test_a_job_that_is_edited_during_a_request_is_judged_again(world, monkeypatch):
     await fail_runs(world, "remind", count=1)
-    new_retry = failed_work.new_retry
+    new_retry = undone_work.new_retry
 
     async def disable_the_job_first(*arguments):
         await world.local.post("/jobs/remind/disable")
         return await new_retry(*arguments)
 
-    monkeypatch.setattr(failed_work, "new_retry", disable_the_job_first)
+    monkeypatch.setattr(undone_work, "new_retry", disable_the_job_first)
 
     first = (await world.local.post(RETRY, {})).data
     second = (await world.local.post(RETRY, {"cursor": first["next"]})).data
@@ -277,7 +277,7 @@ async def test_the_overview_counts_failed_work_and_leads_to_its_errors(world, ad
 
 
 async def test_the_dashboard_retries_in_steps_and_dismisses_what_expired(world, admin, monkeypatch):
-    monkeypatch.setattr(failed_work, "PAGE", 2)  # runs per page
+    monkeypatch.setattr(undone_work, "PAGE", 2)  # runs per page
     monkeypatch.setattr(pages, "PAGES", 1)  # pages per request
     await add_expired_work(world)
     first_run, *_ = await fail_runs(world, "remind", count=3, delivery="at_most_once")

@@ -7,9 +7,9 @@ only the last one. Finding owed slots takes a search of the history.
 
 import pytest
 
-from everbell.usecases.runs import scheduled_work
-from everbell.usecases.runs.owed import pages
-from everbell.web.runs import failed_work, work_questions
+from everbell.usecases.work import undone_slots
+from everbell.usecases.work.search import pages
+from everbell.web.work import undone_work, work_questions
 from support.contracts.making import SEC, claim, decision, end
 from support.databases.owing import OWES_EACH, OWES_LATEST, STEP_US, record_slots, run_queued
 
@@ -38,18 +38,18 @@ async def press_twice(admin, page, button):
 def record_searches(monkeypatch):
     """Return a list that gets an entry for each search of the history."""
     searches = []
-    read_page = scheduled_work.read_page
+    read_page = undone_slots.read_page
 
     async def record(*arguments):
         searches.append(arguments)
         return await read_page(*arguments)
 
-    monkeypatch.setattr(scheduled_work, "read_page", record)
+    monkeypatch.setattr(undone_slots, "read_page", record)
     return searches
 
 
 async def test_one_button_repairs_an_outage(world, admin, monkeypatch):
-    monkeypatch.setattr(scheduled_work, "PAGE", 2)  # the four owed slots need several pages
+    monkeypatch.setattr(undone_slots, "PAGE", 2)  # the four owed slots need several pages
     *failed_exports, _ = await add_job(world, "export", "failed", "failed", "failed", "succeeded")
     *_, last_sync = await add_job(world, "sync", "missed", "missed", "failed", fields=OWES_LATEST)
     await admin.open()
@@ -112,7 +112,7 @@ async def test_a_dismissal_names_the_jobs_and_empties_the_list(world, admin):
 async def test_an_incomplete_search_says_so(world, admin, monkeypatch):
     # One request searches only one job.
     monkeypatch.setattr(pages, "JOBS_MAX", 1)
-    monkeypatch.setattr(failed_work, "PAGES", 1)
+    monkeypatch.setattr(undone_work, "PAGES", 1)
     monkeypatch.setattr(work_questions, "SLOT_PAGES", 1)
     await add_job(world, "fine", "succeeded")
     await add_job(world, "export", "failed")
@@ -235,7 +235,7 @@ async def test_the_overview_retries_one_of_the_slots_that_would_replace_each_oth
 
 
 async def test_the_overview_asks_if_its_search_is_incomplete(world, admin, monkeypatch):
-    monkeypatch.setattr(failed_work, "PAGES", 0)
+    monkeypatch.setattr(undone_work, "PAGES", 0)
     await add_job(world, "export", "failed")
     await admin.open()
 

@@ -1,0 +1,1 @@
+"""The commands for work that isn't done: ``failed`` and ``backfill``."""

@@ -1,0 +1,4 @@
+-- The ids that a retry or a backfill sends. NULL = those of a first run: the key of its work as the
+-- work id, and its own key as the call id.
+ALTER TABLE run_links ADD COLUMN work_id TEXT;
+ALTER TABLE run_links ADD COLUMN call_id TEXT;

@@ -1,0 +1,1 @@
+"""The queries about work, on all databases. ``ports.work`` describes them."""

@@ -1,0 +1,84 @@
+"""The queries about backfills, on all databases. ``ports.work.WorkStore`` describes them.
+
+A run's *pass* is the backfill that has queued it, and is stored in the run's row of ``run_links``.
+In the SQL, ``l`` is such a link, ``r`` is a run, and ``g`` is a row of the JSON parameter.
+"""
+
+from collections.abc import Sequence
+
+from everbell.domain.run import BackfillPass, Run, RunKey
+from everbell.stores import conditions, rows
+from everbell.stores.sql import Sql
+from everbell.stores.work.fragments import (
+    GIVEN,
+    IS_DONE,
+    IS_UNFINISHED,
+    KEY_COLUMNS,
+    Key,
+    has_key,
+    join_run,
+    keys_json,
+)
+
+
+async def read_passes(sql: Sql, keys: Sequence[RunKey]) -> dict[RunKey, BackfillPass]:
+    """Return the pass of each of these runs that has one."""
+    dialect = sql.dialect
+    query = t"""
+        SELECT {GIVEN:sql}, l.pass_job_id, l.pass_us, l.pass_reason, l.pass_repeats
+        FROM {dialect.given(KEY_COLUMNS, keys_json(keys))}
+        {dialect.lookup("run_links", "l", has_key("l", GIVEN)):sql}
+        WHERE l.pass_us IS NOT NULL
+    """
+    return {
+        rows.key(row): BackfillPass(row[3], row[4], row[5], bool(row[6]))
+        for row in await sql.rows(query)
+    }
+
+
+async def unfinished_pass_runs(sql: Sql, job_id: int, limit: int) -> list[Run]:
+    """Return the unfinished runs of the passes that have named a job, or have one of its runs."""
+    dialect = sql.dialect
+    is_member = "l.pass_job_id = p.pass_job_id AND l.pass_us = p.pass_us"
+    passes = t"""
+        SELECT pass_job_id, pass_us FROM run_links
+        WHERE pass_job_id = {job_id} AND pass_us IS NOT NULL
+        UNION
+        SELECT pass_job_id, pass_us FROM run_links WHERE job_id = {job_id} AND pass_us IS NOT NULL
+    """
+    query = t"""
+        SELECT {rows.RUN_OF_R:sql} FROM ({passes}) p
+        {dialect.lookup("run_links", "l", is_member):sql}
+        {dialect.lookup("runs", "r", has_key("r", Key.of("l"))):sql}
+        WHERE {IS_UNFINISHED:sql}
+        ORDER BY {Key.of("r"):sql} LIMIT {limit}
+    """
+    return [rows.run(row) for row in await sql.rows(query)]
+
+
+async def undone_pass_runs(sql: Sql, job_ids: Sequence[int], limit: int) -> list[Run]:
+    """Return those runs of the jobs that are in a pass, and haven't done their work."""
+    dialect = sql.dialect
+    wanted = rows.json_list((job_id,) for job_id in sorted(set(job_ids)))
+    query = t"""
+        SELECT {rows.RUN_OF_R:sql} FROM {dialect.given("job", wanted)}
+        {dialect.lookup("run_links", "l", "l.job_id = g.job AND l.pass_us IS NOT NULL"):sql}
+        {join_run(dialect, Key.of("l")):sql}
+        WHERE NOT {IS_DONE:sql}
+        ORDER BY r.slot_us DESC, r.job_id, r.trigger_id LIMIT {limit}
+    """
+    return [rows.run(row) for row in await sql.rows(query)]
+
+
+async def requeue_backfills(sql: Sql, job_id: int, due_us: int) -> None:
+    """Give a job's queued backfills that are due earlier this due time."""
+    dialect = sql.dialect
+    update = t"""
+        UPDATE runs SET due_us = {due_us} WHERE ({rows.KEY:sql}) IN (
+            SELECT {rows.KEY:sql} FROM {dialect.runs_of(job_id, "runs_waiting")} own
+            WHERE state = 'queued' AND attempt = 1 AND due_us < {due_us}
+            AND {conditions.IS_BACKFILL:sql}
+            {"" if dialect.is_sqlite else "FOR UPDATE SKIP LOCKED":sql}
+        )
+    """
+    await sql.execute(update)

@@ -1,0 +1,49 @@
+"""Stores that a person has done the work of a run by hand, on all databases."""
+
+from everbell.domain.run import NewRun
+from everbell.stores import rows
+from everbell.stores.locks import lock_definitions
+from everbell.stores.sql import Sql
+from everbell.stores.work.fragments import (
+    GIVEN,
+    IS_UNFINISHED,
+    Key,
+    has_key,
+    has_linked_run,
+    has_run,
+)
+from everbell.stores.work.links import LINK_COLUMNS, link_queued, link_values
+
+
+async def add_mark(sql: Sql, new: NewRun, ended_us: int, ended_failures: int) -> bool:
+    """See WorkStore."""
+    # Deletions and bulk retries take the same lock, so they can't race the checks.
+    await lock_definitions(sql)
+    dialect = sql.dialect
+    columns = f"{LINK_COLUMNS} cause:text reason:text parent:text ended"
+    values = (*link_values(new.key, new.work), new.trigger, new.reason, new.parent, ended_us)
+    work = Key("g.work_slot", "g.job", "g.work_trigger")
+    # The row has no start, so it counts for no duration. On PostgreSQL, the sweep moves it from
+    # `runs` to `ended_runs`, where a key causes no conflict with this insert.
+    insert = t"""
+        INSERT INTO runs
+            ({rows.KEY:sql}, project_id, version, state, cause, reason, parent, due_us, finished_us)
+        SELECT {GIVEN:sql}, j.project_id, j.version, 'succeeded', g.cause, g.reason, g.parent,
+            g.ended, g.ended
+        FROM {dialect.given(columns, rows.json_list([values]))}
+        {dialect.lookup("jobs", "j", "j.id = g.job"):sql}
+        WHERE NOT {has_run(dialect, has_key("r", GIVEN)):sql}
+        AND NOT {has_run(dialect, f"{has_key('r', work)} AND {IS_UNFINISHED}"):sql}
+        AND NOT {has_linked_run(dialect, work, IS_UNFINISHED):sql}
+        ON CONFLICT DO NOTHING
+    """
+    if not await sql.change(insert):
+        return False
+    await link_queued(sql, [new])
+    if ended_failures:
+        reset = t"""
+            UPDATE jobs SET failures = 0
+            WHERE id = {new.key.job_id} AND failures = {ended_failures} AND parked = ''
+        """
+        await sql.execute(reset)
+    return True

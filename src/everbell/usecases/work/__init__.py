@@ -1,0 +1,1 @@
+"""Lists, retries, dismisses, marks and backfills work."""

@@ -1,0 +1,73 @@
+"""The refusals of a backfill. Advice checks them too, before it recommends one."""
+
+from everbell.core.ledger import current_deleted_until_us
+from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
+from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
+from everbell.domain.job import Job
+from everbell.domain.jobs.job_rules import read_schedule
+from everbell.domain.run import RunKey
+from everbell.domain.times import DAY_US, time_text
+from everbell.domain.work.slots import is_undone
+from everbell.usecases.context import Services
+
+
+async def check_known(services: Services, job: Job, from_us: int, to_us: int) -> None:
+    """Raise ValidationError if the history doesn't show which slots of a range have run."""
+    deleted_us = await current_deleted_until_us(services.store)
+    history_us = int(services.settings.engine.history_days * DAY_US)
+    start_us = max(services.clock.now_us() - history_us, deleted_us)
+    if from_us < start_us and await _has_only_kept_slot(
+        services, job, from_us, min(to_us, start_us)
+    ):
+        return
+    check_age(services, from_us)
+    check_history(job, from_us, deleted_us)
+
+
+async def _has_only_kept_slot(services: Services, job: Job, from_us: int, to_us: int) -> bool:
+    """Return whether an old range has just one slot, whose runs were kept because it was undone."""
+    schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
+    if schedule is None:
+        return False
+    slots = await services.offload.run(schedule.slots_us, from_us - 1, 2, to_us)
+    if len(slots) != 1:
+        return False
+    key = RunKey(slots[0], job.id)
+    planned = (await services.store.get_runs([key])).get(key)
+    # One row for several slots can outlast their backfills, so it proves nothing.
+    return planned is not None and planned.until_us is None and is_undone(planned)
+
+
+def check_age(services: Services, from_us: int) -> None:
+    """Raise ValidationError if a range begins before the time for which runs are kept."""
+    days = services.settings.engine.history_days
+    if from_us < services.clock.now_us() - int(days * DAY_US):
+        hint = "older runs are deleted, so include `succeeded` to run those times anyway"
+        problem = FieldProblem("/from", f"is more than {days:g} days ago", hint=hint)
+        raise ValidationError.of(problem)
+
+
+def check_history(job: Job, from_us: int, deleted_us: int) -> None:
+    """Raise ValidationError if runs of a range may have been deleted under an earlier setting."""
+    has_lost_runs = job.created_us < deleted_us
+    if has_lost_runs and from_us < deleted_us:
+        message = f"is before {time_text(deleted_us)}, up to which runs have been deleted"
+        hint = "it is unknown which of those slots have run; use that time or a later one"
+        raise ValidationError.of(FieldProblem("/from", message, hint=hint))
+
+
+def check_job(job: Job, *, starts_several: bool) -> None:
+    """Raise ConflictError if the job can't run, or if the new runs would cancel each other."""
+    states = {"disabled": not job.enabled, "parked": job.parked, "quarantined": job.quarantined}
+    for state, applies in states.items():
+        if applies:
+            why = f"`everbell why {job.id}` shows the reason"
+            hint = with_hint(
+                "enable or resolve it first", coded_hint(HintCode.OPEN_JOB, why, job.id)
+            )
+            raise ConflictError(f"job {job.id} is {state}", hint=hint)
+    if job.definition.overlap == "replace" and starts_several:
+        raise ConflictError(
+            "the overlap policy `replace` would cancel all of these runs but the latest",
+            hint="set it to `queue` or `allow` during the backfill",
+        )

@@ -1,0 +1,150 @@
+"""Records that a person has done scheduled work by hand, as in ``everbell run mark-done``.
+
+A *mark* is a retry that has succeeded without running. So ``needs``, backfills and the list of
+failed work need no rule of their own for it, and neither does a node of the previous release.
+"""
+
+from shlex import quote
+
+from msgspec.structs import replace
+
+from everbell.core.health.records import note_end
+from everbell.core.projects import read_hint_project
+from everbell.core.work.runs import Work, read_work
+from everbell.domain.errors import ConflictError
+from everbell.domain.hint_codes import HintCode, coded_hint, not_on_pages, with_hint
+from everbell.domain.job import Job
+from everbell.domain.pipelines.chain import followers
+from everbell.domain.projects.hints import project_flag
+from everbell.domain.reasons import Reason, ReasonCode
+from everbell.domain.run import Run
+from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.states import FAILED, FINAL
+from everbell.domain.times import time_text
+from everbell.domain.work.advice import list_command
+from everbell.domain.work.marks import mark_command
+from everbell.ports.observer import Change
+from everbell.ports.store import RunFilter, Store
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import Actor, Services, require_on
+from everbell.usecases.pipelines.slot_graph import downstream_of
+from everbell.usecases.runs import runs
+from everbell.usecases.work.slot_work import next_run, read_slot_work
+
+
+async def mark_run(services: Services, actor: Actor, run_id: str, reason: str = "") -> Run:
+    """Mark the work of a slot's run, or of a follower, as done, and return the mark.
+
+    If the work has succeeded already, return that run. Raises NotFoundError, ConflictError.
+    """
+    actor.require("write")  # like a dismissal, it takes work off the list
+    run = await runs.find(services, actor, run_id)
+    job = await services.store.get_job(run.key.job_id)
+    if run.until_us is not None:
+        project = await read_hint_project(services.store, job.project_id)
+        command = mark_command(project, job.name, run.key)
+        message = f"run {run.id} stands for {run.count:,} scheduled times"
+        raise ConflictError(message, hint=f"name one of them, such as the first: `{command}`")
+    work = await read_work(services.store, run)
+    if not is_of_slot(work.key) and not run.parent:
+        advice = f"to take it off the list of failed work: `everbell failed dismiss {run.id}`"
+        hint = coded_hint(HintCode.DISMISS_RUN, advice, run.id)
+        raise ConflictError(f"run {run.id} isn't scheduled work, so no job needs it", hint=hint)
+    return await _mark(services, actor, job, work, reason)
+
+
+async def mark_slot(
+    services: Services, actor: Actor, job: Job, slot_us: int, reason: str = ""
+) -> Run:
+    """Like ``mark_run``, for a slot that may have no run of its own. Raises ConflictError."""
+    require_on(actor, "write", job)
+    work = await read_slot_work(services, job, slot_us)
+    if work is None:
+        project = await read_hint_project(services.store, job.project_id)
+        raise ConflictError(
+            f"job `{job.name:.80}` has no scheduled run for {time_text(slot_us)} in its history",
+            hint=not_on_pages(
+                f"give the exact time, as `{list_command(project, job.name)}` shows it"
+            ),
+        )
+    return await _mark(services, actor, job, work, reason)
+
+
+async def _mark(services: Services, actor: Actor, job: Job, work: Work, reason: str) -> Run:
+    store = services.store
+    now_us = services.clock.now_us()
+    last = work.deciding
+    if last.state == "succeeded":
+        services.warn(f"run {last.id} has already done this work, so nothing has changed")
+        await _name_given_up(services, job, work, last)
+        return last
+    if last.state not in FINAL:
+        advice = f"wait for it, or cancel it first: `everbell run cancel {last.id}`"
+        hint = coded_hint(HintCode.CANCEL_RUN, advice, last.id)
+        raise ConflictError(f"run {last.id} is still going to do this work", hint=hint)
+    if work.key.slot_us > now_us and last.started_us is None:
+        message = f"run {last.id} is planned for the future"
+        raise ConflictError(message, hint="mark it after its scheduled time")
+
+    note = ": ".join(filter(None, (f"by {actor.name}", reason)))
+    new = replace(next_run(job, work, now_us), reason=Reason(ReasonCode.MARKED_DONE, note).stored)
+    # The latest attempt at a slot counts, so the mark must be that even if clocks differ.
+    ended_us = max(now_us, (last.finished_us or 0) + 1)
+    has_later_failure = await _has_later_failure(store, job, work)
+    ended_failures = 0 if has_later_failure else job.failures
+
+    await note_end(store, new.key)  # the health checks only read the latest slots otherwise
+    audited = audited_store(
+        services, actor, "run.mark_done", target=new.key.id, project_id=job.project_id
+    )
+    is_stored = await audited.add_mark(new, ended_us, ended_failures)
+    mark = (await store.get_runs([new.key])).get(new.key)
+    if mark is None or mark.state != "succeeded":
+        advice = "see how it ends, and then try again"
+        raise ConflictError("another run has just begun to do this work", hint=advice)
+    if is_stored:
+        services.signals.changed(Change())
+    await _name_given_up(services, job, work, mark)
+    await _name_remaining_steps(services, job)
+    return mark
+
+
+async def _has_later_failure(store: Store, job: Job, work: Work) -> bool:
+    """Return whether the job's latest failed slot is a later one, which still isn't done.
+
+    Marking Monday says nothing about a job that has failed on Tuesday too.
+    """
+    where = RunFilter(
+        job_id=job.id,
+        states=FAILED,
+        triggers=("schedule", "catch_up", "backfill", "chain"),
+        from_us=work.key.slot_us + 1,
+    )
+    for failed in await store.list_runs(where, 1):
+        other = await read_work(store, failed)
+        return other.key != work.key and other.deciding.state != "succeeded"
+    return False
+
+
+async def _name_given_up(services: Services, job: Job, work: Work, success: Run) -> None:
+    """Warn of the runs that gave up waiting for the work, because its success starts none."""
+    if not is_of_slot(work.key):
+        return
+    downstream = await downstream_of(services.store, job, work.key)
+    if amount := len(downstream.runs):
+        subject = "1 run has" if amount == 1 else f"{amount:,} runs have"
+        advice = f"to continue: `everbell run retry {success.id} --downstream`"
+        hint = coded_hint(HintCode.RETRY_SCHEDULED_RUN, advice, success.id)
+        services.warn(with_hint(f"{subject} given up waiting for it", hint))
+
+
+async def _name_remaining_steps(services: Services, job: Job) -> None:
+    """Warn of what a real success would have done, but a mark doesn't."""
+    if names := [f"`{link.job:.80}`" for link in followers(job.definition, "succeeded")]:
+        services.warn(f"a mark doesn't start the jobs in `then`: {', '.join(names)}")
+    # A repair by hand doesn't show that the job works again, so it stays switched off.
+    if job.parked:
+        flag = project_flag(await read_hint_project(services.store, job.project_id))
+        advice = f"when it can run again: `everbell job resolve {quote(job.name)}{flag}`"
+        hint = coded_hint(HintCode.OPEN_JOB, advice, job.id)
+        services.warn(with_hint(f"job `{job.name:.80}` is still parked", hint))
