@@ -62,11 +62,6 @@ def warnings_of(job: Job, name: str, needed: Job | None, now_us: int) -> Iterato
         return
     if job.enabled and not needed.enabled:
         yield f"`{job.name:.80}` needs `{name:.80}`, which is disabled, so it will wait and fail"
-    if job.enabled and _follows_success(job, needed):
-        yield (
-            f"`{job.name:.80}` runs twice: at its own time, and again when `{name:.80}` starts it"
-            f" with `then`; `needs` is enough, so remove it from the `then` of `{name:.80}`"
-        )
     if exclusion := _extra_exclusion(needed, job, now_us):
         yield (
             f"`{name:.80}` excludes {exclusion:.80}, but `{job.name:.80}` doesn't; if it runs then,"
@@ -87,12 +82,6 @@ def _catches_up_alone(job: Job, needed: Job) -> bool:
         return False
     catches_up = as_planned(job.definition).misfire.policy == "all"
     return catches_up and as_planned(needed.definition).misfire.policy != "all"
-
-
-def _follows_success(job: Job, needed: Job) -> bool:
-    """Return whether a success of ``needed`` also starts the job as its follower."""
-    keys = {job.name, job.uuid, str(job.id)}
-    return any(link.job in keys and link.on != "failure" for link in needed.definition.then)
 
 
 def _extra_exclusion(needed: Job, job: Job, now_us: int) -> str:

@@ -13,6 +13,7 @@ No table lists owed slots: ``usecases.work.search`` works them out from the run 
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from everbell.domain.fields import DAY_S
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.reasons import ReasonCode
@@ -109,6 +110,14 @@ def has_slot_work(definition: Definition) -> bool:
     each machine does.
     """
     return does_work(definition) and not definition.is_one_time and not definition.on_each
+
+
+def may_start_late(definition: Definition) -> bool:
+    """Return whether a job's misfire settings accept a run hours after its slot.
+
+    A nightly restart with ``skip``, or with a window of ten minutes, must not happen at noon.
+    """
+    return definition.misfire.policy != "skip" and definition.misfire.window_s >= DAY_S
 
 
 def is_undone(run: Run) -> bool:

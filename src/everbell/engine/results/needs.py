@@ -2,11 +2,13 @@
 
 A *waiting run* is a queued run of a job with ``needs``: it waits for the runs of other jobs. It is
 due at the end of its wait, so to *advance* it means to make it due now. A check either advances a
-run, or finds the job that *blocks* it. Any node may advance a run, twice or late, because the run's
-attempt checks the needs again.
+run, or finds the slot that *blocks* it. Any node may advance a run, twice or late, because the
+run's attempt checks the needs again.
 
 Runs that end on this node cause a check at once. For those that end elsewhere, the service polls
 the waiting runs, one page at a time. A *round* is one pass through all pages.
+
+A success on this node also resumes the runs that have given up waiting for it.
 """
 
 import math
@@ -15,20 +17,22 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from everbell.core.pipelines.needed import read_needs
+from everbell.core.pipelines.resuming import resume_steps
+from everbell.core.work.runs import work_keys
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.overlap import QUEUE_MAX
-from everbell.domain.pipelines.needs import is_waiting, must_wait, obstacle
+from everbell.domain.pipelines.needs import Need, is_waiting, must_wait, obstacle
 from everbell.domain.reasons import ReasonCode
-from everbell.domain.run import RunKey
-from everbell.domain.runs.keys import work_in_key
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import origin_of, work_in_key
 from everbell.domain.runs.run_rules import is_delayed_follower
 from everbell.engine.base.service import Service
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.engine.results.waits import follow_changes
 from everbell.ports.clock import Clock
 from everbell.ports.needs import WaitingRun
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import Finish, RunFilter, Store
 
 PAGE = 500
 """Waiting runs that one poll reads and checks, so that its cost doesn't grow with their number."""
@@ -41,36 +45,42 @@ IDLE_PERIODS = 5
 
 _Versions = dict[RunKey, int]
 """Waiting runs, each with the version of its job."""
+_Blocker = tuple[int, int | None]
+"""A job's id, and its slot; None = any of its slots."""
+
+
+def _may_be_of_slot(run: Run) -> bool:
+    return origin_of(run.key).kind in {"planned", "backfill", "retry", "replacement"}
 
 
 class _BlockedRuns:
-    """The waiting runs that were checked, by the id of the job that blocks each of them.
+    """The waiting runs that were checked, by the job and the slot that block each of them.
 
     It keeps those of this round and the previous one, so runs that no longer wait are forgotten.
     """
 
     def __init__(self) -> None:
-        self._this_round: dict[int, _Versions] = {}
-        self._previous_round: dict[int, _Versions] = {}
+        self._this_round: dict[_Blocker, _Versions] = {}
+        self._previous_round: dict[_Blocker, _Versions] = {}
+        self.job_ids: set[int] = set()
+        """The jobs that have blocked any run since this node started."""
 
     def begin_round(self) -> None:
         self._previous_round = self._this_round
         self._this_round = {}
 
-    def add(self, blocking_job_id: int, key: RunKey, version: int) -> None:
-        self._this_round.setdefault(blocking_job_id, {})[key] = version
+    def add(self, need: Need, key: RunKey, version: int) -> None:
+        # If the slot has no run yet, a later one may run in its place.
+        slot_us = None if need.run is None else need.slot_us
+        self._this_round.setdefault((need.job_id, slot_us), {})[key] = version
+        self.job_ids.add(need.job_id)
 
-    def has_blocker(self, job_id: int) -> bool:
-        """Return whether a job may block any run."""
-        return job_id in self._this_round or job_id in self._previous_round
-
-    def take(self, job_id: int, from_slot_us: int) -> _Versions:
-        """Remove and return the runs that a job blocks, from a slot on."""
+    def take(self, ended: RunKey) -> _Versions:
+        """Remove and return the runs that a slot may have blocked."""
         taken: _Versions = {}
-        for by_job in (self._previous_round, self._this_round):
-            runs = by_job.get(job_id, {})
-            for key in [key for key in runs if key.slot_us >= from_slot_us]:
-                taken[key] = runs.pop(key)
+        for by_blocker in (self._previous_round, self._this_round):
+            for slot_us in (ended.slot_us, None):
+                taken |= by_blocker.pop((ended.job_id, slot_us), {})
         return taken
 
 
@@ -92,8 +102,10 @@ class WaitingRuns(Service):
         self._on_advanced = on_advanced
         self._unchecked: _Versions = {}
         self._blocked = _BlockedRuns()
-        self._ended_slots_us: dict[int, int] = {}
-        """By job id, the earliest slot whose run has ended here since the last step."""
+        self._ended_slots: set[RunKey] = set()
+        """The slots whose runs have ended here since the last step."""
+        self._late_successes: list[Run] = []
+        """The runs that have succeeded here, although a step may have given up on them."""
         self._has_retry_ended = False
         self._is_checking = False
         self._page_end: WaitingRun | None = None
@@ -117,15 +129,20 @@ class WaitingRuns(Service):
                     self._unchecked[RunKey(slot.slot_us, decision.job_id)] = decision.version
                     self.wake()
 
-    def on_ended(self, key: RunKey) -> None:
+    def on_ended(self, finish: Finish) -> None:
         """Check the runs that may wait for this one, whose result is stored."""
-        job_id = key.job_id
+        run = finish.run
+        has_blocked = run.key.job_id in self._blocked.job_ids
         # A check in progress may have read the run before its end.
-        if self._is_checking or self._blocked.has_blocker(job_id):
-            first_run = work_in_key(key) or key  # a retry counts for the slot that it repeats
-            earliest_us = self._ended_slots_us.get(job_id, first_run.slot_us)
-            self._ended_slots_us[job_id] = min(earliest_us, first_run.slot_us)
-            self._has_retry_ended |= first_run != key
+        if has_blocked or self._is_checking:
+            slot = work_in_key(run.key) or run.key  # a retry counts for the slot that it repeats
+            self._ended_slots.add(slot)
+            self._has_retry_ended |= slot != run.key
+            self.wake()
+        # A run that began on time has been here all along, so we have seen what waited for it.
+        began_late = run.attempt > 1 or run.trigger != "schedule"
+        if finish.state == "succeeded" and (has_blocked or began_late) and _may_be_of_slot(run):
+            self._late_successes.append(run)
             self.wake()
         self.poll_soon()
 
@@ -157,16 +174,17 @@ class WaitingRuns(Service):
 
     async def step(self) -> float:
         """Check one batch of runs; return the seconds until there is more to do."""
-        for job_id, slot_us in self._ended_slots_us.items():
-            self._unchecked |= self._blocked.take(job_id, slot_us)
-        self._ended_slots_us = {}
+        for slot in self._ended_slots:
+            self._unchecked |= self._blocked.take(slot)
+        self._ended_slots = set()
         # A retry of a needed job may unblock today's slot, which we know about. But yesterday's
         # slot may have been queued together with that retry, and should run first. So poll to find
         # it.
-        may_overtake = self._has_retry_ended and bool(self._unchecked)
+        may_overtake = self._has_retry_ended and any(key.is_planned for key in self._unchecked)
         self._has_retry_ended = False
         if may_overtake or (not self._unchecked and self.clock.monotonic() >= self._poll_at_s):
             await self._poll()
+        await self._resume()
         # The newest first: these are the ones that were just queued or unblocked.
         batch = dict(self._unchecked.popitem() for _ in range(min(BATCH, len(self._unchecked))))
         self._is_checking = True
@@ -177,9 +195,24 @@ class WaitingRuns(Service):
             raise
         finally:
             self._is_checking = False
-        if self._unchecked or self._ended_slots_us:
+        if self._unchecked or self._ended_slots or self._late_successes:
             return 0.0
         return self._poll_at_s - self.clock.monotonic()
+
+    async def _resume(self) -> None:
+        """Resume the runs that gave up waiting for a batch of late successes."""
+        store = self._store
+        batch = self._late_successes[:BATCH]
+        # After an outage, thousands of runs are late. Most of their projects have no pipeline.
+        project_ids = {run.project_id for run in batch}
+        with_steps = {owner for owner in project_ids if await store.needing_jobs(owner, None, 1)}
+        runs = [run for run in batch if run.project_id in with_steps]
+        slots = sorted(work for work in (await work_keys(store, runs)).values() if work.is_planned)
+        for job in await store.get_jobs(list({slot.job_id for slot in slots})) if slots else ():
+            for slot_us in (slot.slot_us for slot in slots if slot.job_id == job.id):
+                if await resume_steps(store, job, slot_us, self.clock.now_us()):
+                    self._on_advanced()
+        del self._late_successes[: len(batch)]
 
     async def _poll(self) -> None:
         """Read the next page of waiting runs."""
@@ -219,7 +252,7 @@ class WaitingRuns(Service):
                 continue
             blocking_need = obstacle(needs)
             if blocking_need is not None:
-                self._blocked.add(blocking_need.job_id, key, job.version)
+                self._blocked.add(blocking_need, key, job.version)
                 self._poll_at_s = min(self._poll_at_s, self.clock.monotonic() + self.period_s)
         if ready and await self._store.advance(ready, self.clock.now_us()):
             self._on_advanced()

@@ -14,25 +14,21 @@ from functools import partial
 from typing import NamedTuple
 
 from everbell.core.pipelines.advice import remedies_of
+from everbell.core.pipelines.dependents import dependent_runs, next_slot_us
 from everbell.core.pipelines.needed import needing, needs_of, read_needs, read_slots
-from everbell.core.pipelines.slots import replaced_until_us
-from everbell.core.work.runs import with_replacements, work_key
-from everbell.domain.errors import ScheduleError
+from everbell.core.work.runs import work_key
 from everbell.domain.job import Job
-from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.pipelines.needs import (
     IN_PROGRESS,
     Need,
     has_given_up,
     must_wait,
 )
-from everbell.domain.run import PLANNED, Run, RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, is_replacement
-from everbell.domain.runs.states import FINAL
 from everbell.domain.times import US
-from everbell.domain.work.results import deciding_run
 from everbell.ports.needs import NeedsStore
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import Store
 from everbell.shapes.times import zone_of
 from everbell.usecases.context import Actor, Services, require_on
 
@@ -111,9 +107,9 @@ async def _with_downstream_slots(
     for upstream_job, upstream_us in slots:  # breadth-first: the loop appends to the list
         if len(slots) > STEPS_MAX:
             break
-        next_upstream_us = _next_slot_us(upstream_job, upstream_us)
+        next_upstream_us = next_slot_us(upstream_job, upstream_us)
         for dependent in await needing(store, upstream_job, STEPS_MAX):
-            dependent_us = _next_slot_us(dependent, upstream_us - 1)
+            dependent_us = next_slot_us(dependent, upstream_us - 1)
             if dependent_us is None or not dependent.enabled or dependent.id in seen_ids:
                 continue
             if next_upstream_us is not None and dependent_us >= next_upstream_us:
@@ -149,7 +145,7 @@ async def downstream_of(store: Store, job: Job, key: RunKey) -> Downstream:
         for dependent in await needing(store, upstream_job, SEARCHED_MAX):
             if len(given_up) > RETRIES_MAX:
                 break
-            for run in await _dependent_runs(store, upstream_job, slot_us, dependent):
+            for run in await dependent_runs(store, upstream_job, slot_us, dependent):
                 # A run that `job run-instead` has moved has another time than its slot.
                 original = await work_key(store, run)
                 if (dependent.id, original.slot_us) not in seen:
@@ -160,55 +156,6 @@ async def downstream_of(store: Store, job: Job, key: RunKey) -> Downstream:
                         given_up.append((run, dependent))
     has_more = bool(to_visit) or len(given_up) > RETRIES_MAX
     return Downstream(given_up[:RETRIES_MAX], has_more)
-
-
-async def _dependent_runs(store: Store, job: Job, slot_us: int, dependent: Job) -> list[Run]:
-    """Return one run for each slot of ``dependent`` that needs the given slot of ``job``.
-
-    A slot is included only if one of its runs is unfinished or gave up waiting. If the slot has
-    several runs, such as manual retries, ``deciding_run`` chooses one.
-    """
-    next_upstream_us = _next_slot_us(job, slot_us)
-    from_us = await _catch_up_start_us(store, job, slot_us)
-    to_us = next_upstream_us - 1 if next_upstream_us else next_upstream_us
-    where = RunFilter(job_id=dependent.id, from_us=from_us, to_us=to_us, future=False)
-    slots: dict[int, list[Run]] = {}
-    for run in reversed(await store.list_runs(where, 2 * SEARCHED_MAX)):
-        if is_of_slot(run.key):
-            slots.setdefault(run.key.slot_us, []).append(run)
-    # Include the runs that `job run-instead` has moved away from these slots.
-    runs_of_slots = [await with_replacements(store, slot_runs) for slot_runs in slots.values()]
-    runs = [
-        deciding_run(slot_runs)
-        for slot_runs in runs_of_slots
-        if any(has_given_up(run) or run.state not in FINAL for run in slot_runs)
-    ]
-    needs_by_run = await read_needs(store, [(dependent, run.key) for run in runs])
-    return [
-        run
-        for run, needs in zip(runs, needs_by_run, strict=True)
-        if any((need.job_id, need.slot_us) == (job.id, slot_us) for need in needs)
-    ]
-
-
-async def _catch_up_start_us(store: Store, job: Job, slot_us: int) -> int:
-    """Return the earliest slot that ``slot_us`` may have caught up for, or else ``slot_us``.
-
-    After an outage or a hold, a job may run only its latest slot in place of all missed ones.
-    """
-    where = RunFilter(job_id=job.id, to_us=slot_us, triggers=tuple(sorted(PLANNED)))
-    for run in await store.list_runs(where, STEPS_MAX):
-        if (await replaced_until_us(store, job, run) or 0) >= slot_us:
-            slot_us = run.key.slot_us
-    return slot_us
-
-
-def _next_slot_us(job: Job, after_us: int) -> int | None:
-    try:
-        schedule = compile_schedule(job.definition, job.uuid, job.created_us)
-    except ScheduleError:
-        return None
-    return None if schedule is None else schedule.next_us(after_us)
 
 
 async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:

@@ -10,8 +10,8 @@ from everbell.core.work.runs import Work, read_work
 from everbell.domain.job import Job
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import backfill_id, is_of_slot, next_retry_key
+from everbell.domain.work.retries import due_retry
 from everbell.usecases.context import Services
-from everbell.usecases.runs.runs import due_retry
 from everbell.usecases.work.search.candidates import read_candidates
 
 

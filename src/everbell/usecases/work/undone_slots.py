@@ -28,12 +28,13 @@ from everbell.domain.attempts.retries import has_unasked_check
 from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.run import NewRun, RunKey, Trigger
 from everbell.domain.runs.keys import backfill_id, next_retry_key
+from everbell.domain.work.retries import due_retry
 from everbell.domain.work.slots import EARLIER, Dismissal, EarlierSlots, UndoneSlot, slot_groups
 from everbell.ports.observer import Change
 from everbell.ports.work import WorkFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights import control
-from everbell.usecases.runs.runs import due_retry, waiting_for_needs
+from everbell.usecases.runs.runs import waiting_for_needs
 from everbell.usecases.work.search.candidates import Position
 from everbell.usecases.work.search.earlier_slots import count_earlier
 from everbell.usecases.work.search.pages import finished_jobs, read_page
