@@ -401,9 +401,10 @@ async def test_a_day_that_was_marked_as_done_is_computed_again(small):
 
 @on_small_cluster()
 async def test_the_plan_of_a_repeat_names_the_jobs_that_are_chained_to_a_step(small):
-    await small.job("mail", delivery="at_most_once")
+    await small.job("mail")
+    await small.job("charge", delivery="at_most_once")
     small.script["mail", "work"] = [(1, DONE)]
-    extract, _, _ = await done_pipeline(small, days=1, then=(Then("mail"),))
+    extract, _, _ = await done_pipeline(small, days=1, then=(Then("mail"), Then("charge")))
     notes = []
     services = replace(small.services, warn=notes.append)
 

@@ -97,6 +97,12 @@ def replacing_run_id(note: str) -> str | None:
     return match[1] if match else None
 
 
+def without_replacing_run(note: str) -> str:
+    """Return what a person has written in the note of a moved slot."""
+    match = _MOVED_NOTE.match(note)
+    return note[match.end() :].removeprefix(": ") if match else note
+
+
 # --- lines in the output of runs ---
 
 RESENT_NOTE = b"everbell: the connection closed without a response; sending the request again\n"

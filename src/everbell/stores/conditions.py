@@ -94,6 +94,10 @@ IS_BACKFILL = _is_from(BACKFILL)
 IS_RETRY = _is_from(RETRY)
 IS_REPLACEMENT = _is_from(INSTEAD)
 """Whether a run takes the place of a slot that a user has moved with ``run-instead``."""
+IS_WITHDRAWN_MOVE = (
+    f"({IS_REPLACEMENT} AND state = 'cancelled' AND attempt = 1 AND started_us IS NULL)"
+)
+"""Whether it is such a run that was cancelled before its start. Its slot is then just skipped."""
 IS_LATER = _is_from(LATER)
 """Whether a run was requested for a later time, which is its ``slot_us``."""
 COMES_FROM_LATER = (
@@ -130,6 +134,7 @@ def last_state(dialect: Dialect) -> str:
     in_history = (
         f"(SELECT state FROM {dialect.ledger} r WHERE r.job_id = jobs.id"
         f" AND (NOT {IS_LATER} OR started_us IS NOT NULL OR state = 'failed')"
+        f" AND NOT {IS_WITHDRAWN_MOVE}"
         " ORDER BY r.slot_us DESC, r.trigger_id DESC LIMIT 1)"
     )
     in_summaries = (

@@ -6,6 +6,8 @@ changes of definitions can wait for each other. They lock in a fixed order: defi
 runs by key, then the change counter, which is updated by the commit itself.
 """
 
+from collections.abc import Collection
+
 from everbell.stores.sql import Sql
 
 _CLAIMS = 1163281971
@@ -15,6 +17,14 @@ _CLAIMS = 1163281971
 async def lock_definitions(sql: Sql) -> None:
     """Wait for all other changes of definitions."""
     await sql.lock("SELECT 1 FROM counters WHERE name = 'definitions' FOR UPDATE")
+
+
+async def lock_jobs(sql: Sql, job_ids: Collection[int]) -> None:
+    """Keep nodes from deciding slots of these jobs, and from claiming their runs."""
+    if job_ids:
+        await sql.lock(
+            t"SELECT 1 FROM jobs WHERE id = ANY ({sorted(job_ids)}) ORDER BY id FOR NO KEY UPDATE"
+        )
 
 
 async def stop_claims(sql: Sql) -> None:

@@ -124,7 +124,7 @@ class FutureRunsContract:
         other = await request(store, job, "b", key="customer-8", at_us=NOW)
         await ended(store, failed.key)
         await ended(store, other.key)
-        await store.enqueue(retry(job, "r1t", failed.key), NOW)
+        await store.queue_work([retry(job, "r1t", failed.key)])
 
         await store.withdraw_keys(job.id, ["customer-7", "unknown"], NOW + SEC)
 

@@ -11,11 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.run import BackfillPass, RunKey
+from everbell.domain.runs.keys import replacement_id
 from everbell.domain.work.slots import Dismissal
 from everbell.ports.store import RunFilter
 from everbell.ports.work import SlotEnd
 from support.contracts.making import NOW, SEC, add_job, decision, new_run, unclaimed
-from support.contracts.work import INPUT, ended, retry
+from support.contracts.work import INPUT, ended, queued, retry
 
 
 async def add_ended_run(store, job, state, *, input="", finished_us=NOW + 2):
@@ -23,7 +24,68 @@ async def add_ended_run(store, job, state, *, input="", finished_us=NOW + 2):
     await ended(store, run.key, state=state, finished_us=finished_us)
 
 
+def backfill_of(job, name, slot_us=NOW):
+    """Return a run of a backfill. Without a name, it has the key of the planned slot."""
+    return replace(
+        new_run(job, name, trigger="backfill"),
+        key=RunKey(slot_us, job.id, name),
+        work=RunKey(slot_us, job.id),
+        backfill_pass=BackfillPass(job.id, NOW, "", repeats=False),
+    )
+
+
 class OwedSlotsContract:
+    async def test_a_backfill_queues_nothing_if_one_of_its_jobs_was_edited(self, store):
+        first, second = [await add_job(store, name) for name in ("first", "second")]
+        outdated = replace(backfill_of(second, "backfill1"), version=9)
+
+        assert await store.queue_work([backfill_of(first, "backfill1"), outdated]) == 0
+
+    async def test_a_backfill_queues_nothing_if_a_node_has_decided_its_planned_slot(self, store):
+        job = await add_job(store)
+        missed = replace(unclaimed(NOW, "missed"), until_us=NOW + 2 * SEC, count=3)
+        await store.decide("n1", [decision(job, unclaimed_slots=(missed,))], NOW)
+        runs = [backfill_of(job, "backfill1", NOW - SEC), backfill_of(job, "", NOW + SEC)]
+
+        assert await store.queue_work(runs) == 0
+
+    async def test_withdrawing_deletes_the_unstarted_runs_with_their_links(self, store):
+        job = await add_job(store)
+        started = backfill_of(job, "backfill1", NOW - 2 * SEC)
+        unstarted = [backfill_of(job, "backfill1", NOW - SEC), backfill_of(job, "")]
+        await store.queue_work([started, *unstarted])
+        await store.take_queued("n1", NOW + SEC, 1, [started.key])
+        keys = [new.key for new in (started, *unstarted)]
+
+        withdrawn = await store.withdraw_backfills(keys, NOW)
+
+        assert withdrawn == {new.key for new in unstarted}
+        assert list(await store.get_runs(keys)) == [started.key]
+        assert list(await store.read_passes(keys)) == [started.key]
+
+    async def test_a_withdrawn_slot_that_the_cursor_has_passed_is_missed(self, store):
+        job = await add_job(store)
+        planned = backfill_of(job, "")
+        await store.queue_work([planned])
+        await store.decide("n1", [decision(job)], NOW)
+
+        await store.withdraw_backfills([planned.key], NOW)
+
+        assert (await store.get_run(planned.key)).state == "missed"
+
+    async def test_cancelling_a_moved_run_leaves_a_plain_skipped_slot(self, store):
+        job = await add_job(store)
+        moved = RunKey(NOW + SEC, job.id, replacement_id(NOW))
+        skipped = unclaimed(NOW, "skipped", f"by_hand: {moved.id} runs instead: moving day")
+        await store.decide("n1", [decision(job, unclaimed_slots=(skipped,))], NOW)
+        await store.enqueue(replace(new_run(job), key=moved), NOW)
+
+        await store.request_cancel(moved, NOW)
+
+        begun, last_skipped = (await store.last_runs([job.id], NOW))[job.id]
+        assert begun is None
+        assert last_skipped.skip_note == "moving day"
+
     async def test_a_mark_is_stored_once_as_a_linked_success(self, store):
         job = await add_job(store)
         await store.enqueue(new_run(job, ""), NOW)
@@ -56,7 +118,7 @@ class OwedSlotsContract:
     async def test_work_with_an_unfinished_run_gets_no_mark(self, store, unfinished):
         job = await add_job(store)
         slot = RunKey(NOW, job.id)
-        await store.enqueue(replace(new_run(job, unfinished), work=slot), NOW)
+        await store.queue_work([replace(new_run(job, unfinished), work=slot)])
 
         assert not await store.add_mark(replace(new_run(job, "r2"), work=slot), NOW + 9, 0)
 
@@ -64,11 +126,11 @@ class OwedSlotsContract:
         named, step, other = [await add_job(store, name) for name in ("named", "step", "other")]
         of_pass = BackfillPass(named.id, NOW, "late orders", repeats=True)
         other_pass = BackfillPass(other.id, NOW, "", repeats=False)
-        queued = []
+        stored = []
         for job, its_pass in ((step, of_pass), (other, other_pass)):
             new = replace(new_run(job, "backfill1"), work=RunKey(NOW, job.id))
-            queued.append(await store.enqueue(replace(new, backfill_pass=its_pass), NOW))
-        of_step, of_other = queued
+            stored.append(await queued(store, replace(new, backfill_pass=its_pass)))
+        of_step, of_other = stored
 
         assert await store.read_passes([of_step.key, RunKey(NOW, step.id)]) == {
             of_step.key: of_pass
@@ -129,9 +191,9 @@ class OwedSlotsContract:
         undone_us, later_us, earlier_us = NOW + 5, NOW + 9, NOW + 2
         names = ("done", "queued", "failed", "with input", "earlier")
         jobs = [await add_job(store, name) for name in names]
-        done, queued, failed, with_input, earlier = jobs
+        done, waiting, failed, with_input, earlier = jobs
         await add_ended_run(store, done, "succeeded", finished_us=later_us)
-        await store.enqueue(new_run(queued), NOW)
+        await store.enqueue(new_run(waiting), NOW)
         await add_ended_run(store, failed, "failed", finished_us=later_us)
         await add_ended_run(store, with_input, "succeeded", input=INPUT, finished_us=later_us)
         await add_ended_run(store, earlier, "succeeded", finished_us=earlier_us)
@@ -140,7 +202,7 @@ class OwedSlotsContract:
             for job in jobs
         ]
 
-        assert await store.jobs_with_later_run(undone_slots, NOW) == {done.id, queued.id}
+        assert await store.jobs_with_later_run(undone_slots, NOW) == {done.id, waiting.id}
 
     async def test_a_retry_inherits_the_period_version_of_the_run_that_it_retries(self, store):
         job = await add_job(store)
@@ -150,7 +212,8 @@ class OwedSlotsContract:
         of_slot = retry(job, "r2", slot)
 
         for new in (backfill, of_backfill, of_slot):
-            await store.enqueue(new, NOW)
+            await queued(store, new)
+            await ended(store, new.key, listing="no")
 
         found = await store.period_versions([backfill.key, of_backfill.key, of_slot.key, slot])
         assert found == {backfill.key: 7, of_backfill.key: 7}
@@ -162,7 +225,8 @@ class OwedSlotsContract:
         plain = replace(retry(job, "r2", slot), retried_trigger_id="r1")
 
         await store.queue_work([checked])
-        await store.enqueue(plain, NOW)
+        await ended(store, checked.key, listing="no")
+        await store.queue_work([plain])
 
         assert await store.asks_check(checked.key)
         assert not await store.asks_check(plain.key)

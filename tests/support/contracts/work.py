@@ -41,9 +41,17 @@ async def ended(store, key, state="failed", listing="yes", **values):
     return finish
 
 
+async def queued(store, new):
+    """Queue a run and return it. With a ``work``, it is linked, even if that work is done."""
+    if new.work is None:
+        return await store.enqueue(new, NOW)
+    assert await store.queue_work([replace(new, replaces_until_us=2 * NOW)]) == 1
+    return await store.get_run(new.key)
+
+
 async def run_to_end(store, job, name, given, work=None, **values):
     """Queue a manual run with the input ``given``, linked to ``work``; end it; return its key."""
-    run = await store.enqueue(replace(new_run(job, name), input=given, work=work), NOW)
+    run = await queued(store, replace(new_run(job, name), input=given, work=work))
     await ended(store, run.key, **values)
     return run.key
 
@@ -230,7 +238,7 @@ class WorkContract:
         await store.retry_failed([earlier_retry])
 
         await store.dismiss_failed([work], NOW)
-        await store.enqueue(earlier_retry, NOW)  # a request that is repeated
+        await store.queue_work([earlier_retry])  # a request that is repeated
         await ended(store, earlier_retry.key, "failed")
 
         assert await store.count_failed(ALL) == FailedCount()

@@ -329,7 +329,9 @@ def test_a_backfill_explains_the_zone_only_of_times_that_were_typed(cli, past_da
 def test_a_backfill_ends_at_a_typed_midnight(cli, nightly, past_day):
     period = ("--from", past_day, "--to", f"{past_day}T00:00")
 
-    assert data(cli, "backfill", "nightly", *period, "--dry-run")["slots"] == []
+    cli("backfill", "nightly", *period, "--dry-run")
+
+    assert "has no slot" in cli.err
 
 
 def test_a_list_of_runs_includes_its_last_date(cli, nightly, past_day, monkeypatch):

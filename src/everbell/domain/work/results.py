@@ -19,6 +19,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import (
     is_backfill,
     is_of_slot,
+    is_replacement,
     is_retry,
     replacement_id,
     slot_in_key,
@@ -95,12 +96,27 @@ def _best_run(runs: Sequence[Run]) -> Run:
         key=lambda run: (
             run.state == "succeeded",
             run.state not in FINAL,
+            not _is_withdrawn(run),
             # Moving a slot leaves a skipped row for it. The moved run's result must outrank that.
             run.skip_note is None,
             run.finished_us or 0,
             run.key,
         ),
     )
+
+
+def _is_withdrawn(run: Run) -> bool:
+    """Return whether cancelling a run has left its slot with the result that it had before.
+
+    A failed slot is still failed after a cancelled backfill, and a moved slot is merely skipped
+    once the run in its place is called off.
+    """
+    return run.state == "cancelled" and (is_backfill(run.key) or is_unstarted_replacement(run))
+
+
+def is_unstarted_replacement(run: Run) -> bool:
+    """Return whether a run was moved with ``job run-instead``, and has never started."""
+    return is_replacement(run.key) and run.attempt == 1 and run.started_us is None
 
 
 def gave_way(slot: Run, other: Run) -> bool:

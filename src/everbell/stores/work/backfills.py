@@ -4,10 +4,13 @@ A run's *pass* is the backfill that has queued it, and is stored in the run's ro
 In the SQL, ``l`` is such a link, ``r`` is a run, and ``g`` is a row of the JSON parameter.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from string.templatelib import Template
 
+from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import BackfillPass, Run, RunKey
 from everbell.stores import conditions, rows
+from everbell.stores.locks import lock_definitions, lock_jobs
 from everbell.stores.sql import Sql
 from everbell.stores.work.fragments import (
     GIVEN,
@@ -26,7 +29,7 @@ async def read_passes(sql: Sql, keys: Sequence[RunKey]) -> dict[RunKey, Backfill
     dialect = sql.dialect
     query = t"""
         SELECT {GIVEN:sql}, l.pass_job_id, l.pass_us, l.pass_reason, l.pass_repeats
-        FROM {dialect.given(KEY_COLUMNS, keys_json(keys))}
+        FROM {_given_keys(sql, keys)}
         {dialect.lookup("run_links", "l", has_key("l", GIVEN)):sql}
         WHERE l.pass_us IS NOT NULL
     """
@@ -54,6 +57,44 @@ async def unfinished_pass_runs(sql: Sql, job_id: int, limit: int) -> list[Run]:
         ORDER BY {Key.of("r"):sql} LIMIT {limit}
     """
     return [rows.run(row) for row in await sql.rows(query)]
+
+
+async def withdraw_backfills(sql: Sql, keys: Sequence[RunKey], now_us: int) -> set[RunKey]:
+    """Take back those of these runs that have never started; return their keys."""
+    await lock_definitions(sql)
+    await lock_jobs(sql, {key.job_id for key in keys})
+    dialect = sql.dialect
+
+    # A backfill of an undecided slot has that slot's own key. If the job's cursor has passed the
+    # slot since, no node returns to it. Without its row, the work would vanish from all lists.
+    is_passed = "g.trigger_id = '' AND (j.next_slot_us IS NULL OR j.next_slot_us > g.slot)"
+    query = t"""
+        SELECT {GIVEN:sql}, {is_passed:sql} FROM {_given_keys(sql, keys)}
+        {dialect.lookup("runs", "r", has_key("r", GIVEN)):sql}
+        {dialect.lookup("jobs", "j", "j.id = g.job"):sql}
+        WHERE r.state || '' = 'queued' AND r.attempt = 1 AND r.started_us IS NULL
+    """
+    unstarted = await sql.rows(query)
+    withdrawn = {rows.key(row) for row in unstarted}
+    passed = {rows.key(row) for row in unstarted if row[3]}
+
+    def is_among(some_keys: Iterable[RunKey]) -> Template:
+        return t"({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {_given_keys(sql, some_keys)})"
+
+    # On PostgreSQL, a node that has given a run up may still be storing its result.
+    is_queued = "state || '' = 'queued'"
+    if passed:
+        reason = ReasonCode.BACKFILL_CANCELLED.value
+        miss = t"state = 'missed', reason = {reason}, finished_us = {now_us}"
+        await sql.execute(t"UPDATE runs SET {miss} WHERE {is_among(passed)} AND {is_queued:sql}")
+    # The others are deleted, because a cancelled run would be the result of its slot.
+    await sql.execute(t"DELETE FROM runs WHERE {is_among(withdrawn - passed)} AND {is_queued:sql}")
+    await sql.execute(t"DELETE FROM run_links WHERE {is_among(withdrawn)}")
+    return withdrawn
+
+
+def _given_keys(sql: Sql, keys: Iterable[RunKey]) -> Template:
+    return sql.dialect.given(KEY_COLUMNS, keys_json(keys))
 
 
 async def undone_pass_runs(sql: Sql, job_ids: Sequence[int], limit: int) -> list[Run]:

@@ -139,20 +139,6 @@ async def asks_check(sql: Sql, key: RunKey) -> bool:
     return bool(await sql.rows(query))
 
 
-async def link_retries(sql: Sql, queued: Sequence[NewRun]) -> None:
-    """Link the runs that were just queued, and undo any dismissal of their work.
-
-    A user who retries dismissed work wants it done after all.
-    """
-    await link_queued(sql, queued)
-    works = sql.dialect.given(KEY_COLUMNS, keys_json(new.work or new.key for new in queued))
-    reopen = t"""
-        UPDATE failed_work SET dismissed_us = NULL
-        WHERE dismissed_us IS NOT NULL AND ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {works})
-    """
-    await sql.execute(reopen)
-
-
 async def stand_ins(sql: Sql, works: Sequence[RunKey]) -> list[tuple[RunKey, Run]]:
     """Return (work, run) for the runs that are linked to these works.
 

@@ -1,4 +1,4 @@
-"""Chooses and queues the runs of one job for ``everbell backfill`` (``backfill_pipeline``).
+"""Chooses the runs of one job for ``everbell backfill`` (``backfill_pipeline``).
 
 For example, ``everbell backfill nightly --from "3d ago"`` lists the slots that the job's current
 schedule has in that time. Each one that is neither done nor under way (an *open* slot) gets a run.
@@ -40,12 +40,11 @@ from everbell.domain.runs.keys import backfill_id, is_of_slot, origin_of
 from everbell.domain.runs.states import FINAL
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import time_text
-from everbell.domain.work.results import deciding_run, is_done, never_ran, replacement_in_note
+from everbell.domain.work.results import deciding_run, is_done, replacement_in_note
 from everbell.ports.store import NewRun, RunFilter
-from everbell.usecases.audit import audited_store
-from everbell.usecases.context import Actor, Services
+from everbell.usecases.context import Services
 from everbell.usecases.ledger.period_overlaps import refuse_covered
-from everbell.usecases.runs.runs import runs_on_each_machine, with_wait
+from everbell.usecases.runs.runs import runs_on_each_machine
 from everbell.usecases.work import backfill_checks
 from everbell.usecases.work.backfill_periods import (
     SCHEDULED_ID,
@@ -68,6 +67,7 @@ class Slot(Record, frozen=True):
     slot_us: int
     before: str
     run: Run | None = None
+    is_skipped_by_hand: bool = False
 
 
 class Filled(Record, frozen=True):
@@ -148,6 +148,11 @@ class Choice(Record, frozen=True):
     more: int
 
     @property
+    def has_slots(self) -> bool:
+        """Whether the job's schedule has any slot in the range."""
+        return bool(self.slots or self.done or self.waiting)
+
+    @property
     def slots_us(self) -> list[int]:
         """The times of the slots."""
         return [open_slot.slot.slot_us for open_slot in self.slots]
@@ -202,23 +207,20 @@ async def choose(
     return Choice(job=job, slots=chosen, done=done, waiting=waiting, more=more)
 
 
-async def start(
-    services: Services, actor: Actor, choice: Choice, of_pass: BackfillPass, *, dry_run: bool
-) -> Filled:
-    """Queue the chosen runs. They start oldest first, and get their slot as their planned time."""
-    actor.require("run")
-    job = choice.job
-    if dry_run:
-        slots = [open_slot.slot for open_slot in choice.slots]
-    else:
-        slots = [await _queue(services, actor, job, one, of_pass) for one in choice.slots]
+def new_runs(choice: Choice, of_pass: BackfillPass, now_us: int) -> list[NewRun]:
+    """Return a run for each chosen slot. They are due at once, and so start oldest first."""
+    return [_new_run(choice.job, open_slot, of_pass, now_us) for open_slot in choice.slots]
+
+
+def planned(choice: Choice) -> Filled:
+    """Return what a backfill would do with a job."""
     return Filled(
-        job=job,
-        slots=tuple(slots),
+        job=choice.job,
+        slots=tuple(open_slot.slot for open_slot in choice.slots),
         done=choice.done,
         waiting=choice.waiting,
         more=choice.more,
-        started=not dry_run,
+        started=False,
     )
 
 
@@ -245,14 +247,16 @@ def _classify(
         runs = rows.get(slot_us, {})
         counts_as_it_is = runs and slot_us not in repeated_us
         deciding = deciding_run(list(runs.values())) if counts_as_it_is else None
-        # If the slot was moved with `job run-instead` and the moved run has expired, only the
-        # skipped row is left, whose note names that run. The slot must not run a second time.
-        if deciding and (is_done(deciding) or replacement_in_note(deciding)):
+        if deciding and (is_done(deciding) or _has_expired_replacement(deciding, runs)):
             done += 1
         elif deciding and deciding.state not in FINAL:
             waiting += 1
         else:
-            slot = Slot(slot_us=slot_us, before=_earlier_result(runs, ranges.get(slot_us)))
+            slot = Slot(
+                slot_us=slot_us,
+                before=_earlier_result(runs, ranges.get(slot_us)),
+                is_skipped_by_hand=deciding is not None and deciding.skip_note is not None,
+            )
             scheduled = runs.get(SCHEDULED_ID) or ranges.get(slot_us)
             open_slot = _OpenSlot(
                 slot=slot,
@@ -262,6 +266,15 @@ def _classify(
             )
             open_slots.append(open_slot)
     return open_slots, done, waiting
+
+
+def _has_expired_replacement(deciding: Run, runs: dict[str, Run]) -> bool:
+    """Return whether a slot was moved with ``job run-instead``, and the moved run has expired.
+
+    Only the skipped row is left, whose note names that run. The slot must not run a second time.
+    """
+    replacement = replacement_in_note(deciding)
+    return replacement is not None and replacement.trigger_id not in runs
 
 
 def _ranges_by_slot(slots: list[int], rows: SlotRows) -> dict[int, Run]:
@@ -442,11 +455,8 @@ def _next_try(runs: dict[str, Run]) -> int:
     return max(numbers, default=0) + 1
 
 
-async def _queue(
-    services: Services, actor: Actor, job: Job, open_slot: _OpenSlot, of_pass: BackfillPass
-) -> Slot:
+def _new_run(job: Job, open_slot: _OpenSlot, of_pass: BackfillPass, now_us: int) -> NewRun:
     slot = open_slot.slot
-    now_us = services.clock.now_us()
     default_note = "repeats a success" if slot.before == "succeeded" else f"was {slot.before}"
     new = NewRun(
         key=RunKey(slot.slot_us, job.id, backfill_id(open_slot.number)),
@@ -459,16 +469,11 @@ async def _queue(
         reason=Reason(note=of_pass.reason or default_note).stored,
         backfill_pass=of_pass,
     )
-    new = await with_wait(services.store, job, new)
-    store = audited_store(services, actor, "run.backfill")
     if _is_undecided(job, open_slot):
         # A node has yet to decide this slot, for example when a hold ends. If the run has the
         # slot's own key, the database refuses a second one.
-        planned = replace(new, key=RunKey(slot.slot_us, job.id), trigger="catch_up")
-        run = await store.enqueue(planned, now_us)
-        if not never_ran(run):  # otherwise, a node has just dropped the slot
-            return replace(slot, run=run)
-    return replace(slot, run=await store.enqueue(new, now_us))
+        return replace(new, key=RunKey(slot.slot_us, job.id), trigger="catch_up")
+    return new
 
 
 def _is_undecided(job: Job, open_slot: _OpenSlot) -> bool:

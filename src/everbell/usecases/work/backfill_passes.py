@@ -113,7 +113,7 @@ def _is_newer(need: Need, started_us: int, chosen: Collection[RunKey]) -> bool:
 async def cancel(services: Services, actor: Actor, job: Job, *, dry_run: bool = False) -> Cancelled:
     """Cancel the unfinished runs of the passes that have named a job or run it.
 
-    A slot whose repeat hasn't started keeps its earlier success. Raises ForbiddenError.
+    A slot whose run hasn't started stays as it was before the backfill. Raises ForbiddenError.
     """
     actor.require("run")
     runs = await services.store.unfinished_pass_runs(job.id, _READ_MAX)
@@ -129,14 +129,20 @@ async def cancel(services: Services, actor: Actor, job: Job, *, dry_run: bool = 
         if its_runs := runs_by_job[step.id][: CANCELLED_MAX - count]:
             chosen.append(JobRuns(step, its_runs))
             count += len(its_runs)
-    if not dry_run:
-        await _cancel_runs(services, actor, [run.key for step in chosen for run in step.runs])
+    if chosen and not dry_run:
+        keys = [run.key for step in chosen for run in step.runs]
+        await _cancel_runs(services, actor, job, keys)
     return Cancelled(chosen[::-1], more=len(runs) - count)
 
 
-async def _cancel_runs(services: Services, actor: Actor, keys: Sequence[RunKey]) -> None:
-    for key in keys:
+async def _cancel_runs(services: Services, actor: Actor, job: Job, keys: Sequence[RunKey]) -> None:
+    now_us = services.clock.now_us()
+    store = audited_store(services, actor, "run.cancel", target=job.id, project_id=job.project_id)
+    withdrawn = await store.withdraw_backfills(keys, now_us)
+
+    started_keys = tuple(key for key in keys if key not in withdrawn)
+    for key in started_keys:
         store = audited_store(services, actor, "run.cancel")
         with contextlib.suppress(NotFoundError):  # its job has been deleted
-            await store.request_cancel(key, services.clock.now_us(), ReasonCode.BACKFILL_CANCELLED)
-    services.signals.changed(Change(cancelled=tuple(keys)))
+            await store.request_cancel(key, now_us, ReasonCode.BACKFILL_CANCELLED)
+    services.signals.changed(Change(cancelled=started_keys))

@@ -86,6 +86,10 @@ def _plan_line(visit: Visit, result: Filled) -> str:
     line = f"{name}: {count(len(result.slots), 'run')}, {times}"
     if repeated := sum(slot.before == "succeeded" for slot in result.slots):
         line += f"; repeats {count(repeated, 'success', 'successes')}"
+    if skipped := sum(slot.is_skipped_by_hand for slot in result.slots):
+        line += f"; includes {count(skipped, 'run')} that a person has skipped"
+    if result.more:
+        line += f"; that is the maximum, so repeat it for {result.more:,} more"
     return line
 
 

@@ -80,7 +80,7 @@ def test_cancel_ends_the_runs_of_all_steps(cli, day):
 
     assert cli("backfill", "transform", "--cancel", "--yes") == 0
 
-    assert jobs_in(cli, "cancelled") == ["extract", "report", "transform"]
+    assert jobs_in(cli, "queued") == []
 
 
 @pytest.mark.parametrize("words", [["--dry-run"], [], ["--from", "2d ago", "--yes"]])
@@ -89,4 +89,27 @@ def test_cancel_changes_nothing_without_a_yes_or_with_a_range(cli, day, words):
 
     cli("backfill", "report", "--cancel", *words)
 
-    assert jobs_in(cli, "cancelled") == []
+    assert jobs_in(cli, "queued") == ["extract", "report", "transform"]
+
+
+def test_the_refusal_for_a_new_interval_job_names_the_option_that_gives_it_past_slots(cli):
+    assert cli("job", "create", "load", "--every", "1d", "--", "true") == 0
+    assert cli("backfill", "load", "--from", "3d ago", "--yes") != 0
+    option = re.search(r"`(--[a-z-]+)`", cli.err)[1]
+    start = (datetime.now(UTC) - timedelta(days=2, hours=12)).isoformat()
+
+    assert cli("job", "edit", "load", option, start, "--yes") == 0
+    assert cli("backfill", "load", "--from", "3d ago", "--yes") == 0
+
+    assert jobs_in(cli, "queued") == ["load"] * 3
+
+
+def test_the_note_about_a_hold_releases_it(cli, day):
+    assert cli("hold", "job", "extract") == 0
+    assert cli("backfill", "extract", *day, "--yes") == 0
+    advised = re.search(r"`everbell (hold.*?)`", cli.err, re.DOTALL)[1]
+
+    assert cli(*advised.split()) == 0
+
+    assert cli("hold", "list", "--json") == 0
+    assert json.loads(cli.out)["data"] == []

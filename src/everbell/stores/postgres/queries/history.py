@@ -106,6 +106,7 @@ async def last_runs(
     """Return for each job its newest run that has begun, and its newest skipped one, or None."""
     # Starting the search shortly after now saves passing over all future runs.
     has_begun = t"state IN {rows.BEGUN_STATES:sql} AND slot_us <= {rows.last_slot_us(now_us)}"
+    has_begun += t" AND NOT {conditions.IS_WITHDRAWN_MOVE:sql}"
     begun = await _newest(sql, has_begun, job_ids, now_us)
     skipped = await _newest(sql, t"state = 'skipped'", job_ids, now_us)
     return {job_id: (begun.get(job_id), skipped.get(job_id)) for job_id in job_ids}

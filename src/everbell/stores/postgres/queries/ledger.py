@@ -15,6 +15,7 @@ from everbell.stores.postgres.queries import arrays, lookups
 from everbell.stores.postgres.queries.cluster import LEASE
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
+from everbell.stores.skips import leave_skipped
 from everbell.stores.work.undone_requests import failures_json, failures_of
 
 CANCEL_WAIT = "100ms"
@@ -54,6 +55,7 @@ async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int, reason: str
         if await _cancel_if_unchanged(sql, run, now_us, reason or cancel_reason(run)):
             if may_cancel(run):
                 await future_counts.count_cancelled(sql, run, now_us)
+                await leave_skipped(sql, run)
             sql.affects_claims = True  # so that nodes check their runs at once
             return await get_run(sql, key)
 

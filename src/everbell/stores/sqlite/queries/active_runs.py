@@ -20,6 +20,7 @@ from everbell.ports.store import Verdict
 from everbell.stores import conditions, future_counts, rows
 from everbell.stores.history import get_run
 from everbell.stores.rows import key_of
+from everbell.stores.skips import leave_skipped
 from everbell.stores.sqlite.queries import unclaimed
 from everbell.stores.sqlite.queries.claims import follow
 from everbell.stores.sqlite.queries.failures import list_failures
@@ -92,6 +93,7 @@ def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int, reason: str = "")
         """
         execute(sql, cancel)
         run_shared(sql, future_counts.count_cancelled, run, now_us)
+        run_shared(sql, leave_skipped, run)
     elif run.state not in FINAL:
         # Only its node can stop it. That node finds this flag through `cancel_flags`.
         execute(sql, t"UPDATE runs SET cancel_requested = 1 WHERE {rows.has_key(key)}")

@@ -126,7 +126,8 @@ def last_runs(
     # `last_us`, an hour from now, instead of stepping through all future runs.
     last_us = rows.last_slot_us(now_us)
     up_to_last_slot = _narrowed("runs_of_job", t"{of_job} AND slot_us <= {last_us}")
-    begun_runs = t"{up_to_last_slot} WHERE state IN {rows.BEGUN_STATES:sql}"
+    has_begun = t"state IN {rows.BEGUN_STATES:sql} AND NOT {conditions.IS_WITHDRAWN_MOVE:sql}"
+    begun_runs = t"{up_to_last_slot} WHERE {has_begun}"
     skipped_runs = t"runs INDEXED BY runs_skipped WHERE state = 'skipped' AND {of_job}"
     begun = _newest(sql, begun_runs, job_ids)
     skipped = _newest(sql, skipped_runs, job_ids)

@@ -53,7 +53,28 @@ async def test_a_backfill_is_cancelled_from_the_form_of_any_of_its_jobs(world, a
     await admin.click("Cancel it…")
     await admin.press("Cancel the runs")
 
-    assert {state for _, state in await states(world)} == {"cancelled"}
+    assert await states(world) == []
+
+
+async def test_the_preview_says_when_it_stops_at_its_maximum(world, admin):
+    await world.job(name="sync", schedule="0 * * * *", action=ACTION)
+    await admin.open("jobs/1/backfill")
+
+    page = await admin.press("Show the runs", **TWO_DAYS | {"from": "2026-01-28T00:00"})
+
+    assert "that is the maximum, so repeat it for 20 more" in page.text
+
+
+async def test_the_preview_names_the_runs_that_a_person_has_skipped(world, admin):
+    await world.job(name="sync", schedule="45 * * * *", action=ACTION)
+    await world.local.post("/jobs/1/skip-next")
+    world.clock.us += 10 * 60_000_000
+    await admin.open("jobs/1/backfill")
+
+    page = await admin.press("Show the runs", **{"from": "2026-02-02T01:00"})
+
+    assert "includes 1 run that a person has skipped" in page.text
+    assert "Queued 2 runs" in (await admin.press("Start 2 runs")).text
 
 
 @pytest.mark.parametrize(("length", "marks"), [(1000, 1), (1001, 0)])
