@@ -36,6 +36,7 @@ from everbell.domain.jobs.policies import Expect
 from everbell.domain.jobs.tags import OUTPUT_TAG
 from everbell.domain.schedule.builder import When
 from everbell.integrations.declare import default_name, first_paragraph, function_name, policies
+from everbell.integrations.periods import with_misfire_for
 from everbell.integrations.problems import Problem
 from everbell.shapes.forms import public_name
 from everbell.shapes.job import to_draft
@@ -179,7 +180,7 @@ def _add_command(app: str, name: str, project: Project) -> None:
         needs=_job_names(declared, "needs"),
         expect=_expect(declared, f"{app}.{name}", project),
         tags=[OUTPUT_TAG] if getattr(declared, "default_notify_on_success", False) else [],
-        **_misfire(declared, f"{app}.{name}", project),
+        **with_misfire_for(command.handle, _misfire(declared, f"{app}.{name}", project)),
     )
 
 
@@ -302,6 +303,7 @@ def _add_function(
     else:
         description = _description(inspect.getdoc(function))
     options = {"name": default_name(function), "description": description, **options}
+    options = with_misfire_for(function, options)  # `project.add` may only get a wrapper
     options["check"] = _own_check(options)
     args = _arguments(options.pop("args", ()))
     kwargs = dict(options.pop("kwargs", {}))
@@ -398,4 +400,5 @@ def _add_setting(name: str, options: Any, project: Project) -> None:
         options["check"] = calls.both_checks(own_check, should_run) if own_check else should_run
         project.guarded_entries[name] = command
     args = (command, *_arguments(options.pop("args", ())))
+    options = with_misfire_for(command_object.handle, options)
     project.add(calls.run_command, schedule, args=args, **options)

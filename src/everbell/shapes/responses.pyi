@@ -403,6 +403,7 @@ class JobJson(TypedDict, closed=True):
     covers: NotRequired[int | None]
     no_run_days: NotRequired[float]
     reminds_at: NotRequired[str | None]
+    policies: NotRequired[PoliciesJson]
     status: NotRequired[JobStatusJson]
     description: str
     schedule: str | None
@@ -657,6 +658,13 @@ class PlanJson(TypedDict, closed=True):
     manual_changes: NotRequired[list[ManualChangeJson]]
     unchanged_ids: NotRequired[list[int]]
 
+class PoliciesJson(TypedDict, closed=True):
+    misfire: str
+    overlap: str
+    each_slot_counts: bool
+    reason: str
+    text: str
+
 class PreviewJson(TypedDict, closed=True):
     schedule: str | None
     timezone: str
@@ -870,6 +878,7 @@ class StepJson(TypedDict, closed=True):
     moves: MovesJson | None
     next_run: str | None
     work: NotRequired[list[FieldJson]]
+    policies: NotRequired[PoliciesJson]
 
 class StretchJson(TypedDict, closed=True):
     mark: str

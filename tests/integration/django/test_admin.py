@@ -548,3 +548,13 @@ def test_the_data_of_the_project_can_be_dumped_although_jobs_have_no_table(words
 
 def test_the_models_have_their_migrations():
     call_command("makemigrations", "everbell", "--check", verbosity=0)
+
+
+def test_the_page_of_a_job_says_why_each_slot_counts(admin):
+    body = {"name": "dated", "action": {"kind": "script", "text": "echo $EVERBELL_DATE"}}
+    with connect() as client:
+        job = client.jobs.create(body)
+        page = text(admin.get(f"{HOME}{job.id}/change/"))
+        client.jobs.delete(job)
+
+    assert "Each slot counts, because the job names its date (misfire all, overlap queue)" in page

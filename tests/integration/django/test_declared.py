@@ -81,6 +81,17 @@ def test_wrappers_and_partials_apply_in_each_mode():
     assert asyncio.run(results_by_job()) == expected
 
 
+@pytest.mark.usefixtures("wrapped")
+def test_each_slot_counts_for_a_function_that_reads_the_day_before():
+    from everbell.django import scheduled
+
+    @scheduled("0 2 * * *")
+    async def export(context):
+        return context.day_before
+
+    assert project().drafts["export"].definition.misfire.policy == "all"
+
+
 # --- the same job, declared in different ways -----------------------------------------------------
 # Its function `clean` returns its argument, as in "dry_run=True".
 

@@ -17,7 +17,7 @@ from everbell.cli.hold_notes import (
     hold_text,
     relevant_holds,
 )
-from everbell.cli.jobs.job import COLUMNS, ping_command, schedule_in_words
+from everbell.cli.jobs.job import COLUMNS, ping_command, with_explanations
 from everbell.cli.jobs.job_status import (
     now_text,
     promised_start,
@@ -83,10 +83,13 @@ def get(key: str, project: str | None) -> None:
     """Show a job."""
     api = connect(state(), reads=True)
     answer = api.call("jobs_get", get_job(api, key, project)["id"])
+    explained = with_explanations(api, answer["data"])
     if state().form == "table":
-        _print_for_people(api, answer["data"])
-    else:
-        print_record(answer, DETAILS)
+        _print_for_people(api, explained)
+        return
+    if "policies" in explained:
+        answer["data"]["policies"] = explained["policies"]
+    print_record(answer, DETAILS)
 
 
 def _print_for_people(api: Api, job: JobJson) -> None:
@@ -97,13 +100,14 @@ def _print_for_people(api: Api, job: JobJson) -> None:
     data = {**job, **_status_in_words(api, job, status), **_settings_in_words(job)}
     data["now"] = explanation_as_typed(with_short_times(now_text(status), zone))
     data["holds"] = "; ".join(hold_text(hold, zone) for hold in holds)
-    data["words"] = schedule_in_words(api, job)
+    data["words"] = job.get("schedule_words")
 
     following: dict[str, Column] = {
         "STATUS": ("NOW", "now"),
         "NEXT": ("HOLDS", "holds"),
         "OVERRIDE" if job["override"] else "SCHEDULE": ("IN WORDS", "words"),
         "ACTION": ("DIRECTORY", "directory"),
+        "MISFIRE": ("SLOTS", "policies.text"),
     }
     columns = []
     for column in DETAILS:
@@ -144,10 +148,14 @@ def _settings_in_words(job: JobJson) -> dict[str, Any]:
         words["delivery"] = None
     if job["on_failure"] == {"park_after": 0}:
         words["on_failure"] = None
-    misfire = job["misfire"]
-    if misfire["policy"] != "skip" and misfire["window"] != Misfire().window_s:
-        late = f"up to {duration_text(misfire['window'])} late"
-        words["misfire"] = {"policy": f"{misfire['policy']}, {late}"}
+    policy = job["misfire"]["policy"]
+    if policies := job.get("policies"):
+        policy = policies["misfire"]
+        words["overlap"] = policies["overlap"]
+    window_s = job["misfire"]["window"]
+    if policy != "skip" and window_s != Misfire().window_s:
+        policy += f", up to {duration_text(window_s)} late"
+    words["misfire"] = {"policy": policy}
     words["report"] = ping_command(job)
     words["check"] = job["check"] and _action(job["check"])
 

@@ -10,7 +10,12 @@ lazy from everbell.domain.attempts.retry_words import waits_in_words
 lazy from everbell.domain.jobs.policies import Expect, Retry
 
 if TYPE_CHECKING:
-    from everbell.shapes.responses import NeedsJson
+    from everbell.shapes.responses import NeedsJson, PoliciesJson
+
+
+def policies_line(policies: PoliciesJson) -> str:
+    """Return the policies that really apply to a job, and why."""
+    return f"misfire {policies['misfire']}, overlap {policies['overlap']}: {policies['text']}"
 
 
 def _needs(needs: NeedsJson) -> str:

@@ -6,7 +6,8 @@ from everbell.domain.hint_codes import joined_text, restated
 from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.jobs.date_variables import SLOT_VARIABLE, program_texts
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.run_values import names_a_time, names_in
+from everbell.domain.jobs.run_values import filled_names, names_in
+from everbell.domain.work.each_slot import each_slot_counts, has_chosen_latest
 
 
 def template_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -26,16 +27,16 @@ def _remarks(job: Definition) -> Iterator[str]:
             )
     if job.jitter_s and job.date_variables:
         yield f"has jitter, which can change {' and '.join(job.date_variables)}"
-    elif job.jitter_s and names_a_time(job):
+    elif job.jitter_s and filled_names(job) - {"work_id"}:
         yield "has jitter, which ${run.slot} and ${run.previous_slot} include"
     # A job without a schedule has no slots to miss. If another job starts it through `then`, that
     # job's misfire policy applies.
     is_recurring = bool(job.active_schedule) and not job.is_one_time
-    runs_each_slot = job.misfire.policy == "all" or bool(job.date_variables)
-    if is_recurring and not runs_each_slot and _names_slot_variable(job):
+    is_decided = each_slot_counts(job) or has_chosen_latest(job)
+    if is_recurring and not is_decided and _names_slot_variable(job):
         yield joined_text(
             "uses EVERBELL_SLOT, but a later success makes up for its failed and missed runs; if"
-            " each run covers its own period, ",
+            " each slot counts, ",
             restated("set `--misfire all`", "let it run all missed runs"),
         )
 

@@ -40,6 +40,7 @@ from everbell.domain.schedule.words import clock_words
 from everbell.domain.schedule.working_days import DAYS_MAX
 from everbell.domain.schedule.zones import MISTAKEN_ZONES
 from everbell.domain.times import DAY_US, US, iso, local_text
+from everbell.domain.work.each_slot import can_choose_latest
 
 
 def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -311,9 +312,12 @@ def misfire_notes(old: Definition | None, new: Definition) -> list[str]:
     has_new_window = new.misfire.window_s not in {old.misfire.window_s, Misfire().window_s}
     if new.misfire.policy != "skip" or not has_new_window:
         return []
+    remedy = restated("set `--misfire latest`", "let it run the latest under “Missed runs”")
+    if can_choose_latest(new):  # that would stop its slots from counting
+        remedy = restated("set `--misfire all`", "let it run all under “Missed runs”")
     note = joined_text(
         f"job `{new.name:.80}` skips missed runs, so its misfire window has no effect; to catch"
         " up within the window, ",
-        restated("set `--misfire latest`", "let it run the latest under “Missed runs”"),
+        remedy,
     )
     return [note]

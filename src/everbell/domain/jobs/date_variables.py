@@ -1,7 +1,7 @@
 """The variables that give a command its date, such as ``EVERBELL_DATE``. Pure.
 
-Every program receives them. A job that names one does the work of one day or period, so it must
-run each slot. Saving a job records the names in ``Definition.date_variables``.
+Every program receives them. If a job names one, each of its slots counts (``work.each_slot``).
+Saving a job records the names in ``Definition.date_variables``.
 """
 
 import re

@@ -458,9 +458,9 @@ JOB_FIELDS = (
         Option(
             "--misfire",
             "Runs missed while no node was up: run none, the latest, or all {default}. With"
-            " --restart and no --misfire-window, the default is skip. Choose all if each run covers"
-            " its own period, such as one day's export: a later success then doesn't make up for a"
-            " failed run.",
+            " --restart and no --misfire-window, the default is skip. With all, each slot counts: a"
+            " later success doesn't make up for a failed run. A job that names its date gets all,"
+            " unless you choose latest.",
             Heading.OVERLAP,
         ),
         Input(
@@ -470,8 +470,8 @@ JOB_FIELDS = (
             line=1,
             widget="radio",
             choices=MISFIRE,
-            hint="Start all if each run covers its own period, such as one day's export. A later"
-            " success then doesn't make up for a failed or missed run.",
+            hint="Start all if each slot counts, as in one day's export. A later success then"
+            " doesn't make up for a failed or missed run.",
         ),
     ),
     JobField(

@@ -20,3 +20,14 @@ def default_misfire_policy(action: Action, *, has_window: bool = False) -> Misfi
     if is_restart and not has_window:
         return "skip"
     return Misfire().policy
+
+
+def imported_misfire(policy: str) -> dict[str, str | int]:
+    """Return the field ``misfire`` for the policy that a person gives to imported lines.
+
+    Cron drops missed runs, so ``latest`` means "catch up" here. With the usual limit spelled out,
+    it doesn't stop the slots of a line that names its date from counting.
+    """
+    if policy == "latest":
+        return {"policy": policy, "max_catch_up": Misfire().max_catch_up}
+    return {"policy": policy}

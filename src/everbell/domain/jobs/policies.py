@@ -24,14 +24,22 @@ class Misfire(Record, frozen=True):
 
     ``skip`` runs none of them, ``latest`` the latest within the window, ``all`` the latest
     ``max_catch_up`` within the window, oldest first. The others are recorded as ``missed``.
-    Choose ``all`` if each run covers its own period: a later success then doesn't make up for a
-    failed or missed run. A job that restarts a container defaults to ``skip``, unless it names a
-    window.
+    With ``all``, each slot counts: a later success doesn't make up for a failed or missed run.
+    A job that names its date catches up all slots too, unless you choose ``latest``, which is then
+    stored with a ``max_catch_up`` of 1. One that names its previous slot or the day before does so
+    even then. A job that restarts a container defaults to ``skip``, unless it names a window.
     """
 
     policy: MisfirePolicy = "latest"
     window_s: Annotated[float, duration(ge=0, le=10 * YEAR_S)] = WEEK_S
     max_catch_up: Annotated[int, Rule(ge=1, le=10_000)] = 100
+
+    # `latest` is also the default, so the limit marks the choice. That needs no new field, and a
+    # node of release 2.0 catches up one slot too.
+    @property
+    def is_chosen_latest(self) -> bool:
+        """Whether it says to catch up only the latest slot, even if the job names its date."""
+        return self.policy == "latest" and self.max_catch_up == 1
 
 
 MAX_RETRIES = 100
@@ -95,15 +103,19 @@ LEFTOVERS = Rule(
 )
 
 
+DEFAULT_WAIT_S = 6 * 3600.0
+
+
 class Needs(Record, frozen=True):
     """Names of jobs in the same project that must succeed before a slot of this job runs.
 
     Each counts with its latest slot at or before that slot. The run fails after ``wait``, or after
-    nine tenths of the time to the next slot if that is shorter.
+    nine tenths of the time to the next slot if that is shorter. With the default ``wait``, a job
+    that catches up each slot keeps waiting while the run that it waits for is queued or running.
     """
 
     jobs: Annotated[tuple[Annotated[str, NAME], ...], Rule(min_length=1, max_length=16)]
-    wait_s: Annotated[float, duration(ge=1, le=7 * DAY_S)] = 6 * 3600.0
+    wait_s: Annotated[float, duration(ge=1, le=7 * DAY_S)] = DEFAULT_WAIT_S
 
 
 _Codes = Annotated[

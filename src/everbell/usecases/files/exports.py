@@ -64,9 +64,15 @@ def without_defaults(shown: Mapping[str, Any], kind: type[msgspec.Struct]) -> di
     if body["action"]["kind"] == "notify":
         # An alert without `on` gets more events than `kind` says, so always write them.
         body["action"]["on"] = list(fields["action"]["on"])
-    if body["action"].get("restart"):
-        # A restart can default to `skip`, unlike `kind`, so always write the policy.
-        body["misfire"] = {"policy": fields["misfire"]["policy"], **body.get("misfire", {})}
+    misfire = body.get("misfire", {})
+    is_restart = body["action"].get("restart")
+    if is_restart or misfire.get("max_catch_up") == 1:
+        # A restart can default to `skip`, unlike `kind`. And a limit of 1 stands for a chosen
+        # `latest`, which a reader should see. So write the policy even if it is the default.
+        body["misfire"] = {"policy": fields["misfire"]["policy"], **misfire}
+    if is_restart and "check" in body:
+        # The check may name a date, and `latest` alone would then be a choice.
+        body["misfire"]["max_catch_up"] = fields["misfire"]["max_catch_up"]
     return body
 
 

@@ -19,7 +19,7 @@ def test_a_recurring_job_that_reads_its_slot_gets_a_note(cli, options, has_note)
 
     assert cli("job", "create", "export", *options.split(), "--", *command) == 0
 
-    assert ("its own period, set `--misfire all`" in cli.err) == has_note
+    assert ("each slot counts, set `--misfire all`" in cli.err) == has_note
 
 
 @pytest.mark.parametrize("verb", ["retry", "dismiss"])
