@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.health.facts import HealthRecord
+from everbell.domain.health.facts import HealthRecord, OverlongWait
 from everbell.domain.remembered import ATTENTION, FOREVER_US
 from everbell.domain.run import RunKey
 from everbell.ports.bulk import BulkStore, Recall
@@ -84,6 +84,18 @@ async def note_end(store: Store, *keys: RunKey) -> None:
         return replace(record, noted=without_repeats[-NOTED:])
 
     await keep_in_view(store, keys[0].job_id, add)
+
+
+async def note_overlong_wait(store: Store, key: RunKey, now_us: int) -> None:
+    """Note that a run keeps waiting for the jobs that it needs, although its ``wait`` is over."""
+
+    def add(record: HealthRecord) -> HealthRecord:
+        if any(wait.key == key for wait in record.overlong_waits):
+            return record
+        waits = (*record.overlong_waits, OverlongWait(key=key, since_us=now_us))
+        return replace(record, overlong_waits=waits[:NOTED])
+
+    await keep_in_view(store, key.job_id, add)
 
 
 async def note_resolved(store: Store, job_id: int, now_us: int) -> None:

@@ -108,7 +108,7 @@ def _needs_record(facts: Facts, evidence: _Evidence, now_us: int) -> bool:
         return True  # even while the job is disabled: they count again when it is enabled
     if evidence.dropped and record.runs:
         return True  # this work may become overdue
-    if record.noted:
+    if record.noted or record.overlong_waits:
         return True  # these runs have yet to end, and may fail
     if _may_be_container_gone(facts, now_us):
         return True
