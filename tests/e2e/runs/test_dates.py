@@ -46,17 +46,19 @@ def test_a_backfill_gets_the_dates_of_its_slot(new_node, tmp_path, is_named):
     assert dates == [str(day), str(before), f"{previous:%Y-%m-%dT%H:%M:%SZ}"]
 
 
-def test_a_follower_on_an_agent_gets_the_date_of_the_first_run(tmp_path):
+def test_a_follower_on_an_agent_gets_the_local_date_of_the_first_run(tmp_path):
     log = tmp_path / "log"
     day = datetime.now(UTC).date() - timedelta(days=3)
     with ExitStack() as stack:
         node = stack.enter_context(closing(as_admin(NodeProcess(tmp_path / "node"))))
         node.start()
         stack.enter_context(closing(AgentProcess(node, tmp_path / "web1").start()))
-        create(node, "upload", f"echo $EVERBELL_DATE >> {log}", "--run-on", "host=web1")
-        create(node, "export", "true", "--schedule", "0 6 * * *", "--tz", "UTC", "--then", "upload")
+        on_agent = ("--run-on", "host=web1", "--tz", "UTC")
+        create(node, "upload", f"echo $EVERBELL_DATE >> {log}", *on_agent)
+        schedule = ("--schedule", "0 6 * * *", "--tz", "Pacific/Auckland")
+        create(node, "export", "true", *schedule, "--then", "upload")
 
-        node.cli("backfill", "export", "--from", f"{day}T05:00Z", "--to", f"{day}T07:00Z", "--yes")
+        node.cli("backfill", "export", "--from", f"{day}T05:00", "--to", f"{day}T07:00", "--yes")
 
         assert until(lambda: lines(log), 20, "it has run")[0] == [str(day)]
 

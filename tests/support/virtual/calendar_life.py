@@ -51,10 +51,11 @@ class Call:
     at: datetime
     slot: datetime
     query: dict[str, str]
+    """For a command, its variables with dates."""
 
 
 class Receiver:
-    """The executor of callbacks. It fails while ``is_failing``."""
+    """The executor of callbacks and commands. It fails while ``is_failing``."""
 
     def __init__(self, clock):
         self._clock = clock
@@ -69,7 +70,11 @@ class Receiver:
 
     async def run(self, work, _cancel, _sink):
         at = datetime.fromtimestamp(round(self._clock.now_us() / US), UTC)
-        query = {name: value for name, [value] in parse_qs(urlsplit(work.action.url).query).items()}
+        if isinstance(work.action, HttpAction):
+            values = parse_qs(urlsplit(work.action.url).query)
+            query = {name: value for name, [value] in values.items()}
+        else:
+            query = work.read_dates().variables
         slot = datetime.fromtimestamp(work.run.key.slot_us / US, UTC)
         self.calls.append(Call(work.job_name, at, slot, query))
         if self.is_failing:
@@ -91,7 +96,7 @@ class CalendarLife:
             clock=self.clock,
             entropy=entropy,
             load=SimLoad(),
-            executors={"http": self.receiver},
+            executors={"http": self.receiver, "command": self.receiver},
             new_sink=SimSink,
             secret_key=SECRET,
         )
@@ -103,7 +108,7 @@ class CalendarLife:
             entropy=entropy,
             settings=_SETTINGS,
             secret_key=SECRET,
-            checks={"http": self.receiver.check},
+            checks=dict.fromkeys(("http", "command"), self.receiver.check),
             signals=self.engine,
             warn=self.notes.append,
         )
