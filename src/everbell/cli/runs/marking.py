@@ -7,6 +7,7 @@ from everbell.cli.connection import connect, get_job
 from everbell.cli.runs.run_choice import run_id_of
 from everbell.cli.values import for_server, time_in
 from everbell.domain.errors import UsageError
+from everbell.domain.times import is_whole_day
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import Response, RunJson
@@ -24,4 +25,6 @@ def mark_done(
     api = connect(state(), changes=True)
     job = get_job(api, job_key, project)
     at = for_server(slot, time_in(slot, job["timezone"], "--slot", past=True))
+    if is_whole_day(slot):  # the server chooses the slot of that day
+        at = slot.strip()
     return api.call("jobs_mark_done", job["id"], body={"slot": at, "reason": reason})

@@ -8,6 +8,9 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.times import iso
 
+NOT_STARTED = "not started, because the job before it was marked as done"
+"""The error of a mark's follower. It could overwrite what the person has just done by hand."""
+
 
 def is_mark(run: Run) -> bool:
     """Return whether a run only records that its work was done by hand."""

@@ -1,23 +1,26 @@
 """Marking a slot as done, on whole nodes in virtual time. Each story begins at 08:00 UTC."""
 
 import asyncio
+from datetime import date
 
 import pytest
 
 from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError, ForbiddenError
-from everbell.domain.jobs.policies import Misfire, Needs, OnFailure
+from everbell.domain.jobs.policies import Misfire, Needs, OnFailure, Then
 from everbell.domain.times import US
 from everbell.domain.work.marks import is_mark
+from everbell.usecases import holds
 from everbell.usecases.context import LOCAL, Actor
-from everbell.usecases.runs import runs
-from everbell.usecases.work import marks
+from everbell.usecases.work import marks, undone_work
 from everbell.usecases.work.search.counts import count_of_job
+from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import FAILED, on_small_cluster
 
 DAILY = "10 0 8 * * *"
 """Its first slot comes 10 seconds after the test begins."""
+TODAY = date(2027, 1, 15)
 
 
 async def failed_extract(small, *, wait_s=3600, **fields):
@@ -32,6 +35,12 @@ async def failed_extract(small, *, wait_s=3600, **fields):
 
 def started_jobs(small):
     return [name for name, _, _ in small.calls]
+
+
+async def listed_jobs(small):
+    cursor = Cursor(small.clock.now_us())
+    slots, _ = await undone_work.list_slots(small.services, LOCAL, WorkSelection(), cursor, 10)
+    return [slot.job.name for slot in slots]
 
 
 async def problems_of(small, job):
@@ -94,12 +103,11 @@ async def test_repeated_marks_store_one_run(small):
 
 
 @on_small_cluster()
-async def test_a_step_that_gave_up_starts_with_a_retry_of_the_mark(small):
+async def test_a_mark_resumes_a_step_that_gave_up(small):
     _, report, failed = await failed_extract(small, wait_s=5)
     await small.ended(report)
 
-    mark = await marks.mark_run(small.services, LOCAL, failed.id)
-    await runs.retry_downstream(small.services, LOCAL, mark.id)
+    await marks.mark_run(small.services, LOCAL, failed.id)
     await small.ended(report, 2)
 
     assert started_jobs(small) == ["extract", "report"]
@@ -117,6 +125,110 @@ async def test_a_slot_inside_a_range_of_missed_slots_can_be_marked(small):
 
     assert (await count_of_job(small.services, job)).failed == missed.count - 1
     assert small.calls == []
+
+
+@pytest.mark.parametrize(
+    ("choice", "later_runs"), [("each", 3), ("once", 1), ("auto", 3), ("skip", 0)]
+)
+@on_small_cluster()
+async def test_the_release_of_a_hold_leaves_out_a_marked_slot(small, choice, later_runs):
+    job = await small.job("export", schedule="*/20 * * * * *", misfire=Misfire(policy="all"))
+    hold = await holds.add(small.services, LOCAL, "job", "export")
+    await passes(85)
+    marked_us = job.next_slot_us + 20 * US
+
+    await marks.mark_slot(small.services, LOCAL, job, marked_us)
+    await holds.release(small.services, LOCAL, hold.id, choice)
+    await passes(5)
+
+    assert marked_us not in [request.slot_us for request in small.given]
+    assert len(small.given) == later_runs
+
+
+@on_small_cluster()
+async def test_a_slot_in_the_future_is_refused(small):
+    job = await small.job("export", schedule=DAILY)
+
+    with pytest.raises(ConflictError, match="has no scheduled run for"):
+        await marks.mark_date(small.services, LOCAL, job, TODAY)
+
+
+@on_small_cluster()
+async def test_a_date_is_that_of_the_jobs_zone(small):
+    small.script["export", "work"] = [(0, FAILED)]
+    job = await small.job("export", schedule="10 0 22 * * *", timezone="Pacific/Honolulu")
+    [failed] = await small.ended(job)
+
+    mark = await marks.mark_date(small.services, LOCAL, job, date(2027, 1, 14))
+
+    assert mark.key.slot_us == failed.key.slot_us
+
+
+@on_small_cluster()
+async def test_a_date_with_several_slots_is_refused(small):
+    job = await small.job("export", schedule="10 0 8,20 * * *")
+    await small.ended(job)
+
+    with pytest.raises(ConflictError, match="has several scheduled runs on 2027-01-15"):
+        await marks.mark_date(small.services, LOCAL, job, TODAY)
+
+
+async def marked_chain(small, on="success", **fields):
+    """Mark a failed `extract` that `load` follows, and return `load`."""
+    load = await small.job("load", **fields)
+    small.script["extract", "work"] = [(0, FAILED)]
+    extract = await small.job("extract", schedule=DAILY, then=(Then(job="load", on=on),))
+    [failed] = await small.ended(extract)
+    await passes(2)
+    await marks.mark_run(small.services, LOCAL, failed.id)
+    await passes(5)
+    return await small.store.get_job(load.id)
+
+
+@on_small_cluster()
+async def test_a_mark_lists_its_follower_without_starting_or_parking_it(small):
+    load = await marked_chain(small, on_failure=OnFailure(park_after=1))
+
+    assert started_jobs(small) == ["extract"]
+    assert await listed_jobs(small) == ["load"]
+    assert not load.parked
+    assert load.failures == 0
+
+
+@on_small_cluster()
+async def test_a_retry_of_failed_work_runs_the_follower_of_a_mark(small):
+    load = await marked_chain(small, delivery="at_most_once")
+
+    await small.retry_failed()
+    await small.ended(load, 2)
+
+    assert started_jobs(small) == ["extract", "load"]
+    assert await listed_jobs(small) == []
+
+
+@on_small_cluster()
+async def test_marking_a_listed_follower_lists_the_next_one(small):
+    await small.job("report")
+    load = await marked_chain(small, then=(Then(job="report"),))
+    [listed] = await small.rows(load)
+
+    await marks.mark_run(small.services, LOCAL, listed.id)
+
+    assert await listed_jobs(small) == ["report"]
+
+
+@on_small_cluster()
+async def test_a_follower_that_has_succeeded_is_not_listed(small):
+    load = await marked_chain(small, on="always")
+
+    assert [run.state for run in await small.rows(load)] == ["succeeded"]
+
+
+@on_small_cluster()
+async def test_a_follower_whose_slot_needs_the_marked_job_only_runs_that_slot(small):
+    load = await marked_chain(small, schedule=DAILY, needs=Needs(jobs=("extract",)))
+
+    assert [run.state for run in await small.rows(load)] == ["succeeded"]
 
 
 @on_small_cluster()
