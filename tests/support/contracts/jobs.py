@@ -9,6 +9,8 @@ from everbell.domain.errors import ConflictError, LimitError, NotFoundError, Sto
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import HttpAction, ScriptAction
 from everbell.domain.jobs.policies import Misfire, Retry
+from everbell.domain.run import RunKey
+from everbell.ports.definitions import JobChange
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from support.contracts.making import (
     NOW,
@@ -150,6 +152,45 @@ class JobsContract:
         assert await store.get_job(job.id) == changed
         with pytest.raises(NotFoundError):
             await store.change_job(replace(job, id=99), 1, NOW)
+
+    async def test_change_jobs_stores_each_change(self, store: Store) -> None:
+        jobs = [await add_job(store, name) for name in ("extract", "load")]
+        changes = [JobChange(replace(job, next_slot_us=NOW + 9), 1) for job in reversed(jobs)]
+
+        stored = await store.change_jobs(changes, NOW + 1)
+
+        assert [job.name for job in stored] == ["load", "extract"]
+        assert [job.next_slot_us for job in stored] == [NOW + 9, NOW + 9]
+
+    async def test_change_jobs_stores_nothing_after_a_conflict(self, store: Store) -> None:
+        extract, load = [await add_job(store, name) for name in ("extract", "load")]
+
+        with pytest.raises(StoreConflict):
+            await store.change_jobs([JobChange(extract, 1), JobChange(load, 7)], NOW + 1)
+
+        assert await store.get_job(extract.id) == extract
+
+    async def test_a_mark_stores_its_followers_as_failed(self, store: Store) -> None:
+        job, follower = [await add_job(store, name) for name in ("extract", "load")]
+        mark = replace(new_run(job, "r1"), work=RunKey(NOW, job.id))
+        new = replace(new_run(follower, "1-ab"), trigger="chain", parent=mark.key.id)
+
+        await store.add_mark(mark, NOW + 9, 0, [new])
+
+        [stored] = await store.list_runs(RunFilter(states=("failed",)), 5)
+        assert stored.key == new.key
+        assert stored.parent == mark.key.id
+        assert stored.started_us is None
+        assert (await store.get_job(follower.id)).failures == 0
+
+    @pytest.mark.parametrize(("cursor_us", "is_stored"), [(NOW, True), (NOW + 1, False)])
+    async def test_a_mark_only_takes_the_key_of_an_undecided_slot(
+        self, store: Store, cursor_us: int, is_stored: bool
+    ) -> None:
+        job = await add_job(store)
+        await store.change_job(replace(job, next_slot_us=cursor_us), job.version, NOW)
+
+        assert await store.add_mark(new_run(job, ""), NOW + 9, 0) == is_stored
 
     async def test_of_many_changes_at_once_one_wins(self, store: Store) -> None:
         job = await add_job(store)
