@@ -43,7 +43,8 @@ def check_of(jobs, name):
 
 def command_with(**attributes):
     """Return a replacement of ``load_command_class``."""
-    return lambda *_: SimpleNamespace(help="", ScheduledJob=type("ScheduledJob", (), attributes))
+    declared = type("ScheduledJob", (), attributes)
+    return lambda *_: SimpleNamespace(help="", handle=lambda: None, ScheduledJob=declared)
 
 
 @pytest.fixture
