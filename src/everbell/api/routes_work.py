@@ -3,8 +3,9 @@
 They cover two kinds of work:
 
 - *Failed work* is a stored list, with entries such as a requested run that failed.
-- With ``include=scheduled``, the *owed slots* follow: scheduled times of recurring jobs that failed
-  or were missed, and still need a run. These are worked out from the history for each request.
+- With ``include=scheduled``, the *undone slots* follow: scheduled times of recurring jobs that
+  failed or were missed, and still need a run. These are worked out from the history for each
+  request.
 
 Each request handles one page, and the caller repeats it with the returned cursor.
 """
@@ -14,7 +15,6 @@ from starlette.responses import Response
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.times import DAY_US
 from everbell.domain.work.slots import SCHEDULED, UndoneSlot, includes_slots
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import TIME_HINT, iso
@@ -42,7 +42,7 @@ _QUERY = (
 )
 _INCLUDE = Param(
     "include",
-    "scheduled: also the slots that jobs owe, after the other work. For them, from and to limit the"
+    "scheduled: also the undone slots, after the other work. For them, from and to limit the"
     " slot, and a page can be empty or longer than limit.",
     {"type": "string", "enum": [SCHEDULED]},
 )
@@ -82,7 +82,7 @@ async def list_failed(call: Call) -> Response:
         for work, run in zip(page, runs, strict=True)
     ]
 
-    # The stored list has ended, so fill the page with owed slots. The request's cursor has a
+    # The stored list has ended, so fill the page with undone slots. The request's cursor has a
     # separate position for them, which is unset until a page has reached them. Ask for at least one
     # even if the page is full: without a cursor from `list_slots`, the caller would stop here.
     if call.typed("include") and next_cursor is None:
@@ -95,15 +95,14 @@ async def list_failed(call: Call) -> Response:
 
 
 async def _shown_slots(services: Services, slots: list[UndoneSlot]) -> list[FailedWorkOut]:
-    """Return owed slots in the form of failed work. Each expires when it leaves the history."""
+    """Return undone slots in the form of failed work."""
     runs = await run_views.runs(services, [slot.run for slot in slots])
-    history_us = int(services.settings.engine.history_days * DAY_US)
     return [
         FailedWorkOut(
             id=slot.key.id,
             state="retrying" if slot.is_under_way else "failed",
             failed_at=iso(slot.run.finished_us or slot.key.slot_us),
-            expires_at=iso(slot.key.slot_us + history_us),
+            expires_at=iso(undone_work.slot_expiry_us(services, slot)),
             run=run,
             slot=iso(slot.key.slot_us),
             is_replaceable=slot.is_replaceable,
@@ -204,8 +203,8 @@ def _answer(
     call: Call, handled: Handled, cursor: Cursor, include: tuple[str, ...] = ()
 ) -> Response:
     """Return the response for one page of a retry, a dismissal or a scan."""
-    # The owed slots on this page, by job. `obstacle` is why a group wasn't retried, such as its job
-    # being disabled; None = it was handled.
+    # The undone slots on this page, by job. `obstacle` is why a group wasn't retried, such as its
+    # job being disabled; None = it was handled.
     slots = tuple(
         OwedSlotsOut(
             job_id=group.job.id,
@@ -219,8 +218,8 @@ def _answer(
         for group in handled.slots
     )
 
-    # Most jobs owe only their latest slot. Report the undone slots before it, so that the user can
-    # ask for them too. `is_whole` is False if the count stopped early.
+    # For most jobs, only the latest slot counts. Report the undone slots before it, so that the
+    # user can ask for them too. `is_whole` is False if the count stopped early.
     earlier = tuple(
         EarlierSlotsOut(
             job_id=group.job.id,

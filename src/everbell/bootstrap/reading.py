@@ -16,7 +16,7 @@ from everbell.usecases.work.search.counts import count_of_job
 def reading_services(
     store: Store, clock: Clock, settings: Settings, background: Callable[[], Offload] = InPlace
 ) -> Services:
-    """Return services that only read the ledger. They have no key for credentials or secrets."""
+    """Return services that only use the ledger. They have no key for credentials or secrets."""
     return Services(
         store=store,
         clock=clock,

@@ -11,6 +11,8 @@ from everbell.domain.jobs.status import may_not_be_last, started_last
 from everbell.domain.run import Run
 from everbell.domain.runs.states import RESULTS
 from everbell.domain.runs.summaries import Summary
+from everbell.domain.times import DAY_US
+from everbell.domain.work.slots import is_undone
 from everbell.ports.store import RunFilter, Store
 
 COMPARED = 5
@@ -49,16 +51,22 @@ async def last_runs_of(store: Store, jobs: Sequence[Job], now_us: int) -> dict[i
 async def _of_newest_slots(
     store: Store, job_ids: Sequence[int], now_us: int
 ) -> dict[int, LastRuns]:
-    """Return the runs with the newest slots. Summaries fill in for jobs without a begun run."""
+    """Return the runs with the newest slots. Summaries fill in for those that have expired."""
     stored = await store.last_runs(job_ids, now_us)
     last = {job_id: LastRuns(*stored.get(job_id, ())) for job_id in job_ids}
-    unknown_ids = [job_id for job_id, runs in last.items() if runs.begun is None]
+    unknown_ids = [job_id for job_id, runs in last.items() if _may_have_expired(runs.begun, now_us)]
     summaries = await store.read_summaries(unknown_ids) if unknown_ids else {}
     for job_id, of_job in summaries.items():
-        begun = _newest(of_job, (*RESULTS, "cancelled"))
+        candidates = (last[job_id].begun, _newest(of_job, (*RESULTS, "cancelled")))
+        begun = max(filter(None, candidates), key=lambda run: run.key, default=None)
         skipped = last[job_id].skipped or _newest(of_job, ("skipped",))
         last[job_id] = LastRuns(begun, skipped)
     return last
+
+
+def _may_have_expired(newest: Run | None, now_us: int) -> bool:
+    """Return whether a job's last run may be gone. An undone slot can outlast the later ones."""
+    return newest is None or (is_undone(newest) and newest.key.slot_us < now_us - DAY_US)
 
 
 def _newest(summaries: Iterable[Summary], states: Collection[str]) -> Run | None:

@@ -1,7 +1,7 @@
 """Implements the action "Retry failed work of selected jobs" in Django's admin.
 
 It retries two kinds of work: failed runs that were requested, such as those of Django tasks, and
-*owed slots*, the scheduled times that failed or were missed and still need a run.
+*undone slots*, the scheduled times that failed or were missed and still need a run.
 
 The admin first makes a dry run. If that finds several runs, or leaves any out, a page lists them by
 job and reason, such as 2 runs left out because "the job is disabled or parked". The user can
@@ -78,7 +78,7 @@ def retry_jobs(
     cursor: str | None = None,
     dry_run: bool = False,
 ) -> Retried:
-    """Retry the failed work and the owed slots of jobs. Raises ClientError.
+    """Retry the failed work and the undone slots of jobs. Raises ClientError.
 
     ``risks`` are the codes of the reasons that the user has chosen to override.
     """
@@ -96,7 +96,7 @@ def retry_jobs(
 
 
 def _shares(job: Job, change: FailedChange) -> list[Share]:
-    """Split the API's response into groups of owed slots, and groups of other runs."""
+    """Split the API's response into groups of undone slots, and groups of other runs."""
     shares = [Share(slots.job, slots.left_out, slots.count, slots) for slots in change.scheduled]
 
     # The response has only totals, which include the slots: one for each reason to leave runs out,

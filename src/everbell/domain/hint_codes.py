@@ -31,6 +31,7 @@ class HintCode(Enum):
     LIST_MISSED_RUNS = auto()
     LIST_NEXT_RUNS = auto()
     LIST_FAILED_WORK = auto()  # job
+    RETRY_FAILED_WORK = auto()  # job
     LIST_DELETED_JOBS = auto()
     LIST_NODES = auto()
     LIST_SECRETS = auto()

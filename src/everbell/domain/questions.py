@@ -29,6 +29,11 @@ class Doubt(NamedTuple):
         return hashlib.blake2b(self.subject.encode(), digest_size=4).hexdigest()
 
 
+def undone_slot_doubt(job_id: int, text: str = "") -> Doubt:
+    """Return the doubt about a manual run that may be meant as the retry of a slot."""
+    return Doubt(f"undone slot {job_id}", text)
+
+
 class Question(ConflictError):
     """Nothing was done, because the person hasn't accepted these doubts."""
 

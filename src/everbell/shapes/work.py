@@ -2,10 +2,10 @@
 
 *Work* is a run together with its retries. It is *done* once it needs no further run.
 
-A recurring job *owes* a slot that failed or was missed, and still needs a run. Most jobs owe only
-their latest slot: if a sync failed on Monday and Tuesday, one run makes up for both. Owed slots
-count only if a request includes ``scheduled``. Its ``from`` and ``to`` are then compared with the
-slot's scheduled time, instead of the time of the failure.
+A slot is *undone* if it failed or was missed, and still needs a run. For most jobs, only
+the latest slot counts: if a sync failed on Monday and Tuesday, one run makes up for both. Undone
+slots count only if a request includes ``scheduled``. Its ``from`` and ``to`` are then compared with
+the slot's scheduled time, instead of the time of the failure.
 """
 
 from typing import Annotated, Literal, get_args
@@ -24,10 +24,11 @@ _Id = Annotated[str, Meta(min_length=1, max_length=200)]
 class FailedWorkOut(Out, frozen=True, kw_only=True):
     """Work that has failed and isn't done. ``id`` is that of its first run; ``run`` failed last.
 
-    ``failed_at`` is the time of the first failure. Only scheduled work has ``slot``; it leaves the
-    list at ``expires_at``. Other work stays until it is done or dismissed, so its ``expires_at`` is
-    in the year 9999, unless its project has 10,000 newer items. Scheduled work ``is_replaceable``
-    if its job's next success makes up for it; ``undone_slots`` of the status counts the rest.
+    ``failed_at`` is the time of the first failure. Only scheduled work has ``slot``. It
+    ``is_replaceable`` if its job's next success makes up for it, and then leaves the list at
+    ``expires_at``; ``undone_slots`` of the status counts the rest. All other work stays until it is
+    done or dismissed, so its ``expires_at`` is in the year 9999, unless its project has 10,000
+    newer items.
     ``input_preview`` is one line that tells a run's input from the others on its page.
     """
 
@@ -80,10 +81,10 @@ class FailedDismissIn(_FailedChangeIn, frozen=True, kw_only=True):
     """The failed work to dismiss; by default all. ``from`` and ``to`` limit its first failure.
 
     ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
-    ``include`` adds the ``scheduled`` slots that jobs owe, for which the times limit the slot.
+    ``include`` adds the undone ``scheduled`` slots, for which the times limit the slot.
     """
 
-    # With "scheduled", a request from Monday to Tuesday also dismisses the owed slots that were
+    # With "scheduled", a request from Monday to Tuesday also dismisses the undone slots that were
     # scheduled in that span, whenever they failed.
     include: Annotated[tuple[Literal["scheduled"], ...], Meta(max_length=1)] = ()
 
@@ -94,8 +95,9 @@ class FailedRetryIn(_FailedChangeIn, frozen=True, kw_only=True):
     ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
     ``include`` adds runs of ``at_most_once`` jobs that had started, runs of ``stopped`` (disabled
     or parked) jobs, ``old_input`` from before the job needed more rights, and work that
-    ``never_ran``. ``scheduled`` adds the slots that jobs owe, for which the times limit the slot.
-    ``earlier`` needs ``from``, and adds each undone slot, even of jobs that owe only their latest.
+    ``never_ran``. ``scheduled`` adds the undone slots, for which the times limit the slot.
+    ``earlier`` needs ``from``, and adds each undone slot, even of jobs whose latest slot alone
+    counts.
     """
 
     # Four values each accept a risk, for which a retry leaves work out by default:
@@ -104,8 +106,8 @@ class FailedRetryIn(_FailedChangeIn, frozen=True, kw_only=True):
     # - old_input: the run's input may be from a user who lacks the rights that the job needs now.
     # - never_ran: a hold, an outage or another run kept the job from running.
     # Two values widen the search:
-    # - scheduled: the owed slots that were scheduled between `from` and `to`.
-    # - earlier: also older slots, such as Monday's sync when only Tuesday's is owed.
+    # - scheduled: the undone slots that were scheduled between `from` and `to`.
+    # - earlier: also older slots, such as Monday's sync when only Tuesday's counts.
     include: Annotated[tuple[Included, ...], Meta(max_length=len(get_args(Included)))] = ()
 
 
@@ -122,7 +124,7 @@ class OwedSlotsOut(Out, frozen=True, kw_only=True):
 
 
 class EarlierSlotsOut(Out, frozen=True, kw_only=True):
-    """The undone slots that a retry passes over, because their job owes only its latest.
+    """The undone slots that a retry passes over, because only their job's latest counts.
 
     To run them, retry the job from ``first_slot``, and include ``earlier``, and also ``never_ran``
     if that is true. Without ``is_whole``, there may be more than ``count``.

@@ -2,27 +2,44 @@
 
 import asyncio
 import dataclasses
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
+from everbell.core.last_runs import last_runs_of
+from everbell.core.pipelines.needed import needs_of
 from everbell.domain.errors import ConflictError, ValidationError
+from everbell.domain.jobs.policies import Misfire, Needs
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import RunKey
 from everbell.domain.times import DAY_US
+from everbell.engine.upkeep.retention import Retention
 from everbell.ports.store import RunFilter
 from everbell.testing.virtual import SimClock, SimEntropy
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.runs import runs
-from everbell.usecases.work import undone_work
+from everbell.usecases.work import keeping, undone_work
 from everbell.usecases.work.backfill import BackfillRequest
+from everbell.usecases.work.keeping import keep_undone_slots
 from everbell.usecases.work.selection import Cursor, WorkSelection
 from support.callers.backfills import backfill
-from support.contracts.making import NOW, SEC, add_job, decision, unclaimed
+from support.contracts.history import chunk
+from support.contracts.making import (
+    NOW,
+    SEC,
+    add_job,
+    claim,
+    decision,
+    end,
+    new_run,
+    unclaimed,
+)
 from support.contracts.open_work import keep_failed_work
 from support.contracts.work import ALL, INPUT, ended, failed, listed, retry_id, succeeded
+from support.databases.failing import end_queued
 
 LATER = NOW + 40 * DAY_US
 NEXT_YEAR = NOW + 365 * DAY_US
@@ -197,3 +214,106 @@ async def test_a_node_cannot_claim_a_slot_that_was_backfilled_during_a_hold(stor
 def replace_history(services, days):
     engine = replace(services.settings.engine, history_days=days)
     return dataclasses.replace(services, settings=replace(services.settings, engine=engine))
+
+
+# --- slots that count -----------------------------------------------------------------------------
+
+DAILY = {"schedule": "0 8 * * *", "misfire": Misfire(policy="all")}
+
+
+async def job_with_days(store, *states, **fields):
+    """Add a job whose slots from NOW on have ended in these states, each with some output."""
+    job = await add_job(store, **(DAILY | fields))
+    for day, state in enumerate(states):
+        slot_us = NOW + day * DAY_US
+        job = await store.get_job(job.id)
+        decided = decision(job, claims=(claim(slot_us),), next_us=slot_us + DAY_US)
+        [run] = (await store.decide("n1", [decided], slot_us))[0].runs
+        await store.append_output([chunk(run.key, 0, b"disk full")])
+        times = {"started_us": slot_us, "finished_us": slot_us + 1, "output_bytes": 9}
+        await store.finish([end(run, state=state, **times)], slot_us)
+    return job
+
+
+async def delete_history(services, until_us=LATER - 30 * DAY_US):
+    clock = SimClock(until_us + 30 * DAY_US)
+    clock.certain_us = clock.now_us
+    keep_undone = partial(keep_undone_slots, services)
+    retention = Retention(clock, services.store, 30, 30, keep_undone=keep_undone)
+    while await retention.delete_batch() != retention.period_s:
+        pass
+
+
+async def undone_days(services):
+    cursor = Cursor(LATER)
+    slots, _ = await undone_work.list_slots(services, LOCAL, WorkSelection(), cursor, 100)
+    return [(slot.key.slot_us - NOW) // DAY_US for slot in slots]
+
+
+async def retry_days(services):
+    await undone_work.retry(services, LOCAL, WorkSelection(), Cursor(LATER), include=["scheduled"])
+    await end_queued(services.store, LATER + 1, "succeeded")
+
+
+async def dismiss_days(services):
+    cursor = Cursor(LATER)
+    await undone_work.dismiss(services, LOCAL, WorkSelection(), cursor, include=["scheduled"])
+
+
+async def test_an_old_slot_that_counts_stays_listed_with_its_output(store, services):
+    job = await job_with_days(store, "succeeded", "failed", "succeeded")
+    failed_key = RunKey(NOW + DAY_US, job.id)
+
+    await delete_history(services)
+    await delete_history(services, LATER - 29 * DAY_US)
+
+    assert await undone_days(services) == [1]
+    assert await stored(store) == [failed_key]
+    assert [piece.data for piece in await store.read_output(failed_key, 1, 0, 99)] == [b"disk full"]
+
+
+@pytest.mark.parametrize("settle", [retry_days, dismiss_days])
+async def test_an_old_slot_that_was_settled_never_returns(store, services, settle):
+    await job_with_days(store, "failed", "succeeded")
+    await delete_history(services)
+
+    await settle(services)
+
+    for days in (-29, 2, 3):  # the retry or the dismissal expires too
+        assert await undone_days(services) == []
+        await delete_history(services, LATER + days * DAY_US)
+    assert await undone_days(services) == []
+    assert await store.list_kept_slots(None) == []
+
+
+async def test_only_the_undone_slots_of_an_old_range_stay_listed(store, services):
+    job = await add_job(store, **DAILY)
+    missed = replace(unclaimed(NOW, "missed"), until_us=NOW + 2 * DAY_US, count=3)
+    await store.decide("n1", [decision(job, next_us=NEXT_YEAR, unclaimed_slots=(missed,))], NOW)
+    day_1 = replace(new_run(job, "backfill1"), work=RunKey(NOW + DAY_US, job.id))
+    await store.queue_work([replace(day_1, key=replace(day_1.work, trigger_id="backfill1"))])
+    await end_queued(store, NOW + DAY_US + SEC, "succeeded")
+
+    await delete_history(services)
+
+    assert await undone_days(services) == [0, 2]
+
+
+async def test_a_kept_failure_is_neither_the_last_run_nor_a_later_need(store, services):
+    load = await job_with_days(store, "failed", "succeeded", name="load")
+    report = await add_job(store, name="report", needs=Needs(jobs=("load",)), **DAILY)
+
+    await delete_history(services)
+
+    [need] = await needs_of(store, report, RunKey(NOW + DAY_US, report.id))
+    assert need.state == "succeeded"
+    assert (await last_runs_of(store, [load], LATER))[load.id].begun.state == "succeeded"
+
+
+async def test_a_project_keeps_only_its_latest_undone_slots(store, services, monkeypatch):
+    monkeypatch.setattr(keeping, "KEPT_MAX", 2)
+    await job_with_days(store, "failed", "failed", "failed", "succeeded")
+
+    await delete_history(services)
+
+    assert await undone_days(services) == [1, 2]

@@ -67,9 +67,7 @@ def test_a_diamond_continues_after_a_failed_branch_and_a_killed_node(config, new
         answer = json.loads(other.cli("why", "report", "--json"))["data"]
         assert "waits for `stock` of" in answer["detail"]
         assert "which failed: exit code 1" in answer["detail"]
-        assert (
-            answer["hint"] == "to continue: everbell failed retry --include scheduled --job stock"
-        )
+        assert answer["hint"] == "to continue: everbell failed retry --job stock"
         fixed.touch()
         other.cli(*answer["hint"].partition("everbell ")[2].split(), "--yes")
 

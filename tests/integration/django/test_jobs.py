@@ -139,7 +139,7 @@ def test_the_mail_about_a_task_offers_to_repeat_its_run(shop):
     tasks.fail.enqueue("no money")
     text = unwrapped(mail(shop, "support.shop.tasks.fail failed: ValueError: no money"))
 
-    retry = "manage.py everbell failed retry --include scheduled --job support.shop.tasks.fail"
+    retry = "manage.py everbell failed retry --job support.shop.tasks.fail"
     assert retry in text
     assert "job run" not in text
     assert text.count("Traceback") == text.count("Content-Type: text/")  # one in each text part

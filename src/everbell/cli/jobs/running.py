@@ -22,10 +22,12 @@ from everbell.cli.output import (
 )
 from everbell.cli.values import DURATION, for_server, read_data, read_pairs, time_in
 from everbell.domain.errors import UsageError
+from everbell.domain.questions import undone_slot_doubt
 from everbell.domain.runs.states import WAITING
 from everbell.system import SystemClock
-lazy from everbell.cli.api import Api
+lazy from everbell.cli.api import Api, OfferAccepted
 lazy from everbell.cli.runs.run_output import follow_run
+lazy from everbell.cli.work.failed import retry_instead
 lazy from everbell.domain.run_input import keyword_arguments
 lazy from everbell.domain.runs.waiting import UNCLAIMED_S
 
@@ -83,7 +85,15 @@ def run(
             hint = "leave out --wait, or say how long to wait with --timeout"
             raise UsageError("--wait would wait for more than an hour", hint=hint)
         body["at"] = for_server(options["at"], at)
-    answer = api.call("jobs_run", job["id"], body=body)
+    if body.keys() <= {"reason"}:
+        api.offer(undone_slot_doubt(job["id"]), "retry the scheduled work instead?")
+    try:
+        answer = api.call("jobs_run", job["id"], body=body)
+    except OfferAccepted:
+        retry_id = retry_instead(api, job)
+        return (
+            follow_run(api, retry_id, report=state().form != "table") if wait and retry_id else None
+        )
     run_id = answer["data"]["id"]
     show_notes(answer)
     if wait:

@@ -1,8 +1,7 @@
 """``everbell failed``: lists, retries and dismisses work that has failed.
 
-By default, the commands cover the stored list of failures that no later run would make up for, such
-as runs with input. This file calls those *requests* or *listed work*. ``--include scheduled`` adds
-the failed and missed *slots* of recurring jobs; only these items have the field ``slot``.
+The work has two kinds: *requests* and one-time jobs, and the *slots* of recurring jobs. Only the
+latter have the field ``slot``. The API leaves them out unless a request includes ``scheduled``.
 """
 
 from collections.abc import Callable
@@ -26,11 +25,12 @@ from everbell.cli.progress import interruptible, progress
 from everbell.cli.values import CUTOFF, PERIOD_END, PERIOD_START, Time
 from everbell.cli.work.undone_slots import (
     SlotReport,
-    scheduled_command,
     slot_summary,
     state_text,
+    typed_command,
 )
 from everbell.client.errors import ClientError
+from everbell.domain.errors import ConflictError
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.runs.states import FAILED
 from everbell.domain.times import iso
@@ -38,6 +38,7 @@ from everbell.domain.work.slots import SCHEDULED, includes_slots
 from everbell.domain.work.undone import OBSTACLES, FailedCount, Included, Risk
 lazy from everbell.cli.api import Api
 lazy from everbell.client.records import FailedChange
+lazy from everbell.shapes.work import IDS_MAX
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import (
@@ -52,24 +53,19 @@ _Operation = Literal["failed_retry", "failed_dismiss", "failed_scan"]
 COLUMNS: list[Column] = [
     ("ID", "id"),
     ("JOB", "run.job"),
+    ("SLOT", "slot"),
     ("STATE", "state"),
     ("FAILED", "failed_at"),
     ("EXPIRES", "expires_at"),
     ("WHY", "run.why"),
 ]
-COLUMNS_WITH_SLOT: list[Column] = [*COLUMNS[:2], ("SLOT", "slot"), *COLUMNS[2:]]
 COUNTED = 2000
 """How many items are read to count the slots below a table. An outage can leave millions."""
 FAILING_READ = 5
 """How many failing jobs are checked for a failed manual run, to explain an empty list."""
 _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
-_include_scheduled = click.option(
-    "--include",
-    type=click.Choice([SCHEDULED]),
-    multiple=True,
-    help="Also undone scheduled runs. For them, --since and --until compare the slot.",
-)
+_SCHEDULED_HELP = "`scheduled` adds slots to a --yes that has neither --job nor ids."
 
 
 def _selection(
@@ -106,32 +102,58 @@ def _selected(api: Api, job_key: str | None, **options: Any) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value not in (None, ())}
 
 
+def retry_instead(api: Api, job: JobJson) -> str | None:
+    """Retry a job's undone slots in place of a manual run; return the id of the last new run."""
+    query = {"job": job["id"], "include": SCHEDULED}
+    works = api.pages("failed_list", query, IDS_MAX)["data"]
+    own_slots = [work for work in works if "slot" in work and work["run"]["job_id"] == job["id"]]
+    # Slots that a hold has skipped may be unwanted, unless they are all that a step can wait for.
+    wanted = [work for work in own_slots if work["run"]["state"] != "skipped"] or own_slots
+    if not wanted:
+        raise ConflictError(
+            f"`{job['name']}` has no slot that a retry would do",
+            hint=f"see `everbell why {job_in_hint(api, job)}`",
+        )
+    ids = [work["id"] for work in wanted]
+    options = dict.fromkeys(("job_key", "project", "from", "to")) | {"ids": ids, "include": ()}
+    body = {"ids": ids, "include": (SCHEDULED, "never_ran")}
+    change = _send(api, "failed_retry", body, "queued again", set())
+    _show(api, change, options, "queued again")
+    queued = [
+        group for group in change.scheduled if group.job_id == job["id"] and not group.left_out
+    ]
+    if not queued:
+        return None
+    slot = queued[-1].last_slot.isoformat()
+    runs = api.call("runs_list", query={"job": job["id"], "from": slot, "to": slot, "limit": 1})
+    return next((run["id"] for run in runs["data"]), None)
+
+
 @click.group(cls=LazyGroup)
 def failed() -> None:
     """List, retry and dismiss work that has failed.
 
-    This list has the failed runs that no later run replaces: runs that were given input or a start
-    time, and runs of one-time jobs. Each stays until a retry succeeds, or until you dismiss it.
-    `--include scheduled` adds the failed and missed slots of recurring jobs.
+    Work is a scheduled time (slot) of a job, or a request. The list has all work that isn't done,
+    and that no later run has replaced. For slots, --since and --until compare the scheduled time.
     """
 
 
 @failed.command("list")
 @_selection("First failed", PERIOD_END)
-@_include_scheduled
+# The list has these anyway. Accept them, so that only the verb differs from `failed retry`.
+@click.option("--include", type=click.Choice([SCHEDULED, "never_ran"]), multiple=True, hidden=True)
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
 def list_(limit: int, **options: Any) -> None:
     """List the work that isn't done, oldest first."""
     api = connect(state(), reads=True)
-    query = _selected(api, **options)
-    has_slots = SCHEDULED in options["include"]
+    options["include"] = ()
+    query = _selected(api, **options) | {"include": SCHEDULED}
     is_table = state().form == "table"
-    columns = COLUMNS_WITH_SLOT if has_slots else COLUMNS
     # The server doesn't count slots for us, so read more than the table shows, and count those.
-    read_limit = max(limit, COUNTED) if has_slots and is_table else limit
+    read_limit = max(limit, COUNTED) if is_table else limit
     answer = api.pages("failed_list", query, read_limit)
     if not is_table:
-        print_answer(answer, columns)
+        print_answer(answer, COLUMNS)
         return
 
     works = answer["data"]
@@ -139,15 +161,10 @@ def list_(limit: int, **options: Any) -> None:
     if works:
         if is_complete:
             answer["page"]["total"] = len(works)
-        _print_table({"data": works[:limit], "success": True, "page": answer["page"]}, columns)
+        _print_table({"data": works[:limit], "success": True, "page": answer["page"]})
     lines = summary_lines(api.call("failed_count", query=query | {"include": None})["data"])
-    if has_slots:
-        lines += slot_summary(works, options, is_complete=is_complete)
-        lines = lines or ["no failed work, and no scheduled run to retry"]
-    else:
-        lines = lines or ["no failed requests or one-time jobs"]
-        lines.append(_pointer_to_slots("list", options))
-    for line in lines:
+    lines += slot_summary(works, options, is_complete=is_complete)
+    for line in lines or ["no failed work"]:
         say(plain(line))
     if not works:
         _mention_manual_runs(api, options)
@@ -175,11 +192,11 @@ def _pointer_to_slots(verb: str, options: dict[str, Any]) -> str:
     # Drop `--include at_most_once`. The user has accepted that the listed work may run twice, but
     # hasn't seen the slots yet, so the command that we suggest must not accept that for them.
     include = [included for included in options["include"] if included != "at_most_once"]
-    command = scheduled_command(verb, options | {"include": include})
+    command = typed_command(verb, options | {"include": [SCHEDULED, *include]})
     return f"scheduled runs aren't included; to {verb} them: `{command}`"
 
 
-def _print_table(answer: Response[list[FailedWorkJson]], columns: list[Column]) -> None:
+def _print_table(answer: Response[list[FailedWorkJson]]) -> None:
     works = answer["data"]
     requests = [work for work in works if "slot" not in work]
     rows = [
@@ -199,7 +216,7 @@ def _print_table(answer: Response[list[FailedWorkJson]], columns: list[Column]) 
         spare = ("FAILED", "EXPIRES")
     elif any(row["input"] for row in rows):
         spare = ("EXPIRES", "FAILED", "STATE")
-    print_answer(answer | {"data": rows}, [*columns, ("INPUT", "input")], spare=spare)
+    print_answer(answer | {"data": rows}, [*COLUMNS, ("INPUT", "input")], spare=spare)
 
 
 def summary_lines(counts: FailedCountJson, most_jobs: int | None = None) -> list[str]:
@@ -220,9 +237,8 @@ def summary_lines(counts: FailedCountJson, most_jobs: int | None = None) -> list
     "--include",
     type=click.Choice(get_args(Included)),
     multiple=True,
-    help="Also retry work that is left out for this reason. `scheduled` adds undone"
-    " scheduled runs; for them, --since and --until compare the slot. `earlier` needs --since, and"
-    " also adds those that a later run has replaced. Repeatable.",
+    help="Also retry work that is left out for this reason. `earlier` needs --since, and adds the"
+    f" slots that a later run has replaced. {_SCHEDULED_HELP} Repeatable.",
 )
 @_dry_run
 @yes_option
@@ -237,7 +253,7 @@ def retry(**options: Any) -> None:
 @failed.command("dismiss")
 @_ids
 @_selection("First failed")
-@_include_scheduled
+@click.option("--include", type=click.Choice([SCHEDULED]), multiple=True, help=_SCHEDULED_HELP)
 @_dry_run
 @yes_option
 def dismiss(**options: Any) -> None:
@@ -263,13 +279,17 @@ def _change(
     """Show what an operation would do, ask, and do it."""
     api = connect(state(), changes=not dry_run)
     body = _selected(api, **options)
+    # A script's loop would send a timed-out mailing again on each pass, or give up an export's day.
+    if not yes or options["job_key"] is not None or options["ids"]:
+        body["include"] = tuple(dict.fromkeys((*options["include"], SCHEDULED)))
+    has_slots = includes_slots(body.get("include", ()))
 
     shown_notes: set[str] = set()
     if dry_run or not yes:
         preview = _send(api, operation, body | {"dry_run": True}, "counted", shown_notes)
         if dry_run or not preview.count:
             _show(api, preview, options, f"to {verb}")
-            _point_to_slots(api, verb, preview, options)
+            _point_to_other_work(api, verb, preview, options, has_slots=has_slots)
             return
         report = SlotReport(api, preview, options)
         _show_left_out(preview, report)
@@ -280,20 +300,21 @@ def _change(
         body["cursor"] = preview.first_cursor
     change = _send(api, operation, body, outcome, shown_notes)
     _show(api, change, options, outcome)
-    _point_to_slots(api, verb, change, options)
+    _point_to_other_work(api, verb, change, options, has_slots=has_slots)
 
 
-def _point_to_slots(api: Api, verb: str, change: FailedChange, options: dict[str, Any]) -> None:
+def _point_to_other_work(
+    api: Api, verb: str, change: FailedChange, options: dict[str, Any], *, has_slots: bool
+) -> None:
     """Say how to reach manual runs and slots, if the user may believe that they were included."""
     # A retry that found nothing may have been meant for a failed manual run.
     if verb == "retry" and not (change.count or change.retrying or wants_document()):
         _mention_manual_runs(api, options)
-    if wants_document() or includes_slots(options["include"]):
+    if wants_document() or has_slots:
         return
-    # A retry without ids sounds like "everything", and an empty result like "nothing has failed".
+    # A retry sounds like "everything", and an empty result like "nothing has failed".
     # Neither is true of slots, which weren't searched.
-    is_retry_of_all = verb == "retry" and not options["ids"]
-    if is_retry_of_all or not change.count:
+    if verb == "retry" or not change.count:
         say(_pointer_to_slots(verb, options))
 
 
@@ -329,7 +350,7 @@ def _send(
 def _show(api: Api, change: FailedChange, options: dict[str, Any], outcome: str) -> None:
     if wants_document():
         data = msgspec.to_builtins(change)
-        if not includes_slots(options.get("include", ())):
+        if not change.scheduled and not includes_slots(options.get("include", ())):
             del data["scheduled"]  # as in the API
         if not change.earlier:
             del data["earlier"]

@@ -1,6 +1,6 @@
-"""What ``everbell failed`` prints about the slots that recurring jobs still have to run, or *owe*.
+"""What ``everbell failed`` prints about the slots that recurring jobs still have to run.
 
-With ``--include scheduled``, a retry names each job with its slots::
+A retry names each job with its slots::
 
     `export`: 2 slots, from 2026-12-31 02:00:00 UTC to 2027-01-01 02:00:00 UTC
 
@@ -19,7 +19,7 @@ from everbell.cli.messages import plain
 from everbell.cli.output import count, local_time
 from everbell.domain.runs.states import NOT_RUN
 from everbell.domain.work.counts import UndoneSlots, replaceable_text
-from everbell.domain.work.slots import EARLIER, SCHEDULED, earlier_text
+from everbell.domain.work.slots import EARLIER, earlier_text
 from everbell.domain.work.undone import OBSTACLES, Risk
 lazy from everbell.cli.api import Api
 lazy from everbell.client.errors import Forbidden, NotFound
@@ -34,10 +34,10 @@ SINGLE_READS = 20
 _FLAGS = {"job_key": "--job", "from": "--since", "to": "--until", "project": "--project"}
 
 
-def scheduled_command(verb: str, options: Mapping[str, Any], *risks: str) -> str:
-    """Return the typed command, with ``--include`` added for ``scheduled`` and for each risk."""
+def typed_command(verb: str, options: Mapping[str, Any], *risks: str) -> str:
+    """Return the typed command, with ``--include`` added for each risk."""
     words = ["everbell", "failed", verb, *options.get("ids", ())]
-    for included in dict.fromkeys((SCHEDULED, *options["include"], *risks)):
+    for included in dict.fromkeys((*options["include"], *risks)):
         words += ["--include", included]
     for name, flag in _FLAGS.items():
         if options[name] is not None:
@@ -61,9 +61,9 @@ def slot_summary(
         return [] if is_complete else ["scheduled runs come after these, uncounted"]
     lines = _slot_counts([work for work in works if "slot" in work], is_complete=is_complete)
     if states["failed"]:
-        lines.append(f"to retry what has failed: `{scheduled_command('retry', options)}`")
+        lines.append(f"to retry what has failed: `{typed_command('retry', options)}`")
     if states[NEVER_RAN]:
-        command = scheduled_command("retry", options, "never_ran")
+        command = typed_command("retry", options, "never_ran")
         lines.append(f"to include what never ran: `{command}`")
     return lines
 
@@ -141,9 +141,7 @@ class SlotReport:
                 "project": self._places[group.job_id].project,
             }
             amount = earlier_text(group.count, is_whole=group.is_whole)
-            lines.append(
-                plain(f"  `{group.job}`, {amount}: `{scheduled_command('retry', options)}`")
-            )
+            lines.append(plain(f"  `{group.job}`, {amount}: `{typed_command('retry', options)}`"))
         lines.append("  give such a job `--misfire all` first, or a long retry skips its new runs")
         return lines
 
@@ -167,12 +165,12 @@ class SlotReport:
         job = plain(shlex.join([group.job, "--project", project]))
         if obstacle == "stopped" and self._places[group.job_id].is_parked:
             # After `--include stopped`, the job would stay parked, and catch up again later.
-            retry = scheduled_command("retry", options)
+            retry = typed_command("retry", options)
             return f"first `everbell job resolve {job}`, then `{retry}`"
         if obstacle in get_args(Risk):
-            return f"to run anyway: `{scheduled_command('retry', options, obstacle)}`"
+            return f"to run anyway: `{typed_command('retry', options, obstacle)}`"
         if obstacle == "overlap_replace":
-            retry = scheduled_command("retry", options)
+            retry = typed_command("retry", options)
             return f"first `everbell job edit {job} --overlap queue`, then `{retry}`"
         if obstacle == "unmet_need":
             return f"see `everbell why {job} --at {group.first_slot.isoformat()}`"

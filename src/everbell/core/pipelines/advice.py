@@ -5,8 +5,8 @@ needs ``load``, and tonight's ``load`` has failed. ``report`` waits until its de
 *gives up*: it fails without starting. So do the runs downstream that wait for ``report``. A
 ``Need`` is the state of a slot that a run waits for, here that of ``load``.
 
-Usually one ``failed retry --include scheduled --job load`` repairs all of this. That command
-retries the slots that the job *owes* (undone, and still in need of a run), the slots that they
+Usually one ``failed retry --job load`` repairs all of this. That command
+retries the job's undone slots, the slots that they
 need, and those that have waited for them. Missed slots also take ``--include never_ran``. A slot
 that was cancelled or has no run gets its own ``run retry`` or ``backfill``.
 
@@ -128,9 +128,9 @@ async def remedies_of(store: Store, job: Job, run: Run, *, for_later: bool = Fal
 
 
 async def _is_superseded(store: RunStore, job: Job, run: Run) -> bool:
-    """Return whether a run gave up, but is no longer owed because its job has a later slot.
+    """Return whether a run gave up, but is no longer listed because its job has a later slot.
 
-    Most jobs owe only their latest slot, so `failed retry` wouldn't find this run.
+    For most jobs, only the latest slot counts, so `failed retry` wouldn't find this run.
     """
     if not has_given_up(run) or each_slot_counts(job.definition):
         return False
@@ -181,6 +181,13 @@ async def blocked_by(store: Store, job: Job) -> list[Blocked]:
         on_job = [need for need in needs if need.job_id == job.id and need.slot_us is not None]
         blocked += [Blocked(slot.job, slot.run, need) for need in on_job if need.state in BROKEN]
     return blocked
+
+
+async def leaves_steps_waiting(store: Store, job: Job, success: Run) -> bool:
+    """Return whether a success did no slot, while other runs need a broken slot of its job."""
+    if is_of_slot(await work_key(store, success)):
+        return False
+    return any(blocked.run is not None for blocked in await blocked_by(store, job))
 
 
 async def _open_slots(store: Store, job: Job) -> list[_Slot]:
@@ -254,9 +261,10 @@ class _Findings:
     def add_series(self, start_us: int, jobs: Sequence[Job]) -> None:
         """Note when the current series of failures began for a slot of the shared `failed retry`.
 
-        ``jobs`` are the slot's job and those that wait for it. If one of them owes each slot, not
-        just its latest, the command would also repeat failures from before the last success. A user
-        may have done that work in another way, so ``--since`` limits it to the earliest series.
+        ``jobs`` are the slot's job and those that wait for it. If each slot of one of them counts,
+        not just its latest, the command would also repeat failures from before the last success. A
+        user may have done that work in another way, so ``--since`` limits it to the earliest
+        series.
         """
         self._series_starts_us.append(start_us)
         if any(each_slot_counts(job.definition) for job in jobs):
@@ -392,7 +400,7 @@ class _Search:
         if run is None:
             return "single"
         origin = await origin_of(self._store, job, run)
-        # A one-time job owes no slots, so `failed retry` doesn't see what it needs.
+        # A one-time job's slot is listed as a request, so `failed retry` doesn't see what it needs.
         has_one_time_waiter = any(waiter.definition.is_one_time for waiter in waiters)
         if origin == "slot" and (self._mode is _Mode.NOW_BY_ID or has_one_time_waiter):
             return "single"

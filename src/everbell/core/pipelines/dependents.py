@@ -4,11 +4,10 @@ A step's slot needs the latest slot of the other job at or before its time. So M
 needed by the reports from its own time until just before Tuesday's export.
 """
 
-from everbell.core.pipelines.needed import read_needs
+from everbell.core.pipelines.needed import next_slot_us, read_needs
 from everbell.core.pipelines.slots import replaced_until_us
 from everbell.core.work.runs import with_replacements
 from everbell.domain.job import Job
-from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.run import PLANNED, Run
 from everbell.domain.runs.keys import is_of_slot
@@ -63,9 +62,3 @@ async def _catch_up_start_us(store: Store, job: Job, slot_us: int) -> int:
         if (await replaced_until_us(store, job, run) or 0) >= slot_us:
             slot_us = run.key.slot_us
     return slot_us
-
-
-def next_slot_us(job: Job, after_us: int) -> int | None:
-    """Return a job's first slot after a time; None = it has none, or no readable schedule."""
-    schedule = readable_schedule(job)
-    return None if schedule is None else schedule.next_us(after_us)

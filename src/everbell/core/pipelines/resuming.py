@@ -20,7 +20,8 @@ from everbell.domain.run import PLANNED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import next_retry_key
 from everbell.domain.work.each_slot import each_slot_counts
 from everbell.domain.work.retries import due_retry
-from everbell.domain.work.slots import UndoneSlot, may_start_late
+from everbell.domain.work.slots import UndoneSlot
+from everbell.domain.work.undone import may_start_late
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import SlotEnd, WorkFilter
 

@@ -1,12 +1,13 @@
 """Reads which jobs and runs do scheduled work, for `failed retry` and for the advice to type it.
 
-A recurring job *owes* a slot that failed or was missed, and still needs a run. To run those slots,
-a user types ``everbell failed retry --include scheduled``. Most jobs owe only their latest slot,
-because it makes up for earlier ones. A job *owes each slot* if each run covers its own period, as a
+A slot is *undone* if it failed or was missed, and still needs a run. To run those slots,
+a user types ``everbell failed retry``. For most jobs, only the latest slot counts,
+because it makes up for earlier ones. *Each slot counts* if each run covers its own period, as a
 daily export does. ``domain.work.slots`` has these rules.
 
 This module adds chains. If a nightly ``export`` starts ``upload`` through ``then``, it is the
-*leader* of ``upload``. That *follower* can owe its part of the slot, although it has no schedule.
+*leader* of ``upload``. That *follower* can leave its part of the slot undone, although it has no
+schedule.
 
 All functions raise StoreError.
 """
@@ -33,7 +34,7 @@ PASS_RUNS_MAX = 10_000
 
 
 class SlotRules:
-    """Says which jobs can owe slots, taking their leaders into account."""
+    """Says which jobs can have undone slots, taking their leaders into account."""
 
     def __init__(self, jobs_with_followers: Sequence[Job], retired_ids: set[int]) -> None:
         self._retired_ids = retired_ids
@@ -50,7 +51,7 @@ class SlotRules:
         with_followers = [job async for job in all_jobs(store, where)]
 
         # A job with `run_on: each` has a copy for each machine. If a copy is disabled although its
-        # original isn't, its machine was removed. Such a *retired* copy owes nothing.
+        # original isn't, its machine was removed. Such a *retired* copy has no work.
         copies = [job for job in jobs if job.copy_of and not job.enabled]
         originals = await store.get_jobs(list({copy.copy_of for copy in copies})) if copies else []
         disabled_ids = {job.id for job in originals if not job.enabled}
@@ -75,13 +76,13 @@ class SlotRules:
         if not has_slot_work(job.definition) or job.id in self._retired_ids:
             return False
         if job.version > 1 and each_slot_counts(job.definition):
-            return True  # it may still owe slots of a schedule that an edit has removed
+            return True  # it may still have undone slots of a schedule that an edit has removed
         if job.definition.active_schedule:
             return True
         return any(leader.definition.active_schedule for leader in self.leaders(job))
 
     def each_slot_counts(self, job: Job) -> bool:
-        """Return whether a job or one of its leaders owes each slot."""
+        """Return whether each slot of a job, or of one of its leaders, counts."""
         return any(each_slot_counts(member.definition) for member in (job, *self.leaders(job)))
 
 
@@ -89,7 +90,7 @@ async def incident_start_us(store: Store, job: Job, slot_us: int) -> int:
     """Return when the series of failures that includes this slot may have begun.
 
     That is just after the job's last successful slot before it, or else the job's creation. The
-    advice for a job that owes each slot retries from there, to cover the whole series. The
+    advice for a job whose slots each count retries from there, to cover the whole series. The
     failures of one backfill are a series too, although their slots may have succeeded before.
     """
     successes = RunFilter(
@@ -162,7 +163,7 @@ async def origin_of(store: Store, job: Job, run: Run) -> Origin:
         return "manual"
 
     # `job run-instead` can move a slot to an earlier time. If that run fails before the slot's own
-    # time, the slot isn't owed yet.
+    # time, the slot isn't listed yet.
     is_ahead = work.slot_us > max(run.key.slot_us, run.finished_us or 0)
     has_slots = has_slot_work(job.definition) and job.definition.active_schedule is not None
     return "slot" if has_slots and not is_ahead else "single"

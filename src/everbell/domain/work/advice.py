@@ -2,7 +2,7 @@
 
 If last night's ``export`` has failed, the advice is usually::
 
-    everbell failed retry --include scheduled --job export
+    everbell failed retry --job export
 
 ``failed retry`` finds the work that is still undone when it is typed, and queues it again. It is
 therefore safe to type twice, or a day later, and ``advise`` chooses it wherever that is enough.
@@ -22,9 +22,9 @@ from everbell.domain.runs.keys import slot_in_key
 from everbell.domain.schedule.base import aware
 from everbell.domain.times import US, iso
 from everbell.domain.work.each_slot import each_slot_counts
-from everbell.domain.work.results import does_work, has_surely_failed, never_ran
+from everbell.domain.work.results import does_work, has_surely_failed
 from everbell.domain.work.slots import is_undone
-from everbell.domain.work.undone import obstacles
+from everbell.domain.work.undone import obstacles, was_dropped
 
 Origin = Literal["slot", "listed", "single", "manual", "expired"]
 """What kind of work a run has left undone, which decides how it can be repeated:
@@ -40,7 +40,7 @@ Origin = Literal["slot", "listed", "single", "manual", "expired"]
 
 
 class Selection(NamedTuple):
-    """The options of a `failed retry --include scheduled` command."""
+    """The options of a `failed retry` command."""
 
     job: str | None
     """The job's name; None = all jobs of the project."""
@@ -74,7 +74,7 @@ class SlotRetry(NamedTuple):
         """Return the command that repeats only this slot."""
         # Round the end up, because a follower's slot can have a fraction of a second.
         return (
-            "everbell failed retry --include scheduled --include at_most_once"
+            "everbell failed retry --include at_most_once"
             f" --job {quote(self.job)} --since {_whole_second(self.slot_us, zone)}"
             f" --until {_whole_second(self.slot_us + US - 1, zone)}{project_flag(project)}"
         )
@@ -125,7 +125,9 @@ def advise(
         # Most jobs only repeat their latest slot. If this one repeats every undone slot, limit the
         # command to the current problem.
         may_have_older = origin == "slot" and each_slot_counts(job.definition)
-        selection = Selection(job.name, since_us if may_have_older else None, never_ran(run))
+        selection = Selection(
+            job.name, since_us if may_have_older else None, was_dropped(run, job.definition)
+        )
         # In a pipeline, `--include at_most_once` would apply to the other jobs too.
         slot_retry = _slot_retry(job, run) if origin == "slot" and needed_us is None else None
         command = (slot_retry or selection).command(project)
@@ -176,7 +178,7 @@ def covering(job: str | None, selections: Sequence[Selection]) -> Selection | No
 def list_command(project: str, job: str | None) -> str:
     """Return the command that lists the undone work of one job, or with None of all."""
     option = "" if job is None else f" --job {quote(job)}"
-    return f"everbell failed list --include scheduled{option}{project_flag(project)}"
+    return f"everbell failed list{option}{project_flag(project)}"
 
 
 def retry_command(
@@ -192,7 +194,9 @@ def retry_command(
     ``since_us`` is the earliest undone slot; earlier ones may have been repaired by hand.
     ``never_ran`` adds missed slots. Only ``SlotRetry`` adds ``at_most_once``.
     """
-    words = ["everbell failed retry --include scheduled"]
+    words = ["everbell failed retry"]
+    if job is None:  # otherwise, the command would leave out the slots in a script
+        words.append("--include scheduled")
     if never_ran:
         words.append("--include never_ran")
     if job is not None:

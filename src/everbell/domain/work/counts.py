@@ -11,7 +11,7 @@ from everbell.domain.job import Job
 from everbell.domain.record import Record
 from everbell.domain.work.slots import UndoneSlot
 
-LIST_COMMAND = "everbell failed list --include scheduled"
+LIST_COMMAND = "everbell failed list"
 NOT_COUNTED = "scheduled runs that are not done weren't counted in time"
 
 
@@ -79,8 +79,10 @@ def replaceable_text(amount: int) -> str:
     """Return how many slots a list has beyond an ``UndoneSlots``, in words."""
     if amount == 1:
         return "the latest run of 1 job is not done, but its next success makes up for it"
-    return f"the latest runs of {amount:,} jobs are not done, but later successes make up for them"
+    return f"the latest runs of {amount:,} jobs are not done, but a success would replace each"
 
 
 CountUndone = Callable[[Job, int], Awaitable[UndoneSlots]]
 """Counts the undone slots of one job from a time (us) on. Raises StoreError."""
+KeepUndone = Callable[[int], Awaitable[None]]
+"""Keeps the runs of the undone slots before a time (us) from being deleted. Raises StoreError."""

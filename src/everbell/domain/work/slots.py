@@ -1,19 +1,18 @@
-"""The rules for which slots a recurring job *owes*, that is, still has to run. Pure.
+"""The rules for which slots of a recurring job are *undone*, and still need a run. Pure.
 
-``everbell failed retry --include scheduled`` runs the owed slots. Suppose that two nightly jobs
-failed on Monday and on Tuesday. Each run of ``export`` covers its own day, so it owes both slots.
-``sync`` does the same work every time, so it owes only Tuesday, and Monday is an *earlier* slot.
+``everbell failed retry`` runs the undone slots. Suppose that two nightly jobs
+failed on Monday and on Tuesday. Each run of ``export`` covers its own day, so both slots count.
+``sync`` does the same work every time, so only Tuesday counts, and Monday is an *earlier* slot.
 
-A *follower* is a job that another job starts through ``then``. It can owe its run in the chain that
-a slot has started, even if it has no schedule itself.
+A *follower* is a job that another job starts through ``then``. Its run can be undone in the chain
+that a slot has started, even if it has no schedule itself.
 
-No table lists owed slots: ``usecases.work.search`` works them out from the run history.
+No table lists undone slots: ``usecases.work.search`` works them out from the run history.
 """
 
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from everbell.domain.fields import DAY_S
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.reasons import ReasonCode
@@ -24,9 +23,9 @@ from everbell.domain.work.results import does_work, never_ran
 from everbell.domain.work.undone import Obstacle
 
 SCHEDULED: Final = "scheduled"
-"""The value of ``--include`` that adds owed slots to failed work."""
+"""The value of ``--include`` that adds undone slots to failed work."""
 EARLIER: Final = "earlier"
-"""The value of ``--include`` that makes a retry treat the selected jobs as owing each slot."""
+"""The value of ``--include`` that makes a retry count each slot of the selected jobs."""
 
 
 class UndoneSlot(Record, frozen=True):
@@ -52,7 +51,7 @@ class UndoneSlot(Record, frozen=True):
 
 
 class SlotGroup(Record, frozen=True):
-    """The owed slots of one job that have the same obstacle, or none."""
+    """The undone slots of one job that have the same obstacle, or none."""
 
     job: Job
     obstacle: Obstacle | None
@@ -62,7 +61,7 @@ class SlotGroup(Record, frozen=True):
 
 
 class EarlierSlots(Record, frozen=True):
-    """One job's undone slots that a retry doesn't run, because the job owes only its latest."""
+    """One job's undone slots that a retry doesn't run, because only its latest counts."""
 
     job: Job
     count: int
@@ -74,6 +73,15 @@ class EarlierSlots(Record, frozen=True):
     needs ``--include never_ran``."""
 
 
+class KeptSlot(Record, frozen=True):
+    """An old slot of a job, all of whose runs outlast the history."""
+
+    job_id: int
+    slot_us: int
+    is_undone: bool
+    """False = they only stay for the sake of another slot, which is undone."""
+
+
 class Dismissal(Record, frozen=True):
     """A user's decision that a job's slots from ``first_us`` to ``last_us`` need no retry."""
 
@@ -81,7 +89,7 @@ class Dismissal(Record, frozen=True):
     first_us: int
     last_us: int
     at_us: int
-    """When the user decided. A run that ends later makes its slot owed again if it fails."""
+    """When the user decided. A run that ends later makes its slot undone again if it fails."""
 
     def covers(self, slot: UndoneSlot) -> bool:
         """Return whether this dismisses a slot of the same job. Both ends are included."""
@@ -103,21 +111,13 @@ def earlier_text(amount: int, *, is_whole: bool) -> str:
 
 
 def has_slot_work(definition: Definition) -> bool:
-    """Return whether this kind of job can owe slots.
+    """Return whether this kind of job can have undone slots.
 
     Alerts and external jobs have no work that a retry could do. A one-time job's failure is in the
     stored list of failed work instead. A job with ``run_on: each`` doesn't run itself; its copy for
     each machine does.
     """
     return does_work(definition) and not definition.is_one_time and not definition.on_each
-
-
-def may_start_late(definition: Definition) -> bool:
-    """Return whether a job's misfire settings accept a run hours after its slot.
-
-    A nightly restart with ``skip``, or with a window of ten minutes, must not happen at noon.
-    """
-    return definition.misfire.policy != "skip" and definition.misfire.window_s >= DAY_S
 
 
 def is_undone(run: Run) -> bool:

@@ -2,6 +2,7 @@
 
 from typing import Literal
 
+from everbell.domain.fields import DAY_S
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.record import Record
@@ -15,7 +16,11 @@ from everbell.domain.runs.states import FAILED, State
 from everbell.domain.stored_sentences import (
     is_machine_gone,
 )
+from everbell.domain.work.each_slot import as_planned
 from everbell.domain.work.results import does_work, never_ran
+
+KEPT_MAX = 10_000
+"""How many items of a project's undone work outlast the history: the latest. The others expire."""
 
 Risk = Literal["at_most_once", "stopped", "old_input", "never_ran"]
 """The reasons to leave work out of a bulk retry that the user can override with ``--include``."""
@@ -76,6 +81,25 @@ class FailedCount(Record, frozen=True):
         return f"{runs} still not done" + (f" ({details})" if details else "")
 
 
+def may_start_late(definition: Definition) -> bool:
+    """Return whether a job's misfire settings accept a run hours after its slot.
+
+    A nightly restart with ``skip``, or with a window of ten minutes, must not happen at noon.
+    """
+    return definition.misfire.policy != "skip" and definition.misfire.window_s >= DAY_S
+
+
+def was_dropped(run: Run, definition: Definition) -> bool:
+    """Return whether a slot never ran, and its job may not want it any more.
+
+    A job that catches up each slot still wants those that were missed beyond its limits, unless its
+    short misfire window says that late runs are unwanted.
+    """
+    if run.state != "missed" or definition.is_one_time:
+        return never_ran(run)
+    return as_planned(definition).misfire.policy != "all" or not may_start_late(definition)
+
+
 def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
     """Return the reasons to leave a failed run out of a bulk retry."""
     definition = job.definition
@@ -84,7 +108,7 @@ def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
         "cannot_run": bool(job.quarantined) or runs_nothing,
         "old_input": has_old_input,
         "at_most_once": definition.delivery == "at_most_once" and run.started_us is not None,
-        "never_ran": never_ran(run),
+        "never_ran": was_dropped(run, definition),
         "stopped": not job.enabled or bool(job.parked),
     }
     return [obstacle for obstacle, is_true in applies.items() if is_true]

@@ -12,6 +12,7 @@ from everbell.domain.ledger.planner import PlannerOptions
 from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import US
+from everbell.domain.work.counts import KeepUndone
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import CaptureSink, Executor, OutputBudget
 from everbell.ports.load import LoadMeter
@@ -60,6 +61,7 @@ class NodeDependencies(NamedTuple):
     """The limit on each project's output that the sinks use. Output from agents counts too."""
     crashed_tasks: Callable[[], tuple[str, ...]] = tuple
     """Returns the names of the tasks beside the engine that have crashed, for the node's row."""
+    keep_undone: KeepUndone | None = None
 
 
 class RunEvents(Protocol):

@@ -53,5 +53,5 @@ def undone_report(event: AlertEvent, job: Job, project: str) -> Report:
         event,
         definition=None if job.quarantined else job.definition,
         remedy=Remedy(repair),
-        undone=Undone(slots=UndoneSlots(failed=event.owed_slots)),
+        undone=Undone(slots=UndoneSlots(failed=event.undone_slots)),
     )

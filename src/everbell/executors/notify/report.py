@@ -109,6 +109,6 @@ class Report(NamedTuple):
 
 def kind_of_event(event: AlertEvent) -> EventKind:
     """Return an event as people see it, as far as that is known without its report."""
-    if event.owed_slots:
+    if event.undone_slots:
         return "not_done"
     return "stalled" if event.is_stall else event.on

@@ -4,13 +4,13 @@ Suppose that ``export`` fails on Monday and Tuesday, and the alert reports the s
 Advice for that run alone would forget Monday. So we widen it to the *incident*: all runs that
 failed or were missed since the job last worked. ``--since`` then has Monday's slot::
 
-    everbell failed retry --include scheduled --job export --since 2025-11-17T02:00:00+00:00
+    everbell failed retry --job export --since 2025-11-17T02:00:00+00:00
 
 A ``Selection`` has the options of this command, and a summary merges those of its jobs into one. A
 ``Remedies`` adds other commands that a pipeline may need.
 
-A job *owes* a slot that still needs a run. Most jobs owe only their latest slot, because a later
-run makes up for earlier ones. Some owe *each* slot, for example with ``--misfire all``.
+For most jobs, only the latest slot counts, because a later run makes up for earlier ones. For
+some, *each* slot counts, for example with ``--misfire all``.
 """
 
 from collections.abc import Sequence
@@ -37,9 +37,7 @@ class Adviser:
     def __init__(self, store: Store, project: str) -> None:
         self._store = store
         self._project = project
-        self._slot_rules: SlotRules | None = (
-            None  # knows which slots jobs can owe; read on first use
-        )
+        self._slot_rules: SlotRules | None = None  # read on first use
 
     async def with_repair(self, report: Report, job: Job, incident: IncidentRuns) -> Report:
         """Return a report with the commands that repeat its undone work, if it has any."""
@@ -159,7 +157,7 @@ class Adviser:
             slot_retry = advice.slot_retry
 
         # Widen the command to the incident. Include the slots that never ran, if the pipeline
-        # needs them or the job owes them.
+        # needs them or each slot counts.
         needs_missed = pipeline.selection is not None and pipeline.selection.never_ran
         lists_missed = each_slot_counts(job.definition) and any(map(never_ran, incident.undone))
         selection = advice.selection._replace(
@@ -235,8 +233,8 @@ def summary_selection(reports: Sequence[Report], events: Sequence[AlertEvent]) -
     for event in events[len(reports) :]:
         if event.on not in OF_HEALTH or event.is_stall:
             continue
-        # Most recoveries owe nothing, and the alert about the failure had the command. So they
-        # only widen a command that the reports have brought about anyway.
+        # Most recoveries leave nothing undone, and the alert about the failure had the command. So
+        # they only widen a command that the reports have brought about anyway.
         if event.on == "recovered" and not has_command:
             continue
         # A job's second failure or its recovery belongs to an incident that began earlier. If an

@@ -1,8 +1,9 @@
 """The queries for finding and dismissing undone slots, on all supported databases.
 
-A *slot* is one scheduled time of a job. It is *owed* if it failed or was missed, and still needs a
-run; most jobs owe only their latest. No table lists owed slots: callers work them out from the runs
-and from the *dismissals*, which are ranges of slots that a user has decided not to retry.
+A *slot* is one scheduled time of a job. It is *undone* if it failed or was missed, and still needs
+a run; for most jobs, only the latest counts. No table lists undone slots: callers work them out
+from the runs and from the *dismissals*, which are ranges of slots that a user has decided not to
+retry.
 
 Most statements take a whole batch as one JSON parameter. With ``batch = "[[900, 7], [960, 7]]"``::
 
@@ -23,7 +24,7 @@ from msgspec.structs import astuple
 
 from everbell.domain.run import Run, RunKey
 from everbell.domain.work.slots import Dismissal
-from everbell.ports.work import SlotEnd
+from everbell.ports.work import SHORT_HISTORY, SlotEnd
 from everbell.stores import conditions, rows
 from everbell.stores.locks import lock_definitions
 from everbell.stores.sql import Sql
@@ -83,6 +84,20 @@ async def jobs_with_later_run(sql: Sql, ends: Sequence[SlotEnd], now_us: int) ->
         WHERE {has_run(sql.dialect, is_later_run):sql}
     """
     return {row[0] for row in await sql.rows(query)}
+
+
+async def short_histories(sql: Sql, job_ids: Collection[int]) -> dict[int, bool]:
+    """Return the jobs with few runs, and whether all of their runs are done."""
+    dialect = sql.dialect
+    jobs = dialect.given("job", rows.json_list((job_id,) for job_id in job_ids))
+    some_runs = f"""(
+        SELECT state, started_us FROM {dialect.ledger} WHERE job_id = g.job LIMIT {SHORT_HISTORY}
+    )"""
+    query = t"""
+        SELECT g.job, (SELECT count(*) FROM {some_runs:sql} r WHERE NOT {IS_DONE:sql})
+        FROM {jobs} WHERE (SELECT count(*) FROM {some_runs:sql} r) < {SHORT_HISTORY:sql}
+    """
+    return {row[0]: not row[1] for row in await sql.rows(query)}
 
 
 async def add_dismissals(sql: Sql, dismissals: Sequence[Dismissal]) -> None:

@@ -22,6 +22,7 @@ from everbell.core.alerts.deduplication import AlertStates, after_of
 from everbell.core.health.health import Examiner
 from everbell.core.health.pauses import enabled_us
 from everbell.core.health.records import keep_in_view, read_record, store_record
+from everbell.core.pipelines.advice import leaves_steps_waiting
 from everbell.domain.alerts.alert_state import AlertState, alert_state_scope
 from everbell.domain.alerts.alerts import AlertEvent, has_event, reported_scope, reports
 from everbell.domain.health.facts import Facts, Problem
@@ -182,7 +183,7 @@ async def _examine(
         if job_problems:
             change = await _bad_news(store, case, job_problems)
         elif alert_state is not None and alert_state.is_open:
-            change = _good_news(case, alert_state)
+            change = await _good_news(store, case, alert_state)
         if change is not None:
             news.append(change)
     return alert_states, news
@@ -191,7 +192,7 @@ async def _examine(
 # --- recoveries ----------------------------------------------------------------------------------
 
 
-def _good_news(case: _Case, open_state: AlertState) -> _News | None:
+async def _good_news(store: Store, case: _Case, open_state: AlertState) -> _News | None:
     """Return the recovery of a job that has an open state and no problem, if it has succeeded."""
     facts = case.facts
     now_us = case.now_us
@@ -205,6 +206,8 @@ def _good_news(case: _Case, open_state: AlertState) -> _News | None:
         return None
     if facts.is_paused and problems(replace(facts, is_paused=False, undecided_us=None), now_us):
         return None  # a hold only hides the run that hangs or waits
+    if await leaves_steps_waiting(store, facts.job, success):
+        return None
 
     # `is_counted` means that the reported failures were in the job's counter, `job.failures`. The
     # engine has then sent "works again" itself, with the success that reset this counter.

@@ -125,10 +125,11 @@ async def refuse_covered(
 
 
 async def without_covered(store: Store, slots: Sequence[UndoneSlot]) -> list[UndoneSlot]:
-    """Return the owed slots (those that `failed retry` would repeat), without the covered ones.
+    """Return the undone slots (those that `failed retry` would repeat), without the covered ones.
 
-    A slot that an edit skipped isn't owed. But if a user retries or backfills it and that run
-    fails, it looks owed. If a later slot was extended to cover it, we leave the time to that slot.
+    A slot that an edit skipped isn't undone. But if a user retries or backfills it and that run
+    fails, it looks undone. If a later slot was extended to cover it, we leave the time to that
+    slot.
     """
     requested = [
         slot

@@ -14,8 +14,8 @@ from functools import partial
 from typing import NamedTuple
 
 from everbell.core.pipelines.advice import remedies_of
-from everbell.core.pipelines.dependents import dependent_runs, next_slot_us
-from everbell.core.pipelines.needed import needing, needs_of, read_needs, read_slots
+from everbell.core.pipelines.dependents import dependent_runs
+from everbell.core.pipelines.needed import needing, needs_of, next_slot_us, read_needs, read_slots
 from everbell.core.work.runs import work_key
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import (

@@ -15,14 +15,16 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.projects.hints import project_flag
-from everbell.domain.questions import Doubt
+from everbell.domain.questions import Doubt, undone_slot_doubt
 from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.domain.runs.states import FINAL
 from everbell.domain.work.advice import retry_command
+from everbell.domain.work.each_slot import each_slot_counts
 from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.runs import runs
+from everbell.usecases.work.search.counts import count_of_job
 
 
 async def start(
@@ -35,11 +37,13 @@ async def start(
     given: RunInput = NO_INPUT,
 ) -> Run:
     """Queue a run of the job now. Raises Question, and what ``runs.trigger`` does."""
-    await confirm(services, actor, [job])
+    await confirm(services, actor, [job], has_input=given != NO_INPUT)
     return await runs.trigger(services, job, key, reason=reason, given=given, actor=actor)
 
 
-async def confirm(services: Services, actor: Actor, jobs: Sequence[Job]) -> None:
+async def confirm(
+    services: Services, actor: Actor, jobs: Sequence[Job], *, has_input: bool = False
+) -> None:
     """Raise a Question if a manual run of these jobs would double work, or do none."""
     actor.require("run")
     doubts = []
@@ -49,7 +53,9 @@ async def confirm(services: Services, actor: Actor, jobs: Sequence[Job]) -> None
         doubts += _doubts_of_watched_job(job)
         doubts += await period_doubts(services, job)
         doubts += await _unmet_needs(services, job)
-        doubts += await _still_blocked(services, job)
+        blocked = await _still_blocked(services, job)
+        # A run with input is other work, so its requester doesn't mean a slot.
+        doubts += blocked if blocked or has_input else await _still_undone(services, job)
         for warning in await coverage.empty_alerts(services.store, [job], beside=()):
             services.warn(warning)
     what = f"`{jobs[0].name:.80}`" if len(jobs) == 1 else count(len(jobs), "job")
@@ -91,6 +97,20 @@ async def _unmet_needs(services: Services, job: Job) -> list[Doubt]:
     return [Doubt(f"needs {job.id}", text)]
 
 
+async def _still_undone(services: Services, job: Job) -> list[Doubt]:
+    """Return a doubt if each slot of a job counts, and one has failed or was missed."""
+    if not each_slot_counts(job.definition):
+        return []
+    undone = await count_of_job(services, job)
+    if not undone.failed:
+        return []
+    project = await read_hint_project(services.store, job.project_id)
+    statement = f"a manual run doesn't count for a slot of `{job.name:.80}`, and {undone.problem}"
+    advice = f"to retry instead: `{retry_command(project, job.name)}`"
+    text = with_hint(statement, coded_hint(HintCode.RETRY_FAILED_WORK, advice, job.id))
+    return [undone_slot_doubt(job.id, text)]
+
+
 async def _still_blocked(services: Services, job: Job) -> list[Doubt]:
     """Return a doubt if other jobs need a slot of this job that hasn't succeeded.
 
@@ -122,4 +142,4 @@ async def _still_blocked(services: Services, job: Job) -> list[Doubt]:
         hint = coded_hint(HintCode.RETRY_SCHEDULED_RUN, advice, need.run.id)
     else:  # the slot has no run of its own that could be retried
         hint = coded_hint(HintCode.BACKFILL, advice, job.id)
-    return [Doubt(f"blocked {job.id}", with_hint(statement, hint))]
+    return [undone_slot_doubt(job.id, with_hint(statement, hint))]

@@ -9,7 +9,6 @@ from shlex import quote
 
 from msgspec.structs import replace
 
-from everbell.core.ledger import deleted_until_us
 from everbell.core.projects import read_hint_project
 from everbell.core.work.slots import SlotRules
 from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
@@ -53,7 +52,7 @@ async def warn_after_resolve(services: Services, job: Job) -> None:
         risks.add("never_ran")  # a node may yet record the slots of a parked job as missed
 
     project = await read_hint_project(services.store, job.project_id)
-    selection = f"--job {quote(job.name)}{project_flag(project)} --include scheduled"
+    selection = f"--job {quote(job.name)}{project_flag(project)}"
     accepted = "".join(f" --include {risk}" for risk in sorted(risks - {"cannot_run"}))
     counted = replace(UndoneSlots.of(undone.slots), is_cut=undone.next is not None)
     caution = f" ({OBSTACLES['at_most_once']})" if "at_most_once" in risks else ""
@@ -83,7 +82,7 @@ async def _read_undone(services: Services, job: Job, now_us: int) -> SlotPage:
         project_ids=(job.project_id,),
         job_ids=frozenset({job.id}),
         keys=None,
-        from_us=await deleted_until_us(services.store),
+        from_us=0,
         to_us=now_us,
         began_us=now_us,
     )

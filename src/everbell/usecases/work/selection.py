@@ -1,8 +1,8 @@
 """The selection, cursor and result that ``everbell failed list``, ``retry`` and ``dismiss`` share.
 
 Such a command makes a *pass* of one request per page, over two kinds of work. First comes the
-*listed* work (``failed_work``): stored failures that no later run would make up for, such as a run
-with input. With ``--include scheduled``, the *owed slots* follow (``scheduled_work``): the failed
+*listed* work (``undone_work``): stored failures that no later run would make up for, such as a run
+with input. If it includes ``scheduled``, the *undone slots* follow (``undone_slots``): the failed
 or missed slots of recurring jobs that still need a run.
 """
 
@@ -49,7 +49,7 @@ class Cursor(NamedTuple):
     after: WorkPosition | None = None
     """The last listed work that it has handled; None = none yet."""
     slots_from: Position | None = None
-    """Set once the pass has finished the listed work, and continues with owed slots."""
+    """Set once the pass has finished the listed work, and continues with undone slots."""
 
     @property
     def text(self) -> str:
@@ -86,7 +86,7 @@ class Handled(msgspec.Struct, frozen=True):
     retrying: int = 0
     """How much work already has a retry."""
     slots: Sequence[SlotGroup] = ()
-    """The owed slots among ``amount`` and ``left_out``."""
+    """The undone slots among ``amount`` and ``left_out``."""
     earlier: Sequence[EarlierSlots] = ()
     """The older undone slots of jobs for which a retry runs only the latest. The counts above don't
     include them. Each job appears on one page only, so pages need no merging."""

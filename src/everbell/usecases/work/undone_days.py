@@ -29,7 +29,7 @@ NEEDING_JOBS_MAX = 1000
 
 
 async def undone_events(services: Services, alerts: Sequence[Job]) -> dict[int, list[AlertEvent]]:
-    """Return an event for each job with owed slots, by the alert's id. Raises StoreError."""
+    """Return an event for each job with undone slots, by the alert's id. Raises StoreError."""
     now_us = services.clock.now_us()
     events: dict[int, dict[int, AlertEvent]] = {alert.id: {} for alert in alerts}
 

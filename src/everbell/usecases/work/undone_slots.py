@@ -1,15 +1,13 @@
 """Lists, retries and dismisses the scheduled runs that recurring jobs have failed or missed.
 
-This implements ``--include scheduled`` for ``everbell failed list``, ``retry`` and ``dismiss``.
-
-A *slot* is one scheduled time of a job, and it is *owed* while it still needs a successful run.
+A *slot* is one scheduled time of a job, and it is *undone* while it still needs a successful run.
 Suppose that two nightly jobs both failed on Monday and on Tuesday:
 
-- ``export`` has ``--misfire all``, or its action names the slot's time. It owes both slots.
-- ``sync`` has neither, so it owes only Tuesday. A retry runs Tuesday, and just
+- ``export`` has ``--misfire all``, or its action names the slot's time. Both slots count.
+- ``sync`` has neither, so only Tuesday counts. A retry runs Tuesday, and just
   reports Monday as an *earlier* slot, which the user can run with ``--include earlier``.
 
-Owed slots aren't stored. Each request works them out from the current run history, so pasting the
+Undone slots aren't stored. Each request works them out from the current run history, so pasting the
 retry command from an old alert can't repeat work that has succeeded since.
 
 Each call handles one page, and returns a cursor for the next. The cursor holds the position
@@ -21,7 +19,6 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
-from everbell.core.ledger import deleted_until_us
 from everbell.core.work.queueing import queue_work
 from everbell.core.work.slots import SlotRules
 from everbell.domain.attempts.retries import has_unasked_check
@@ -55,9 +52,9 @@ _FIRST = Position(job_id=0)
 async def list_page(
     services: Services, actor: Actor, where: WorkFilter, cursor: Cursor, limit: int
 ) -> tuple[list[UndoneSlot], Cursor | None]:
-    """Return a page of owed slots, and the next cursor (None after the last page)."""
+    """Return a page of undone slots, and the next cursor (None after the last page)."""
     actor.require("read")
-    scope = await _scope(services, where, cursor)
+    scope = _scope(where, cursor)
     page, next_cursor = await _page(services, scope, cursor, limit)
     if not page:
         return page, next_cursor
@@ -77,13 +74,13 @@ async def retry(
     include: Collection[str],
     dry_run: bool,
 ) -> Handled:
-    """Queue a new run for each owed slot on one page, and report what was left out.
+    """Queue a new run for each undone slot on one page, and report what was left out.
 
     A slot is left out if it has an ``obstacle``: a reason not to retry it blindly, such as its job
     being disabled. ``include`` has the user's ``--include`` values, which waive some of them.
     """
     actor.require("run")
-    scope = await _scope(services, where, cursor)
+    scope = _scope(where, cursor)
     page, next_cursor = await _page(services, scope, cursor, PAGE, include)
 
     # Skip slots that already have a retry, whether it is still unfinished or has just failed.
@@ -108,7 +105,7 @@ async def retry(
             retried_ids = {slot.job.id for slot in chosen}
             jobs = [job for job in jobs if job.id in retried_ids]
         # If the user named particular runs, drop that filter: it would hide the slots before them.
-        period = await _scope(services, replace(where, keys=None), cursor)
+        period = _scope(replace(where, keys=None), cursor)
         handled = {slot.key for slot in page}
         earlier = await count_earlier(
             services, jobs, period, handled, is_since_success=where.from_us is None
@@ -220,7 +217,7 @@ async def dismiss(
     Unlike ``retry``, this leaves alone the slots that are on the page only through a dependency.
     """
     actor.require("write")
-    scope = await _scope(services, where, cursor)
+    scope = _scope(where, cursor)
     page, next_cursor = await _page(services, scope, cursor, PAGE)
     slots = [
         replace(slot, obstacle=None)  # obstacles only matter for retries
@@ -252,14 +249,12 @@ async def dismiss(
     return handled
 
 
-async def _scope(services: Services, where: WorkFilter, cursor: Cursor) -> Scope:
+def _scope(where: WorkFilter, cursor: Cursor) -> Scope:
     """Turn the user's filter into the jobs and the range of slots to search.
 
     The filter's times are compared with when a slot was scheduled, not with when it failed.
     """
-    # The cleanup of old history may have deleted a successful retry but kept the failed run. That
-    # slot would look owed and run twice, so only search where the history is complete.
-    from_us = max(where.from_us or 0, await deleted_until_us(services.store))
+    from_us = where.from_us or 0
     to_us = cursor.until_us if where.to_us is None else min(where.to_us, cursor.until_us)
     job_ids = None if where.job_ids is None else frozenset(where.job_ids)
     keys = None
@@ -275,8 +270,8 @@ async def _page(
 ) -> tuple[list[UndoneSlot], Cursor | None]:
     """Read the page at the cursor, and return it with the next cursor.
 
-    Besides the selected slots, it has the owed slots that they depend on or are blocking, so it can
-    exceed ``limit``. Each call searches only so far, so an empty page needn't be the last.
+    Besides the selected slots, it has the undone slots that they depend on or are blocking, so it
+    can exceed ``limit``. Each call searches only so far, so an empty page needn't be the last.
     """
     slots, end = await read_page(services, scope, cursor.slots_from or _FIRST, limit, include)
     return slots, None if end is None else Cursor(cursor.until_us, slots_from=end)

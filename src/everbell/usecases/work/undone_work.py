@@ -5,12 +5,12 @@
 - *Listed* work is stored in a table when it fails, because no later run would make up for it: a run
   with input, such as a reminder for user 7, a deferred run, or the run of a one-time job. Once its
   runs are deleted with the old history, it has *expired*, and can only be dismissed.
-- *Owed slots* are the failed or missed slots of recurring jobs that still need a run.
-  ``--include scheduled`` adds them, and ``scheduled_work`` handles them.
+- *Undone slots* are the failed or missed slots of recurring jobs that still need a run.
+  A request adds them with ``scheduled``, and ``undone_slots`` handles them.
 
 A change handles one page, and returns the cursor of the next. The listed work comes first; once the
-cursor has ``slots_from``, only owed slots are left. The store checks each retry again, so a caller
-can repeat a request, or stop at any point.
+cursor has ``slots_from``, only undone slots are left. The store checks each retry again, so a
+caller can repeat a request, or stop at any point.
 """
 
 from collections import Counter
@@ -32,6 +32,7 @@ from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.expiry import expiry_us
 from everbell.domain.runs.keys import is_later, next_retry_key, origin_of
 from everbell.domain.runs.states import FAILED, NOT_RUN
+from everbell.domain.times import DAY_US
 from everbell.domain.work.slots import EARLIER, SCHEDULED, UndoneSlot, includes_slots
 from everbell.domain.work.undone import FailedCount, FailedWork, Obstacle, listing_of, obstacles
 from everbell.ports.observer import Change
@@ -115,10 +116,16 @@ async def expiry_times(
     return {work.key: expires_us(work) for work in listed}
 
 
+def slot_expiry_us(services: Services, slot: UndoneSlot) -> int:
+    """Return when a listed slot expires; FOREVER_US = not while it is undone."""
+    history_us = int(services.settings.engine.history_days * DAY_US)
+    return min(slot.key.slot_us + history_us, FOREVER_US) if slot.is_replaceable else FOREVER_US
+
+
 async def list_slots(
     services: Services, actor: Actor, selection: WorkSelection, cursor: Cursor, limit: int
 ) -> tuple[list[UndoneSlot], Cursor | None]:
-    """Return a page of owed slots, and the next cursor. Raises as ``count``.
+    """Return a page of undone slots, and the next cursor. Raises as ``count``.
 
     The page can be empty although another follows. It also has the slots of other jobs that its
     slots depend on, so it can exceed ``limit``.
@@ -140,8 +147,8 @@ async def retry(
     """Retry a page of failed work. Raises as ``count``.
 
     ``include`` has the user's ``--include`` values. Most accept a risk, such as retrying a disabled
-    job. With ``scheduled`` or ``earlier``, the owed slots follow the listed work. ``services.warn``
-    receives advice about the status 429.
+    job. With ``scheduled`` or ``earlier``, the undone slots follow the listed work.
+    ``services.warn`` receives advice about the status 429.
     """
     actor.require("run")
     if EARLIER in include and selection.from_us is None:
@@ -227,7 +234,7 @@ async def dismiss(
 
     Retries that wait are cancelled, and ``services.warn`` receives those that are running.
     Expired work goes with the last page, unless the selection has times or ids.
-    If ``include`` has ``scheduled``, the owed slots follow the listed work.
+    If ``include`` has ``scheduled``, the undone slots follow the listed work.
     """
     actor.require("write")
     where = await work_filter(services, actor, selection)

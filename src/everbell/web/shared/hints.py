@@ -50,6 +50,9 @@ WORDINGS = {
     HintCode.LIST_MISSED_RUNS: _Wording("", "Show the missed runs", "runs?show=missed"),
     HintCode.LIST_NEXT_RUNS: _Wording("", "Show the next runs", "next"),
     HintCode.CHOOSE_MACHINE: _Wording("choose one of them", "Show its machines", "jobs?copies={0}"),
+    HintCode.RETRY_FAILED_WORK: _Wording(
+        "", "Retry the failed work instead…", "failed/retry?job={0}"
+    ),
     HintCode.LIST_FAILED_WORK: _Wording("", "Show the failed work", "failed?job={0}"),
     HintCode.LIST_DELETED_JOBS: _Wording("", "Show the deleted jobs", "jobs/deleted"),
     HintCode.LIST_NODES: _Wording("", "Show the nodes", "nodes"),

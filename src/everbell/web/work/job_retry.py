@@ -32,7 +32,7 @@ async def retry_job(visit: Visit) -> Response:
     # The job may have failed again since, but the person has chosen that run.
     for problem in await job_health.problems_of(visit.services, visit.actor, job):
         if problem.run is not None and problem.code == visit.text("problem"):
-            return await _repair(visit, problem, await _shown_run(visit, problem.run))
+            return await _retry_or_ask(visit, problem, await _shown_run(visit, problem.run))
     # The page was old: another person may have pressed the same button.
     return visit.done("Nothing was started: the job no longer has this problem", "jobs", job.id)
 
@@ -47,7 +47,7 @@ async def _shown_run(visit: Visit, latest: Run) -> Run:
     return run
 
 
-async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
+async def _retry_or_ask(visit: Visit, problem: Problem, run: Run) -> Response:
     """Retry the problem's run, or redirect to the confirmation if one click isn't enough."""
     services = visit.services
     actor = visit.actor
@@ -59,22 +59,22 @@ async def _repair(visit: Visit, problem: Problem, run: Run) -> Response:
     shown_work = WorkSelection(job=job_id, run_ids=[key.id])
     cursor = Cursor(services.clock.now_us())
 
-    # Make two dry runs: `owed` for the whole job, and `shown` for the run beside the button.
+    # Make two dry runs: `whole` for the whole job, and `shown` for the run beside the button.
     without_warnings = replace(services, warn=lambda _: None)
     dry_run = partial(undone_work.retry, without_warnings, actor, include=include, dry_run=True)
-    owed = await some_pages(partial(dry_run, WorkSelection(job=job_id)), cursor)
+    whole = await some_pages(partial(dry_run, WorkSelection(job=job_id)), cursor)
     shown = await some_pages(partial(dry_run, shown_work), cursor)
     # Beside "Failed 10 times", the person may mean all ten. For missed slots, the job's misfire
     # policy has already said that the latest is enough.
-    has_earlier_failures = problem.code != "missed" and bool(owed.earlier)
-    if has_earlier_failures or _needs_confirmation(owed, shown):
+    has_earlier_failures = problem.code != "missed" and bool(whole.earlier)
+    if has_earlier_failures or _needs_confirmation(whole, shown):
         risk = "never_ran" if problem.code == "missed" else None
         return visit.go(visit.url("failed", "retry", job=job_id, include=risk))
 
     if shown.amount:
         retry = partial(undone_work.retry, services, actor, shown_work, include=include)
         await some_pages(retry, cursor)
-        if owed.left_out:
+        if whole.left_out:
             visit.warnings.append("other scheduled runs are not done; they are under Failed work")
         return await _report_retry(visit, problem, run)
     if shown.retrying:
@@ -98,20 +98,20 @@ async def _include_values(visit: Visit, problem: Problem, run: Run) -> list[str]
     return [SCHEDULED]
 
 
-def _needs_confirmation(owed: Handled, shown: Handled) -> bool:
+def _needs_confirmation(whole: Handled, shown: Handled) -> bool:
     """Return whether to ask first, given the dry runs for the whole job and for the shown run.
 
     ``amount`` is how many runs a retry would queue, and ``left_out`` counts those that it wouldn't.
     """
-    if owed.next is not None:
+    if whole.next is not None:
         return True  # the search is incomplete, so there may be more work
     if shown.left_out:
         return True  # the confirmation says why
-    if not owed.amount:
+    if not whole.amount:
         # The confirmation would offer nothing. With the overlap policy `replace`, for example,
         # several slots are all left out, although the shown one alone can be retried.
         return False
-    is_only_work = shown.amount > 0 and owed.amount == 1 and not owed.left_out
+    is_only_work = shown.amount > 0 and whole.amount == 1 and not whole.left_out
     return not is_only_work
 
 

@@ -4,7 +4,7 @@ Each route handles two kinds of work:
 
 - *Listed* work: stored failures that no later run would make up for, such as a run with input. It
   is cheap to count.
-- *Owed slots*: the failed or missed slots of recurring jobs that still need a run. They aren't
+- *Undone slots*: the failed or missed slots of recurring jobs that still need a run. They aren't
   stored, so finding them takes a search of the history, which we limit.
 """
 
@@ -19,12 +19,13 @@ from starlette.responses import Response
 from everbell.domain.errors import UserError
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.runs.states import FAILED
-from everbell.domain.times import DAY_US, iso
+from everbell.domain.times import iso
 from everbell.domain.work.counts import UndoneSlots, replaceable_text
 from everbell.domain.work.results import never_ran
 from everbell.domain.work.slots import EARLIER, SCHEDULED, EarlierSlots, UndoneSlot
 from everbell.domain.work.undone import OBSTACLES, FailedCount, FailedWork, Risk
 from everbell.shapes.work import FailedCountOut
+from everbell.usecases.context import Services
 from everbell.usecases.health import overview
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import input_previews
@@ -40,6 +41,8 @@ from everbell.web.shared.words import count, sentence
 from everbell.web.work.work_questions import (
     INCOMPLETE,
     PASSES_OVER,
+    SEARCH_S,
+    SLOT_PAGES,
     Step,
     earlier_offers,
     preview_slots,
@@ -54,32 +57,40 @@ _FILTERS = ("job", "name", "project", "from", "to")
 
 
 class SlotRow(NamedTuple):
-    """An owed slot in the list."""
+    """An undone slot in the list."""
 
     slot: UndoneSlot
     result: RunRow
     never_ran: bool
-    expiry_us: int
+    expiry_us: int | None
 
 
 class SlotList(NamedTuple):
-    """The owed slots of one kind. ``key`` is the list's anchor, and ``text`` counts its rows."""
+    """The undone slots of one kind. ``key`` is the list's anchor, and ``text`` counts its rows."""
 
     key: str
     text: str
     rows: list[SlotRow]
 
 
+class _Found(NamedTuple):
+    """The slots of a page, where their search continues, and those that a later run replaces."""
+
+    slots: list[UndoneSlot]
+    following: Cursor | None
+    earlier: Sequence[EarlierSlots]
+
+
 class _RetryPreview(NamedTuple):
     """What a retry would do, according to a dry run for each kind of work."""
 
     listed: Handled
-    owed: Handled
+    scheduled: Handled
 
     @property
     def total(self) -> Handled:
         """The sum of both kinds."""
-        return self.listed.followed_by(self.owed)
+        return self.listed.followed_by(self.scheduled)
 
     @property
     def has_all_listed(self) -> bool:
@@ -88,8 +99,8 @@ class _RetryPreview(NamedTuple):
 
     @property
     def has_all_slots(self) -> bool:
-        """Whether the search for owed slots has ended before its limit."""
-        return self.owed.next is None
+        """Whether the search for undone slots has ended before its limit."""
+        return self.scheduled.next is None
 
 
 async def _selection(visit: Visit) -> WorkSelection:
@@ -115,7 +126,7 @@ def _cursor(visit: Visit) -> Cursor:
 
 @Route("GET", "failed")
 async def list_failed(visit: Visit) -> Response:
-    """List the work that has failed and isn't done, and then the slots that jobs owe."""
+    """List the work that has failed and isn't done, and then the undone slots."""
     services = visit.services
     actor = visit.actor
     listed = list[FailedWork]()
@@ -123,7 +134,6 @@ async def list_failed(visit: Visit) -> Response:
     # The cursors of the next page of each kind; None = there is no further page.
     following = None
     following_slots = None
-    has_searched = False
     earlier: Sequence[EarlierSlots] = ()
     summary = FailedCountOut()
 
@@ -133,19 +143,14 @@ async def list_failed(visit: Visit) -> Response:
     try:
         selection = await _selection(visit)
         listed, following = await undone_work.list_all(services, actor, selection, cursor, SHOWN)
-        # Slots come after the last page of listed work. Their search can read a job's whole
-        # history, so an automatic refresh of the page skips it.
-        if following is None and not visit.is_refresh:
-            slots, following_slots = await _some_slots(visit, selection, cursor)
-            has_searched = True
-            earlier = await _earlier_slots(visit, selection, cursor)
+        if following is None:  # slots come after the last page of the other work
+            slots, following_slots, earlier = await _search(visit, selection, cursor)
         summary = await undone_work.summary(services, actor, selection)
     except UserError as error:
         visit.refuse(error)
 
     owners = await jobs.by_ids(services, actor, [work.key.job_id for work in listed])
     by_id = {owner.id: owner for owner in owners}
-    days = services.settings.engine.history_days
     expiry_times = await undone_work.expiry_times(services, actor, listed)
     expiring = {key: at_us for key, at_us in expiry_times.items() if at_us < FOREVER_US}
     is_cut = following_slots is not None or cursor.slots_from is not None
@@ -158,7 +163,7 @@ async def list_failed(visit: Visit) -> Response:
             for work in listed
             if (job := by_id.get(work.key.job_id))
         ],
-        slot_lists=_slot_lists(slots, days, is_cut=is_cut),
+        slot_lists=_slot_lists(services, slots, is_cut=is_cut),
         lines=await _last_lines(visit, listed, slots),
         offers=await earlier_offers(visit, earlier),
         retry_url=_retry_all_url(visit, earlier, has_work=has_waiting or is_cut or bool(following)),
@@ -166,12 +171,32 @@ async def list_failed(visit: Visit) -> Response:
         linked_job=await linked_job_name(visit, project_of(visit)),
         following=following,
         following_slots=following_slots,
-        has_searched=has_searched,
         undone=FailedCount(summary.failed, summary.retrying, summary.expired),
         expired_jobs=summary.expired_jobs,
         filters=_filters(visit),
         project=await project_field(visit, everything="All projects"),
     )
+
+
+async def _search(visit: Visit, selection: WorkSelection, cursor: Cursor) -> _Found:
+    """Return the slots of a page. Automatic refreshes share a search if that is expensive."""
+
+    async def search(_pause: object = None) -> _Found:
+        slots, following = await _some_slots(visit, selection, cursor)
+        return _Found(slots, following, await _earlier_slots(visit, selection, cursor))
+
+    if not visit.is_refresh:
+        return await search()
+    services = visit.services
+    actor = visit.actor
+    key = (
+        "undone work",
+        actor.project_ids,
+        actor.has("run"),
+        visit.times.zone,
+        *_filters(visit).values(),
+    )
+    return await services.recent.get(services.clock, key, search, wait_s=SEARCH_S) or await search()
 
 
 async def _some_slots(
@@ -180,8 +205,10 @@ async def _some_slots(
     """Return the slots that a limited search finds, and where it continues."""
     slots = list[UndoneSlot]()
     following: Cursor | None = cursor
-    for _ in range(PAGES):
-        if following is None or len(slots) >= SHOWN:
+    clock = visit.services.clock
+    deadline_s = clock.monotonic() + SEARCH_S
+    for _ in range(SLOT_PAGES):
+        if following is None or len(slots) >= SHOWN or clock.monotonic() > deadline_s:
             break
         found, following = await undone_work.list_slots(
             visit.services, visit.actor, selection, following, SHOWN
@@ -193,7 +220,7 @@ async def _some_slots(
 async def _earlier_slots(
     visit: Visit, selection: WorkSelection, cursor: Cursor
 ) -> Sequence[EarlierSlots]:
-    """Return the failed slots that aren't listed, because their jobs owe only the latest.
+    """Return the failed slots that aren't listed, because only their jobs' latest slots count.
 
     That takes a search of each job's history, so we only do it for a chosen job or start time.
     """
@@ -225,9 +252,7 @@ def _retry_all_url(visit: Visit, earlier: Sequence[EarlierSlots], *, has_work: b
     return visit.url("failed", "retry", earlier=1, **filters)
 
 
-def _slot_lists(
-    slots: Sequence[UndoneSlot], history_days: float, *, is_cut: bool
-) -> list[SlotList]:
+def _slot_lists(services: Services, slots: Sequence[UndoneSlot], *, is_cut: bool) -> list[SlotList]:
     """Return the lists that have slots. The first has those that the overview counts."""
     under_way = [slot for slot in slots if slot.is_under_way]
     waiting = [slot for slot in slots if not slot.is_under_way]
@@ -240,7 +265,7 @@ def _slot_lists(
         ("retried", f"{count(len(under_way), 'scheduled run')} being retried", under_way),
     )
     return [
-        SlotList(key, text, [_slot_row(slot, history_days) for slot in members])
+        SlotList(key, text, [_slot_row(services, slot) for slot in members])
         for key, text, members in kinds
         if members
     ]
@@ -256,9 +281,10 @@ async def _last_lines(
     return {run.id: line for run, line in zip(failed, lines, strict=True)}
 
 
-def _slot_row(slot: UndoneSlot, history_days: float) -> SlotRow:
+def _slot_row(services: Services, slot: UndoneSlot) -> SlotRow:
     single_run = msgspec.structs.replace(slot.run, count=1)  # each slot of a range has its own row
-    expires_us = slot.key.slot_us + int(history_days * DAY_US)
+    at_us = undone_work.slot_expiry_us(services, slot)
+    expires_us = at_us if at_us < FOREVER_US else None
     return SlotRow(slot, run_row(single_run, slot.job), never_ran(slot.run), expires_us)
 
 
@@ -286,7 +312,7 @@ def _accepted_risks(visit: Visit) -> list[Risk]:
 
 
 def _include_values(visit: Visit) -> list[str]:
-    """Return the equivalent of ``--include`` for a retry: owed slots, and the accepted risks."""
+    """Return the equivalent of ``--include`` for a retry: undone slots, and the accepted risks."""
     # If a job has failed on Monday and Tuesday, SCHEDULED usually retries only Tuesday. The link
     # "Retry earlier runs…" sets `earlier=1`, which retries Monday too.
     slots = EARLIER if visit.text("earlier") == "1" else SCHEDULED
@@ -306,9 +332,9 @@ async def _retry_sheet(visit: Visit, selection: WorkSelection, cursor: Cursor) -
 
     back = visit.url("failed", **_filters(visit))
     listed_amount = preview.listed.amount if preview.has_all_listed else 0  # 0 omits its line
-    details = await slot_lines(visit, preview.owed.slots, listed_amount)
+    details = await slot_lines(visit, preview.scheduled.slots, listed_amount)
     # A link "Retry earlier runs…" for each job of which this retry runs only the latest slot.
-    offers = await earlier_offers(visit, preview.owed.earlier)
+    offers = await earlier_offers(visit, preview.scheduled.earlier)
     return Sheet(question, text, "Retry", back, fields, details, offers)
 
 
@@ -317,8 +343,8 @@ async def _preview_retry(visit: Visit, selection: WorkSelection, cursor: Cursor)
     dry_run = partial(undone_work.retry, visit.services, visit.actor, selection, dry_run=True)
     # Without SCHEDULED or EARLIER, a dry run stops after the listed work.
     listed = await some_pages(partial(dry_run, include=_accepted_risks(visit)), cursor)
-    owed = await preview_slots(visit, partial(dry_run, include=_include_values(visit)), cursor)
-    return _RetryPreview(listed, owed)
+    scheduled = await preview_slots(visit, partial(dry_run, include=_include_values(visit)), cursor)
+    return _RetryPreview(listed, scheduled)
 
 
 async def _retry_title(visit: Visit, selection: WorkSelection, preview: _RetryPreview) -> str:
@@ -328,22 +354,22 @@ async def _retry_title(visit: Visit, selection: WorkSelection, preview: _RetryPr
     if not preview.has_all_listed:
         # Count the whole list. That includes the work which the retry will leave out.
         listed = await undone_work.count(visit.services, visit.actor, selection)
-        return title("Retry", listed.failed + preview.owed.amount, "up to ")
+        return title("Retry", listed.failed + preview.scheduled.amount, "up to ")
     return title("Retry", preview.total.amount, "")
 
 
 def _retry_text(preview: _RetryPreview, warnings: Sequence[str]) -> str:
     """Return the paragraph below the question."""
     # A user may have done Monday's export with `job run`. We can't tell which period that run has
-    # processed, so Monday's slot may still be owed, and would be sent again.
+    # processed, so Monday's slot may still be listed, and would be sent again.
     text = (
         "Each runs again with its own input or planned time. Work that is done or under way isn't"
         " sent again. A manual run may not count for a period, so first dismiss the periods that"
-        " you have repaired by hand."
+        " you have done by hand."
     )
     if not preview.has_all_slots:
         text += f" {INCOMPLETE}"
-    if preview.owed.earlier:  # older slots that this retry omits; say when they need one too
+    if preview.scheduled.earlier:  # older slots that this retry omits; say when they need one too
         text += f" {PASSES_OVER}"
     if unable := preview.listed.left_out["cannot_run"]:
         text += f" {count(unable, 'run')} can't be retried: {OBSTACLES['cannot_run']}."
@@ -365,20 +391,20 @@ async def dismiss_failed(visit: Visit) -> Response:
 
     cursor = _cursor(visit)
     listed = await undone_work.count(services, actor, selection)
-    owed = await preview_slots(visit, partial(dismiss, dry_run=True), cursor)
+    scheduled = await preview_slots(visit, partial(dismiss, dry_run=True), cursor)
     text = (
         "The work leaves this list without being done, and retries that wait are cancelled. The"
         " runs stay in the history."
     )
-    if owed.next is not None:
+    if scheduled.next is not None:
         text += f" {INCOMPLETE}"
     sheet = Sheet(
-        title("Dismiss", listed.total + owed.amount, "at least " if owed.next else ""),
+        title("Dismiss", listed.total + scheduled.amount, "at least " if scheduled.next else ""),
         text,
         "Dismiss",
         visit.url("failed", **_filters(visit)),
         [Field("cursor", "", "hidden", cursor.text)],
-        await slot_lines(visit, owed.slots, listed.total),
+        await slot_lines(visit, scheduled.slots, listed.total),
     )
     return await ask(visit, sheet, run)
 

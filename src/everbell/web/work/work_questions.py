@@ -1,6 +1,6 @@
 """The parts of the confirmation dialog for failed work, such as "Retry 3 failed runs?".
 
-The dialog names each recurring job with the slots that it *owes*: those that failed or were missed,
+The dialog names each recurring job with the *undone* slots: those that failed or were missed,
 and still need a run. Work with an *obstacle*, such as a disabled job, is left out of a retry. A
 *risk* is an obstacle that the user can accept by ticking a box.
 """
@@ -31,7 +31,7 @@ Step = Callable[[Cursor], Awaitable[Handled]]
 
 
 async def preview_slots(visit: Visit, dry_run: Step, cursor: Cursor) -> Handled:
-    """Return the sum of a dry run over owed slots only. If it has ``next``, it is incomplete."""
+    """Return the sum of a dry run over undone slots only. If it has ``next``, it is incomplete."""
     clock = visit.services.clock
     deadline_s = clock.monotonic() + SEARCH_S
     # A cursor with `slots_from` skips the stored list of failed work, and starts at the first job.

@@ -125,7 +125,7 @@ def test_a_retry_gives_the_advice_about_429_once(cli, monkeypatch, status, times
     assert page.text.count("callbacks.rates") == times
 
 
-def test_the_advice_of_a_refused_retry_repeats_the_work(cli, failed_runs):
+def test_the_advice_of_a_refused_retry_makes_room_for_another(cli, failed_runs):
     run_id = failed_runs[0].id
     cli("run", "retry", run_id)
     assert cli("run", "retry", run_id) != EXIT_OK
@@ -133,8 +133,7 @@ def test_the_advice_of_a_refused_retry_repeats_the_work(cli, failed_runs):
 
     assert cli(*advice.split()) == EXIT_OK
 
-    cli("run", "list", "--state", "queued", "--json")
-    assert len(json.loads(cli.out)["data"]) == 2
+    assert cli("run", "retry", run_id) == EXIT_OK
 
 
 @pytest.mark.usefixtures("failed_runs")

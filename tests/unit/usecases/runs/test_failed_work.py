@@ -329,7 +329,7 @@ async def test_a_slot_that_gave_way_to_a_cancelled_manual_run_is_named_and_needs
     warnings = []
     await runs.cancel(dataclasses.replace(small.services, warn=warnings.append), LOCAL, manual.id)
     await small.ended(job, count=2)
-    assert "--include scheduled --include never_ran --job monthly`" in warnings[0]
+    assert "retry --include never_ran --job monthly`" in warnings[0]
 
     # The slot is overdue after 600 seconds, and stays so when the history is deleted.
     await passes(610)

@@ -39,7 +39,7 @@ async def test_the_work_of_a_parked_job_runs_once(small, misfire, resolved_s, is
     await jobs.resolve(dataclasses.replace(small.services, warn=warnings.append), LOCAL, job.id)
     await passes(5)
     for warning in warnings:
-        include = re.findall(r"--include (\w+)", warning)
+        include = ["scheduled", *re.findall(r"--include (\w+)", warning)]
         cursor = Cursor(small.clock.now_us())
         while cursor:
             page = await undone_work.retry(

@@ -1,4 +1,4 @@
-"""Finds the slots that jobs *owe*: those that failed or were missed, and still need a run.
+"""Finds the *undone* slots: those that failed or were missed, and still need a run.
 
 ``domain.work.slots`` has the rules, and this package applies them to the run history. Begin with
 ``pages``, which joins the steps. ``scope`` says which jobs are read, ``candidates`` finds their

@@ -20,6 +20,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.work.slots import is_undone
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Services
+from everbell.usecases.work.search.known_slots import KnownSlots
 
 _NOT_DONE = RunFilter(
     triggers=("schedule", "catch_up", "chain", "backfill", "retry"),
@@ -64,9 +65,12 @@ async def read_candidates(
         return Candidates([], None)
     store = services.store
     where = replace(_NOT_DONE, from_us=from_us, to_us=to_us)
+    known = await KnownSlots.read(store, [job.id for job in jobs])
     # A range that begins before `from_us` may reach into the period, but the filter only compares
     # its first slot. So also read each job's last row before the period.
-    earlier_rows = await store.slot_runs([(job.id, from_us - 1) for job in jobs])
+    earlier_rows: Sequence[Sequence[Run]] = [()] * len(jobs)
+    if from_us:
+        earlier_rows = await store.slot_runs([(job.id, from_us - 1) for job in jobs])
 
     found: list[Candidate] = []
     for job, earlier in zip(jobs, earlier_rows, strict=True):
@@ -74,18 +78,33 @@ async def read_candidates(
         rows = await store.list_runs(replace(where, job_id=job.id), limit)
         is_cut = len(rows) == limit
         last_us = rows[-1].key.slot_us if is_cut else to_us
-        ranges = [row for row in (*earlier, *rows) if row.until_us and is_undone(row)]
-        row_by_slot = {row.key.slot_us: row for row in rows}
-        if ranges:
+        row_by_slot = {row.key.slot_us: row for row in rows if known.has(row.key, row)}
+        if ranges := [row for row in (*earlier, *rows) if row.until_us and is_undone(row)]:
             versions = await store.job_versions(job.id)
-            period = range(from_us, last_us + 1)
+            period = range(max(from_us, known.from_us), last_us + 1)
             row_by_slot |= await services.offload.run(_expand, job, versions, ranges, period, limit)
+            kept_us = [
+                at_us for at_us in known.kept_us.get(job.id, ()) if from_us <= at_us <= last_us
+            ]
+            row_by_slot |= _ranges_of(kept_us, ranges)
 
         found += [Candidate(job, slot_us, row_by_slot[slot_us]) for slot_us in sorted(row_by_slot)]
-        if is_cut or len(found) >= limit:
+        if len(found) >= limit:
             del found[limit:]
             return Candidates(found, Position(job.id, found[-1].slot_us + 1))
+        if is_cut:
+            return Candidates(found, Position(job.id, last_us + 1))
     return Candidates(found, None)
+
+
+def _ranges_of(slots_us: Sequence[int], ranges: Sequence[Run]) -> dict[int, Run]:
+    """Return the range of each of these slots that is in one."""
+    return {
+        slot_us: row
+        for row in ranges
+        for slot_us in slots_us
+        if row.key.slot_us <= slot_us <= (row.until_us or 0)
+    }
 
 
 async def first_candidates(

@@ -1,9 +1,10 @@
 """Counts the slots behind "3 scheduled runs are not done" in ``status``, ``doctor`` and elsewhere.
 
-This covers the jobs that *owe each slot*: every failed or missed slot needs its own retry, as with
-``--misfire all``. Any other job only has to repeat its latest slot, which its health already shows.
+This covers the jobs whose slots *each count*: every failed or missed slot needs its own retry, as
+with ``--misfire all``. Any other job only has to repeat its latest slot, which its health already
+shows.
 
-The count uses the same functions as ``everbell failed list --include scheduled``, so that the two
+The count uses the same functions as ``everbell failed list``, so that the two
 agree. It may have to read a lot of history, so it is bounded, runs in the background, and pauses
 between steps to leave time for other work. All functions raise StoreError.
 """
@@ -14,7 +15,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from everbell.core.ledger import deleted_until_us
 from everbell.core.lookup import find_job
 from everbell.core.work.slots import SlotRules
 from everbell.domain.errors import LimitError
@@ -30,7 +30,7 @@ from everbell.usecases.work.search.states import open_slots, without_dismissed
 
 JOBS_MAX = 100_000
 SLOTS_MAX = 200_000
-"""How many jobs that may owe each slot, and how many unsuccessful slots, one count reads."""
+"""How many jobs whose slots may each count, and how many unsuccessful slots, one count reads."""
 JOB_SLOTS_MAX = 10_000
 """The most slots for one job, so that it can't use up the total. For a job that runs every minute,
 this is about a week."""
@@ -67,10 +67,13 @@ async def count_of_job(services: Services, job: Job, from_us: int = 0) -> Undone
 
 
 async def visit_undone_slots(
-    services: Services, project_ids: tuple[int, ...], on_slots: OnSlots
+    services: Services,
+    project_ids: tuple[int, ...] | None,
+    on_slots: OnSlots,
+    to_us: int | None = None,
 ) -> None:
-    """Pass the slots that a count of these projects finds to a function, oldest first."""
-    await _count_projects(services, project_ids, _no_pause, on_slots)
+    """Pass the slots up to a time that a count of these projects finds to a function."""
+    await _count_projects(services, project_ids, _no_pause, on_slots, to_us)
 
 
 async def _no_pause() -> None:
@@ -82,15 +85,16 @@ async def _count_projects(
     project_ids: tuple[int, ...] | None,
     pause: Pause,
     on_slots: OnSlots | None = None,
+    to_us: int | None = None,
 ) -> UndoneSlots:
-    counter = _Counter(services, pause, on_slots)
+    counter = _Counter(services, pause, on_slots, to_us)
     seen_ids: set[int] = set()
     async for page in _jobs_whose_slots_may_count(services.store, project_ids, pause):
         if len(seen_ids) >= JOBS_MAX or counter.slots_left <= 0:
             return replace(counter.total, is_cut=True)
 
-        # A job that one of these starts on success owes each slot too, but the filter can't tell
-        # that from its own definition. So follow the chains, one link at a time.
+        # Each slot also counts for a job that one of these starts on success, but the filter can't
+        # tell that from its own definition. So follow the chains, one link at a time.
         jobs = page
         while unseen := {job.id: job for job in jobs if job.id not in seen_ids}:
             seen_ids.update(unseen)
@@ -103,7 +107,7 @@ async def _count_projects(
 async def _jobs_whose_slots_may_count(
     store: DefinitionStore, project_ids: tuple[int, ...] | None, pause: Pause
 ) -> AsyncIterator[list[Job]]:
-    """Yield pages of the jobs that may owe each slot.
+    """Yield pages of the jobs whose slots may each count.
 
     The database does the filtering, so other jobs aren't loaded and don't count towards JOBS_MAX.
     """
@@ -142,34 +146,45 @@ async def _followers_of(store: DefinitionStore, leaders: Sequence[Job]) -> list[
 class _Counter:
     """Adds up the slots of jobs, within the bounds."""
 
-    def __init__(self, services: Services, pause: Pause, on_slots: OnSlots | None = None) -> None:
+    def __init__(
+        self,
+        services: Services,
+        pause: Pause,
+        on_slots: OnSlots | None = None,
+        to_us: int | None = None,
+    ) -> None:
         self.total = UndoneSlots()
         self.slots_left = SLOTS_MAX
         self._services = services
         self._pause = pause
         self._on_slots = on_slots
+        self._to_us = to_us
 
     async def add(self, jobs: Sequence[Job], from_us: int = 0) -> None:
-        """Count the slots of those jobs that owe each slot, from a time on."""
-        slot_rules = await SlotRules.read(self._services.store, jobs)
-        # Like the list, only search where the history is complete. Before that, a failed run may
-        # have outlived its successful retry.
-        kept_from_us = await deleted_until_us(self._services.store)
-        for job in jobs:
-            if slot_rules.has_slot_work(job) and slot_rules.each_slot_counts(job):
-                self.total += await self._count(job, max(from_us, kept_from_us))
+        """Count the slots of those jobs whose slots each count, from a time on."""
+        store = self._services.store
+        slot_rules = await SlotRules.read(store, jobs)
+        counted = [
+            job
+            for job in jobs
+            if slot_rules.has_slot_work(job) and slot_rules.each_slot_counts(job)
+        ]
+        is_all_done = await store.short_histories([job.id for job in counted]) if counted else {}
+        for job in counted:
+            if not is_all_done.get(job.id):
+                self.total += await self._count(job, from_us)
 
     async def _count(self, job: Job, from_us: int) -> UndoneSlots:
         # Expanding a schedule uses up a budget of CPU time, which is meant for one request. A count
         # covers many jobs and can outlast its request, so give each job a new budget.
         services = dataclasses.replace(self._services, offload=self._services.background())
         store = services.store
-        now_us = services.clock.now_us()
+        to_us = services.clock.now_us() if self._to_us is None else self._to_us
 
         counted = UndoneSlots()
         for _ in range(0, min(JOB_SLOTS_MAX, self.slots_left), PAGE):
             try:
-                candidates = await read_candidates(services, [job], from_us, now_us, PAGE)
+                candidates = await read_candidates(services, [job], from_us, to_us, PAGE)
             except LimitError:  # one costly schedule must not break the views of all jobs
                 break
             self.slots_left -= len(candidates.slots)

@@ -1,4 +1,4 @@
-"""Counts the *earlier* slots that ``everbell failed retry --include scheduled`` doesn't run.
+"""Counts the *earlier* slots that ``everbell failed retry`` doesn't run.
 
 Most jobs do the same work every time, so a retry runs only their latest slot. If a nightly ``sync``
 failed from Monday to Wednesday, it runs Wednesday. But we can't be sure that Monday and Tuesday
@@ -8,6 +8,7 @@ don't matter, so the command reports "2 earlier runs", and how to run them with
 
 from collections.abc import Collection, Mapping, Sequence
 
+from everbell.core.ledger import deleted_until_us
 from everbell.core.work.slots import SlotRules
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
@@ -55,7 +56,8 @@ async def count_earlier(
         return []
 
     # Find the slots with an unsuccessful run, and then check which of them are still undone.
-    starts_us = {job.id: scope.from_us for job in jobs}
+    from_us = max(scope.from_us, await deleted_until_us(store))
+    starts_us = {job.id: from_us for job in jobs}
     if is_since_success:
         starts_us |= await _after_successes(store, starts_us, scope.to_us)
     searches = await first_candidates(services, jobs, starts_us, scope.to_us, COUNTED)

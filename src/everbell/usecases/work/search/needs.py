@@ -2,7 +2,7 @@
 
 Suppose that ``report`` has ``needs: orders``. On Monday, ``orders`` failed, and ``report`` gave up
 waiting for it. Retrying ``report`` alone would only make it give up again, so
-``everbell failed retry --include scheduled`` runs Monday's ``orders`` too. If that can't be
+``everbell failed retry`` runs Monday's ``orders`` too. If that can't be
 retried, say because a user has cancelled it, the command leaves ``report`` out and says why.
 
 A slot is *open* if its work is undone or still under way. *Upstream* of a slot are the slots that

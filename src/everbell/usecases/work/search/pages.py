@@ -1,8 +1,8 @@
-"""Reads one page of the slots that ``everbell failed`` handles with ``--include scheduled``.
+"""Reads one page of the slots that ``everbell failed`` handles.
 
-A job *owes* a slot that failed or was missed, and still needs a run. If two nightly jobs failed on
-Monday and Tuesday, ``export`` with ``--misfire all`` owes *each* slot, and a plain ``sync`` owes
-only its *latest*. Slots that a user has dismissed aren't owed.
+A slot is *undone* if it failed or was missed, and still needs a run. If two nightly jobs failed on
+Monday and Tuesday, *each* slot of ``export`` with ``--misfire all`` counts, but only the *latest*
+of a plain ``sync``. Slots that a user has dismissed aren't listed.
 
 Jobs are connected in two ways. A *leader's* success starts its *follower* (``then``). And a job can
 wait for the slots of other jobs (``needs``), which then have to be retried with it.
@@ -23,6 +23,7 @@ from everbell.domain.work.slots import EARLIER, UndoneSlot
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.usecases.context import Services
 from everbell.usecases.work.search.candidates import Position, read_candidates
+from everbell.usecases.work.search.known_slots import KnownSlots
 from everbell.usecases.work.search.needs import NeedGraph, is_first_try
 from everbell.usecases.work.search.scope import Scope, with_dependents
 from everbell.usecases.work.search.states import (
@@ -34,11 +35,11 @@ from everbell.usecases.work.search.states import (
 
 JOBS_MAX = 500
 HISTORIES_MAX = 25
-"""How many jobs one page reads, and of how many it reads the whole history."""
+"""How many jobs one page reads, and of how many it searches a long history."""
 
 
 class SlotPage(NamedTuple):
-    """Owed slots, oldest first, and where the next page begins; None = this was the last."""
+    """Undone slots, oldest first, and where the next page begins; None = this was the last."""
 
     slots: list[UndoneSlot]
     next: Position | None
@@ -47,7 +48,7 @@ class SlotPage(NamedTuple):
 async def read_page(
     services: Services, scope: Scope, start: Position, limit: int, include: Collection[str]
 ) -> SlotPage:
-    """Return up to ``limit`` owed slots, and also the further slots that those need.
+    """Return up to ``limit`` undone slots, and also the further slots that those need.
 
     A slot's ``obstacle`` says why a retry would leave it out. ``include`` has the user's
     ``--include`` values, which waive some obstacles.
@@ -106,29 +107,26 @@ class _PageReader:
         self._include = include
 
     def _each_slot_counts(self, job: Job) -> bool:
-        """Return whether a job owes each slot, by its definition or by ``--include earlier``."""
+        """Return whether each slot of a job counts, as it does with ``--include earlier``."""
         is_requested = EARLIER in self._include and self._scope.selects_job(job.id)
         return is_requested or self._slot_rules.each_slot_counts(job)
 
     async def own_slots(self, jobs: Sequence[Job], start: Position, limit: int) -> SlotPage:
-        """Return the slots that these jobs owe or are still running, ignoring ``needs``."""
+        """Return the slots of these jobs that are undone or under way, ignoring ``needs``."""
         scope = self._scope
 
-        # First the jobs that owe each slot, whose history has to be searched.
-        with_each = list(filter(self._each_slot_counts, jobs))
+        # First the jobs whose slots each count, whose history has to be searched.
+        with_each, unsearched = await self._to_search(list(filter(self._each_slot_counts, jobs)))
         is_continued = bool(jobs) and jobs[0].id == start.job_id
         from_us = max(scope.from_us, start.slot_us if is_continued else 0)
         # With `--until 02:00`, a slot at 03:00 may be blocked by the selected one at 02:00. So
         # search on until the time when the command began; `with_needed` drops the unrelated slots.
         has_needs = any(job.definition.needs for job in with_each)
         to_us = scope.began_us if has_needs else scope.to_us
-        candidates, end = await read_candidates(
-            self._services, with_each[:HISTORIES_MAX], from_us, to_us, limit
-        )
-        if end is None and len(with_each) > HISTORIES_MAX:
-            end = Position(with_each[HISTORIES_MAX].id)
+        candidates, end = await read_candidates(self._services, with_each, from_us, to_us, limit)
+        end = end or unsearched
 
-        # Add the jobs that owe only their latest slot, as far as that search has come.
+        # Add the jobs whose latest slot alone counts, as far as that search has come.
         reached = [job for job in jobs if end is None or job.id < end.job_id]
         slots = await without_dismissed(self._store, await open_slots(self._store, candidates))
         slots += [slot for slot in await self._latest_slots(reached) if _position(slot) >= start]
@@ -139,6 +137,14 @@ class _PageReader:
             end = positions[limit]
             slots = [slot for slot in slots if _position(slot) < end]
         return SlotPage(slots, end)
+
+    async def _to_search(self, jobs: Sequence[Job]) -> tuple[list[Job], Position | None]:
+        """Return the jobs whose history this page searches, and the first that it doesn't reach."""
+        is_all_done = await self._store.short_histories([job.id for job in jobs]) if jobs else {}
+        long_ids = [job.id for job in jobs if job.id not in is_all_done]
+        end = Position(long_ids[HISTORIES_MAX]) if len(long_ids) > HISTORIES_MAX else None
+        reached = [job for job in jobs if end is None or job.id < end.job_id]
+        return [job for job in reached if not is_all_done.get(job.id)], end
 
     async def without_restarted(self, slots: Sequence[UndoneSlot]) -> list[UndoneSlot]:
         """Leave out a follower's latest slot if a leader's later slot starts the job anyway.
@@ -212,15 +218,19 @@ class _PageReader:
         return [slot for slot in needed if slot.key not in elsewhere]
 
     async def _latest_slots(self, jobs: Sequence[Job]) -> list[UndoneSlot]:
-        """Return the undone or running slots of the jobs that don't owe each slot.
+        """Return the undone or running slots of the jobs whose slots don't each count.
 
-        Such a job owes its latest slot, and those that a person has backfilled or repeated.
+        Those are their latest slots, and those that a person has backfilled or repeated.
         """
         with_latest = [job for job in jobs if not self._each_slot_counts(job)]
         latest = await open_latest_slots(self._store, with_latest, self._services.clock.now_us())
         requested = await open_pass_slots(self._store, with_latest)
         slots = {slot.key: slot for slot in (*requested, *latest)}
-        return await without_dismissed(self._store, sorted(slots.values(), key=_position))
+        if not slots:
+            return []
+        known = await KnownSlots.read(self._store, ())
+        listed = [slot for slot in slots.values() if known.has(slot.key, slot.run)]
+        return await without_dismissed(self._store, sorted(listed, key=_position))
 
 
 def _position(slot: UndoneSlot) -> Position:

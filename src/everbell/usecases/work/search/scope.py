@@ -1,4 +1,4 @@
-"""Which jobs a search for owed slots reads."""
+"""Which jobs a search for undone slots reads."""
 
 from typing import NamedTuple
 

@@ -104,10 +104,13 @@ async def open_latest_slots(store: Store, jobs: Sequence[Job], now_us: int) -> l
     if not jobs:
         return []
     where = RunFilter(triggers=("schedule", "catch_up", "chain"), to_us=now_us, future=None)
-    rows_by_job = await store.runs_of_jobs({job.id: None for job in jobs}, where, LATEST_ROWS)
+    newest = await store.runs_of_jobs({job.id: None for job in jobs}, where, 1)
 
     # Most jobs are fine, because they have no run yet or their newest run is done.
-    unsure = [job for job in jobs if _is_newest_undone(rows_by_job[job.id])]
+    unsure = [job for job in jobs if not all(map(is_done, newest[job.id]))]
+    if not unsure:
+        return []
+    rows_by_job = await store.runs_of_jobs({job.id: None for job in unsure}, where, LATEST_ROWS)
 
     # For the others, find the latest slot. A follower's run only counts as a slot if its chain
     # began with one, and has succeeded up to there. So ignore a follower that a manual run has
@@ -152,10 +155,6 @@ async def open_pass_slots(store: Store, jobs: Sequence[Job]) -> list[UndoneSlot]
         Candidate(job_by_id[slot.job_id], slot.slot_us, run) for slot, run in run_by_slot.items()
     ]
     return await open_slots(store, candidates)
-
-
-def _is_newest_undone(newest_first: Sequence[Run]) -> bool:
-    return bool(newest_first) and not is_done(newest_first[0])
 
 
 def _latest_row(newest_first: Sequence[Run]) -> Run | None:

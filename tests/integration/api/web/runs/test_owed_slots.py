@@ -13,6 +13,8 @@ from everbell.web.work import undone_work, work_questions
 from support.contracts.making import SEC, claim, decision, end
 from support.databases.owing import OWES_EACH, OWES_LATEST, STEP_US, record_slots, run_queued
 
+NEVER_LATE = {**OWES_EACH, "misfire": {"policy": "all", "window": "1h"}}
+
 
 async def add_job(world, name, *states, fields=OWES_EACH):
     """Add a job whose slots ended in these states. Return the slots, oldest first."""
@@ -112,7 +114,7 @@ async def test_a_dismissal_names_the_jobs_and_empties_the_list(world, admin):
 async def test_an_incomplete_search_says_so(world, admin, monkeypatch):
     # One request searches only one job.
     monkeypatch.setattr(pages, "JOBS_MAX", 1)
-    monkeypatch.setattr(undone_work, "PAGES", 1)
+    monkeypatch.setattr(undone_work, "SLOT_PAGES", 1)
     monkeypatch.setattr(work_questions, "SLOT_PAGES", 1)
     await add_job(world, "fine", "succeeded")
     await add_job(world, "export", "failed")
@@ -128,7 +130,7 @@ async def test_an_incomplete_search_says_so(world, admin, monkeypatch):
 
 
 async def test_a_box_that_the_link_has_ticked_can_be_cleared(world, admin):
-    failed, _missed = await add_job(world, "export", "failed", "missed")
+    failed, _missed = await add_job(world, "export", "failed", "missed", fields=NEVER_LATE)
     await admin.open("failed/retry?include=never_ran")
 
     await admin.press("Retry", include=[])
@@ -147,15 +149,26 @@ async def test_the_overview_does_not_search_the_history(world, admin, monkeypatc
 
 
 @pytest.mark.parametrize("refresh", ["shared", "now"])
-async def test_an_open_tab_does_not_search_the_history_again(world, admin, monkeypatch, refresh):
+async def test_an_open_tab_shows_that_a_retried_slot_is_done(world, admin, refresh):
     await add_job(world, "export", "failed")
-    searches = record_searches(monkeypatch)
+    await admin.open("failed/retry")
+    assert "Being retried" in (await admin.press("Retry")).text
+    await run_retries(world)
 
     page = await admin.open("failed", headers={"x-everbell-refresh": refresh})
 
-    assert searches == []
-    assert page.status == 200
-    assert "No job owes" not in page.text
+    assert "No scheduled run is waiting" in page.text
+
+
+async def test_run_now_offers_to_retry_an_undone_slot(world, admin):
+    failed, _ = await add_job(world, "export", "failed", "succeeded")
+    await admin.open("jobs/1")
+
+    await admin.press("Run now")
+    await admin.click("Retry the failed work instead…")
+    await admin.press("Retry")
+
+    assert await run_retries(world) == {"export": [failed]}
 
 
 # --- the button beside a job on the overview ------------------------------------------------------
@@ -246,7 +259,7 @@ async def test_the_overview_asks_if_its_search_is_incomplete(world, admin, monke
 
 
 async def test_the_overview_retries_a_manual_run_that_is_not_owed(world, admin):
-    await add_job(world, "export", "missed", "succeeded")
+    await add_job(world, "export", "missed", "succeeded", fields=NEVER_LATE)
     await fail_by_hand(world, "export")
     await admin.open()
 
