@@ -47,7 +47,7 @@ def test_after_a_service_was_down_the_command_retries_the_failed_runs(store, job
         installation.play()
         assert nights_that_ran(installation) == []
 
-        installation.type(SERVICE_WAS_DOWN)
+        installation.type(f"{SERVICE_WAS_DOWN} --include scheduled")  # as a script
 
         assert nights_that_ran(installation) == retried
 

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
+from everbell.domain.work.slots import KeptSlot
 from everbell.ports.store import NewRun, OutputChunk, RunFilter
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.queries.days import AHEAD, DAY_US
@@ -454,3 +455,20 @@ async def test_old_runs_expire_although_a_deleted_history_times_out(
     with pytest.raises(NotFoundError):
         await store.get_run(old_run.key)
     assert await con.fetchval("SELECT job_id FROM job_cleanups") == deleted.id
+
+
+async def test_a_kept_slot_outlasts_its_day_with_its_output_and_attempts(store, con, today):
+    day = today - 3
+    await create_partitions(con, day)
+    job = await add_job(store)
+    kept = await add_ended_run(store, job, start_of(day))
+    await add_ended_run(store, job, start_of(day) + 1)
+    await store.change_kept_slots([KeptSlot(job.id, kept.key.slot_us, is_undone=True)], (), 0)
+
+    for _ in PARTITIONED_TABLES:
+        await store.purge(start_of(today), 100)
+
+    assert await past_partition_days(con, today) == []
+    assert await listed_keys(store) == [kept.key]
+    assert await output_of(store, kept) == [b"said"]
+    assert len(await store.attempts(kept.key)) == 1

@@ -93,11 +93,9 @@ async def short_histories(sql: Sql, job_ids: Collection[int]) -> dict[int, bool]
     some_runs = f"""(
         SELECT state, started_us FROM {dialect.ledger} WHERE job_id = g.job LIMIT {SHORT_HISTORY}
     )"""
-    query = t"""
-        SELECT g.job, (SELECT count(*) FROM {some_runs:sql} r WHERE NOT {IS_DONE:sql})
-        FROM {jobs} WHERE (SELECT count(*) FROM {some_runs:sql} r) < {SHORT_HISTORY:sql}
-    """
-    return {row[0]: not row[1] for row in await sql.rows(query)}
+    undone = f"CASE WHEN count(*) < {SHORT_HISTORY} THEN count(*) FILTER (WHERE NOT {IS_DONE}) END"
+    query = t"SELECT g.job, (SELECT {undone:sql} FROM {some_runs:sql} r) FROM {jobs}"
+    return {job_id: not amount for job_id, amount in await sql.rows(query) if amount is not None}
 
 
 async def add_dismissals(sql: Sql, dismissals: Sequence[Dismissal]) -> None:

@@ -80,7 +80,7 @@ async def test_a_receiver_that_has_stored_its_error_gets_a_new_key(small, retry)
 
 @on_small_cluster()
 async def test_an_earlier_attempt_without_a_response_keeps_the_key(small):
-    twice = Retry(count=1, delay_s=1)
+    twice = Retry(max=1, delay_s=1)
     job = await job_that_answers(small, TIMEOUT, status(503), DONE, retry=twice)
 
     await by_failed_retry(small, job)

@@ -121,8 +121,9 @@ async def test_a_manual_run_does_not_work_again_while_a_step_waits(small):
     await passes(8)
 
     async def recoveries():
+        await passes(70)
         await report_stalls(small.services)
-        await passes(8)
+        await passes(310)  # until the alert's next summary
         return sum("works again" in text for text in receivers.texts(A))
 
     await small.start(load)

@@ -116,7 +116,8 @@ class _PageReader:
         scope = self._scope
 
         # First the jobs whose slots each count, whose history has to be searched.
-        with_each, unsearched = await self._to_search(list(filter(self._each_slot_counts, jobs)))
+        counted = {job.id: job for job in jobs if self._each_slot_counts(job)}
+        with_each, unsearched = await self._to_search(list(counted.values()))
         is_continued = bool(jobs) and jobs[0].id == start.job_id
         from_us = max(scope.from_us, start.slot_us if is_continued else 0)
         # With `--until 02:00`, a slot at 03:00 may be blocked by the selected one at 02:00. So
@@ -127,7 +128,8 @@ class _PageReader:
         end = end or unsearched
 
         # Add the jobs whose latest slot alone counts, as far as that search has come.
-        reached = [job for job in jobs if end is None or job.id < end.job_id]
+        others = [job for job in jobs if job.id not in counted]
+        reached = [job for job in others if end is None or job.id < end.job_id]
         slots = await without_dismissed(self._store, await open_slots(self._store, candidates))
         slots += [slot for slot in await self._latest_slots(reached) if _position(slot) >= start]
 
