@@ -3,7 +3,6 @@
 A whole node runs in virtual time, from Monday, 1 March 2027 at 00:00 UTC.
 """
 
-import asyncio
 import random
 from datetime import date, timedelta
 
@@ -20,6 +19,7 @@ from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.effort import EFFORT
 from support.virtual.calendar_life import WITH_DATE, in_calendar_life
+from support.virtual.engine_bench import passes
 
 WITH_DAY_BEFORE = HttpAction(url="http://app.test/export?day=${run.slot:day_before}", template=True)
 READS_UNSEEN = CommandAction(argv=("/srv/export",))
@@ -90,7 +90,7 @@ async def test_a_backfill_does_the_dates_that_have_failed(life, actions, seed):
 
     request = BackfillRequest(from_us=first_us, to_us=life.clock.now_us())
     await backfill(life.services, LOCAL, await life.job(), request)
-    await asyncio.sleep(5)
+    await passes(5)
 
     # In a new zone, the period can also have a slot for a date before the job's first.
     assert sorted(day for day in days(life) if day >= min(failed_days)) == sorted(failed_days)
@@ -106,7 +106,7 @@ async def test_a_retry_gets_the_date_of_its_run(life, actions, seed):
     job = await life.job()
     for slot in first_days:
         await runs.retry(life.services, LOCAL, f"{job.id}-{int(slot.timestamp()) * US}")
-    await asyncio.sleep(5)
+    await passes(5)
 
     assert {call.slot: day_of(call) for call in life.receiver.calls} == first_days
 
@@ -165,7 +165,7 @@ async def test_a_followers_retry_keeps_its_date_after_the_first_job_has_moved(li
     [first] = await life.store.list_runs(RunFilter(job_id=load.id), 1)
 
     await runs.retry(life.services, LOCAL, first.id, repeat=True)
-    await asyncio.sleep(5)
+    await passes(5)
 
     assert days(life, "load") == ["2027-03-02", "2027-03-02"]
 
