@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell import Everbell
+from everbell.domain.errors import ConflictError
 from everbell.domain.schedule.base import to_us
 from everbell.shapes.job_draft import Draft
 from everbell.testing.kit import freeze
@@ -207,7 +208,8 @@ def test_a_slot_does_not_move_into_the_past_and_run_instead_runs_it_once():
         assert "stayed on 2026-12-24 09:00:00 UTC" in answer.verdict.text
 
         # So a backfill finds no missed slot on the 23rd.
-        assert not backfill_since(time, job, "2026-12-01T00:00Z").slots
+        with pytest.raises(ConflictError, match="has no slot"):
+            backfill_since(time, job, "2026-12-01T00:00Z")
 
         # The offered command runs the slot now. Another change then only gets a warning.
         run_instead = skipping.SkipRequest(us(offered_slot), instead=True)
