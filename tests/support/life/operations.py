@@ -436,9 +436,14 @@ async def scan_failed(step, route):
 
 @operation("POST /jobs/{id}/backfill", "POST /ui/jobs/{id}/backfill")
 async def backfill(step, route):
-    body = {"from": iso(step.now - min(4 * step.duration(), 250_000)), "to": iso(step.now)}
+    chosen_s = min(4 * step.duration(), 250_000)
     job_id = step.runner().id
-    answer = await step.send(route, job_id, body)
+    # A range without a slot is refused, so then reach further back.
+    for back_s in (chosen_s, chosen_s + 600, chosen_s + 86_400):
+        body = {"from": iso(step.now - back_s), "to": iso(step.now)}
+        answer = await step.send(route, job_id, body)
+        if "has no slot" not in step.answer.text:
+            break
     # The dashboard first shows the runs, and starts them when its form is sent again.
     if answer and (shown := re.search(r'name="shown" value="(\w+)"', answer.text)):
         await step.send(route, job_id, body | {"shown": shown[1]})

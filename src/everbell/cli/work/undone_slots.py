@@ -129,7 +129,7 @@ class SlotReport:
         """Return the jobs whose earlier slots aren't retried, each with the command for them."""
         if not self._earlier:
             return []
-        lines = ["earlier runs aren't retried; if each run of a job covers its own period, type:"]
+        lines = ["earlier runs aren't retried; if each slot of a job counts, type:"]
         for group in self._earlier:
             # Don't copy the typed `--include` values. The user accepted those risks, such as
             # `at_most_once`, for the latest slot only.

@@ -1,9 +1,8 @@
 """Reads which jobs and runs do scheduled work, for `failed retry` and for the advice to type it.
 
-A slot is *undone* if it failed or was missed, and still needs a run. To run those slots,
-a user types ``everbell failed retry``. For most jobs, only the latest slot counts,
-because it makes up for earlier ones. *Each slot counts* if each run covers its own period, as a
-daily export does. ``domain.work.slots`` has these rules.
+A slot is *undone* if it failed or was missed, and still needs a run. For most jobs, only the latest
+slot counts, because it makes up for earlier ones. For others, such as a daily export, *each slot
+counts*. ``domain.work`` has these rules.
 
 This module adds chains. If a nightly ``export`` starts ``upload`` through ``then``, it is the
 *leader* of ``upload``. That *follower* can leave its part of the slot undone, although it has no
@@ -15,17 +14,16 @@ All functions raise StoreError.
 from collections.abc import Sequence
 
 from everbell.core.lookup import all_jobs
-from everbell.core.work.runs import work_key
+from everbell.core.work.runs import work_key, work_keys
 from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import followers
 from everbell.domain.run import PLANNED, Run, RunKey
-from everbell.domain.runs.keys import is_of_slot, slot_in_key
+from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.times import US
 from everbell.domain.work.advice import Origin
 from everbell.domain.work.each_slot import each_slot_counts
 from everbell.domain.work.slots import has_slot_work
 from everbell.domain.work.undone import listing_of
-from everbell.ports.bulk import BulkStore
 from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, Store
 from everbell.ports.work import WorkStore
 
@@ -111,7 +109,7 @@ async def _undone_of_same_pass_us(store: WorkStore, job: Job, slot_us: int) -> l
     return [key.slot_us for key, of_pass in pass_by_key.items() if of_pass in passes]
 
 
-async def followers_of_slots(store: BulkStore, followers: Sequence[Run]) -> set[RunKey]:
+async def followers_of_slots(store: Store, followers: Sequence[Run]) -> set[RunKey]:
     """Return the keys of those followers' runs whose chain began with a slot.
 
     All earlier runs of the chain must still be stored, and must have succeeded.
@@ -121,6 +119,8 @@ async def followers_of_slots(store: BulkStore, followers: Sequence[Run]) -> set[
     ancestors = {run.key: RunKey.parse(run.parent) for run in followers}
     while ancestors:  # one link of all chains at a time
         stored = await store.get_runs(set(ancestors.values()))
+        first_runs = [run for run in stored.values() if not run.parent]
+        work_by_run = await work_keys(store, first_runs)
         further = {}
         for key, ancestor_key in ancestors.items():
             ancestor = stored.get(ancestor_key)
@@ -128,7 +128,7 @@ async def followers_of_slots(store: BulkStore, followers: Sequence[Run]) -> set[
                 continue
             if ancestor.parent:
                 further[key] = RunKey.parse(ancestor.parent)
-            elif slot_in_key(ancestor.key) is not None:
+            elif work_by_run[ancestor.key].is_planned:
                 found.add(key)
         ancestors = further
     return found

@@ -27,7 +27,7 @@ class Remedy(NamedTuple):
     slot_retry: SlotRetry | None = None
     """A slot that needs its own command: ``repair`` leaves it out, as its job runs at most once."""
     passed_over: Selection | None = None
-    """Missed slots that a later run has made up for, unless each run covers its own period.
+    """Missed slots that a later run has made up for, unless each slot counts.
 
     Their command doesn't run them, but lists them and says how to.
     """

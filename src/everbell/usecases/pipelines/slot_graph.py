@@ -14,6 +14,7 @@ from functools import partial
 from typing import NamedTuple
 
 from everbell.core.pipelines.advice import remedies_of
+from everbell.core.pipelines.deadlines import has_open_end
 from everbell.core.pipelines.dependents import dependent_runs
 from everbell.core.pipelines.needed import needing, needs_of, next_slot_us, read_needs, read_slots
 from everbell.core.work.runs import work_key
@@ -171,7 +172,10 @@ async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
     # A run that was moved to a later time doesn't start before it, even if its needs are met.
     if is_replacement(run.key) and run.key.slot_us > now_us:
         others += f", and starts at {local(run.key.slot_us)} at the earliest"
-    return f"waits for {first.text(local)}{others}; the wait ends at {local(run.due_us)}"
+    end = f"the wait ends at {local(run.due_us)}"
+    if await has_open_end(store, job, needs):
+        end = "each slot counts, so it keeps waiting while that work is under way"
+    return f"waits for {first.text(local)}{others}; {end}"
 
 
 def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:

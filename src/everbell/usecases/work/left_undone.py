@@ -33,7 +33,7 @@ async def warn_after_resolve(services: Services, job: Job) -> None:
     """Pass a resolved job's undone slots, if any, to ``services.warn``. Raises StoreError."""
     now_us = services.clock.now_us()
     # The job is about to catch up on its latest slot. That makes up for the earlier ones, unless
-    # each slot covers its own period (`each_slot_counts`), as with `--misfire all`.
+    # each slot counts, as with `--misfire all`.
     if await services.offload.run(_catches_up_latest, job, now_us):
         slot_rules = await SlotRules.read(services.store, [job])
         if not slot_rules.each_slot_counts(job):

@@ -25,7 +25,7 @@ INCOMPLETE = (
     "Not all jobs were searched, so this can affect more slots than it shows. To see them all,"
     " filter the list by job or time."
 )
-PASSES_OVER = "Earlier runs only need a retry if each run of their job covers its own period."
+PASSES_OVER = "Earlier runs only need a retry if each slot of their job counts."
 Step = Callable[[Cursor], Awaitable[Handled]]
 """Retries or dismisses the page at a cursor."""
 

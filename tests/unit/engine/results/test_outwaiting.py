@@ -15,6 +15,7 @@ from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.stalls import stalls
 from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 
@@ -64,6 +65,16 @@ async def test_it_waits_through_another_step(small):
     await passes(230)
 
     assert [run.state for run in await small.rows(last)] == ["succeeded"] * 4
+
+
+@on_small_cluster()
+async def test_why_names_no_end_of_its_wait(small):
+    step = await step_behind_hang(small, 200)
+    await passes(10)
+
+    verdict = (await why(small.services, step)).verdict.text
+
+    assert "keeps waiting while that work is under way" in verdict
 
 
 @on_small_cluster()

@@ -151,7 +151,7 @@ async def test_the_advice_for_a_job_that_catches_up_only_names_its_missed_slots(
 
     [text] = receivers.texts(A)
     assert "Retry" not in text
-    assert "If each run covers its own period" in text
+    assert "If each slot counts" in text
     assert await count_earlier_slots(small, text) == {"sync": 5}
     assert await type_twice(small, text) == {}
 
