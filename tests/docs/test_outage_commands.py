@@ -77,11 +77,11 @@ def test_a_job_with_periods_starts_every_night_without_a_command(store, job):
 
 
 def test_the_command_runs_the_periods_that_were_not_caught_up(store):
-    job = Job("export", has_template=True, misfire="skip")
+    job = Job("export", has_template=True, max_catch_up=1)
     with OutageInstallation(store, OutageStory([job], down=OUTAGE)) as installation:
         installation.play()
-        assert nights_that_ran(installation) == []
+        assert nights_that_ran(installation) == [WEDNESDAY]
 
         installation.type(EVERY_PERIOD)
 
-        assert nights_that_ran(installation) == [MONDAY, TUESDAY, WEDNESDAY]
+        assert nights_that_ran(installation) == [MONDAY, TUESDAY]

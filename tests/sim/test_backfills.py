@@ -262,3 +262,19 @@ async def test_slots_that_a_release_has_dropped_stay_listed(small):
     await cancel(small, job)
 
     assert await listed(small) == [10, 20, 30]
+
+
+@on_small_cluster()
+async def test_a_slot_inside_a_range_stays_listed_after_its_backfill_had_started(small):
+    job, hold = await held_for_three_slots(small)
+    await passes(300)  # the release stores that many slots as one range
+    await holds.release(small.services, LOCAL, hold.id, "skip")
+    await passes(2)
+    small.script["export", "work"] = [(60, DONE)]
+    await backfill(small, job, BackfillRequest(BASE_US + 20 * US, BASE_US + 20 * US))
+    await passes(2)
+
+    await cancel(small, job)
+    await passes(2)
+
+    assert 20 in await listed(small)

@@ -205,9 +205,8 @@ def test_a_function_waits_for_the_jobs_that_it_needs():
     )
     with freeze(app, "2026-03-01T00:00:00Z") as time:
         time.advance(days=2)
-        assert calls == ["stock", "report"] * 2
-        assert time.last("early").state == "failed"
-        assert time.last("early").reason == "needs"
+        assert calls == ["stock", "report", "early"] * 2
+        assert time.last("early").trigger == "retry", "it gave up, and has resumed"
 
 
 def test_a_function_is_judged_by_what_it_prints_and_returns():

@@ -138,6 +138,7 @@ class ResultsContract:
         ids = {"project_id", "version", "parent", "period_version", "retried_trigger_id"}
         text_fields = [name for name in fields_of_type(str, NewRun) if name not in ids]
         number_fields = [name for name in fields_of_type(int, NewRun) if name not in ids]
+        number_fields.remove("replaces_until_us")  # it isn't stored
         assert text_fields == ["reason", "input"]
         assert number_fields == ["due_us"]
         changes = odd_changes(text_fields, number_fields)

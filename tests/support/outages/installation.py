@@ -188,7 +188,7 @@ class OutageInstallation(contextlib.ExitStack):
                 last_slot=self._slot(slots["last_slot"]),
                 reason=slots["left_out"],
             )
-            for slots in json.loads(output.getvalue())["data"]["scheduled"]
+            for slots in json.loads(output.getvalue())["data"].get("scheduled", ())
             if slots["left_out"]
         ]
 
@@ -344,7 +344,7 @@ def _definition(job):
         "action": {"kind": job.kind, **actions[job.kind]},
         "schedule": None if job.follows else _schedule(job.step),
         "timezone": "UTC",
-        "misfire": {"policy": job.misfire},
+        "misfire": {"policy": job.misfire, "max_catch_up": job.max_catch_up},
         "overlap": job.overlap,
         "delivery": job.delivery,
         "retry": {"max": job.retries},

@@ -15,6 +15,7 @@ class Job:
     """The minutes between its slots, until an edit."""
     has_template: bool = False
     misfire: str = "latest"
+    max_catch_up: int = 100
     overlap: str = "skip"
     delivery: str = "at_least_once"
     retries: int = 0

@@ -47,7 +47,7 @@ def test_failed_work_shows_inputs_to_people_only(cli):
     assert "user: 8" in cli.out
     assert "hush" not in cli.out
     assert cli("failed", "list", "-o", "csv") == 0
-    assert cli.out.startswith("id,job,state,failed,expires,why\n")
+    assert cli.out.startswith("id,job,slot,state,failed,expires,why\n")
     assert cli("status") == 0
     assert "failed work  2\n" in cli.out
 

@@ -21,6 +21,7 @@ from everbell.domain.run import Run
 from everbell.domain.runs.keys import slot_in_key
 from everbell.domain.schedule.base import aware
 from everbell.domain.times import US, iso
+from everbell.domain.work.counts import LIST_COMMAND
 from everbell.domain.work.each_slot import each_slot_counts
 from everbell.domain.work.results import does_work, has_surely_failed
 from everbell.domain.work.slots import is_undone
@@ -177,8 +178,8 @@ def covering(job: str | None, selections: Sequence[Selection]) -> Selection | No
 
 def list_command(project: str, job: str | None) -> str:
     """Return the command that lists the undone work of one job, or with None of all."""
-    option = "" if job is None else f" --job {quote(job)}"
-    return f"everbell failed list{option}{project_flag(project)}"
+    command = LIST_COMMAND if job is None else f"{LIST_COMMAND} --job {quote(job)}"
+    return command + project_flag(project)
 
 
 def retry_command(

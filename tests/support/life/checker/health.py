@@ -319,8 +319,18 @@ class Health:
             is_open
             and not self._possible(now, RECOVERED)
             and not touches(self.each, told[-1].at, now)
+            and not self._may_leave_steps_waiting(now)
         ):
             yield self.job.broken(now, "no recovery", f"{told[-1].event} {shown(told[-1].at)}")
+
+    def _may_leave_steps_waiting(self, now: float) -> bool:
+        """Return whether other jobs need this one, and its last success was for no slot."""
+        name = self.job.at(now)["name"]
+        all_needs = (job.at(now).get("needs") for job in self.record.jobs.values())
+        is_needed = any(name in needs["jobs"] for needs in all_needs if needs)
+        successes = [run for run in self.successes if run.closed <= now]
+        last = max(successes, key=lambda run: run.closed, default=None)
+        return is_needed and last is not None and last.trigger in {"manual", "chain", "retry"}
 
     def _problem(self, message: Message, earlier: list[Message]) -> str:
         """Return why a message should not have been sent."""

@@ -1,4 +1,4 @@
-"""Notes about jobs that would miss an alert or run twice, and hints about lists in schedules."""
+"""Notes about jobs that would miss an alert, and hints about lists in schedules."""
 
 import json
 import re
@@ -6,7 +6,6 @@ import re
 import pytest
 
 SILENT = "no alert comes if its pings stop"
-TWICE = "`report` runs twice"
 
 
 def test_an_external_job_without_a_schedule_gets_a_note(cli):
@@ -40,34 +39,6 @@ def test_an_interval_suits_pings_if_the_grace_covers_it(cli, grace, has_note):
     assert cli("job", "create", "laptop", "--external", "--every", "26h", "--grace", grace) == 0
 
     assert ("give it the cron schedule" in cli.err) == has_note
-
-
-@pytest.fixture
-def pair(cli):
-    for name in ("export", "report"):
-        cli("job", "create", name, "--schedule", "@daily", "--", "true")
-
-
-@pytest.mark.usefixtures("pair")
-@pytest.mark.parametrize(
-    ("link", "has_note"),
-    [("report", True), ("2", True), ("report:always", True), ("report:failure", False)],
-)
-def test_then_after_needs_gets_a_note_if_a_success_starts_the_job(cli, link, has_note):
-    cli("job", "edit", "report", "--needs", "export")
-
-    assert cli("job", "edit", "export", "--then", link) == 0
-
-    assert (TWICE in cli.err) == has_note
-
-
-@pytest.mark.usefixtures("pair")
-def test_needs_after_then_gets_a_note(cli):
-    cli("job", "edit", "export", "--then", "report")
-
-    cli("job", "edit", "report", "--needs", "export")
-
-    assert TWICE in cli.err
 
 
 @pytest.mark.parametrize(

@@ -155,7 +155,7 @@ async def test_each_kind_of_retry_keeps_the_period_of_the_run_that_it_retries(sm
     # Two runs now have the slot 120. Retried by its id, each sends its own period.
     for run in (whole_minute, last_piece):
         await runs.retry(small.services, LOCAL, run.id, repeat=True)
-    await passes(5)
+        await passes(5)
     assert export.take_periods(until=180) == [(60, 120), (110, 120)]
 
 

@@ -24,7 +24,6 @@ from everbell.domain.work.results import (
     is_done,
     is_skipped_for_others,
     is_work_done,
-    replacement_in_note,
 )
 from everbell.domain.work.slots import Dismissal, UndoneSlot, is_open
 from everbell.ports.store import RunFilter, Store
@@ -44,9 +43,8 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Undo
     if not candidates:
         return []
     runs = await store.runs_at_slots([candidate.key for candidate in candidates])
-    # The skipped row of a moved slot has a note that names the new run. That run and its retries
-    # are stored under another time, so read them separately.
-    work_of_moved = await read_works(store, [run for run in runs if replacement_in_note(run)])
+    # The run of a moved slot and its retries have another time, so read them separately.
+    work_of_moved = await read_works(store, [run for run in runs if run.skip_note is not None])
     # A follower's run has a `parent`. It is only scheduled work if its chain began with a slot, and
     # each earlier run of the chain has succeeded.
     follower_keys = await followers_of_slots(store, [run for run in runs if run.parent])
@@ -67,10 +65,10 @@ async def open_slots(store: Store, candidates: Sequence[Candidate]) -> list[Undo
 
     slots = []
     for candidate in candidates:
-        # Several missed slots can share one row, which stands in for a slot without its own runs.
+        # Several missed slots can share one row, which counts as a run of each of them.
         in_range = [candidate.row] if candidate.row.until_us else []
         # A slot can have several pieces of work: its own, and one for each leader of the job.
-        runs_by_work = {candidate.key: own_runs.get(candidate.key, in_range)}
+        runs_by_work = {candidate.key: [*own_runs.get(candidate.key, ()), *in_range]}
         for following in following_runs.get(candidate.key, {}).values():
             runs_by_work[following[0].key] = following
         # One run that is done settles the work, unless it was repeated. Otherwise, the work has the
