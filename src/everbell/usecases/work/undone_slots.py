@@ -119,12 +119,13 @@ async def retry(
 
     # Otherwise, a concurrent request got there first, or the job was deleted. Those slots count as
     # `retrying`, together with the ones that we skipped at the top.
+    reported = waiting if queued else [slot for slot in waiting if slot.obstacle is not None]
     return Handled(
         amount=queued,
         next=next_cursor,
         left_out=Counter(slot.obstacle for slot in waiting if slot.obstacle is not None),
         retrying=len(page) - len(waiting) + len(chosen) - queued,
-        slots=slot_groups(waiting),
+        slots=slot_groups(reported),
         earlier=earlier,
     )
 
