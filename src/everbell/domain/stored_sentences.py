@@ -66,6 +66,23 @@ def read_retirement(retired: str) -> Retirement | None:
     return next((one for one in Retirement if one == retired), Retirement.UNKNOWN)
 
 
+# --- the errors of callbacks ---
+
+CONNECTION_REFUSED = "connection refused by"
+NO_ADDRESS = "no address found for host"
+LOOKUP_FAILED = "the DNS lookup of"
+CERTIFICATE_REFUSED = "the certificate of"
+NO_TLS = "no TLS connection to"
+"""How the error of an attempt begins if it got no connection. The host follows."""
+
+
+def had_no_connection(error: str) -> bool:
+    """Return whether a call with this error has failed before its request was sent."""
+    return error.startswith(
+        (CONNECTION_REFUSED, NO_ADDRESS, LOOKUP_FAILED, CERTIFICATE_REFUSED, NO_TLS)
+    )
+
+
 # --- the notes of runs ---
 
 STARTED_ELSEWHERE = "started elsewhere"

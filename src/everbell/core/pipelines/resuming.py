@@ -18,6 +18,8 @@ from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.run import PLANNED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import next_retry_key
+from everbell.domain.runs.states import FAILED
+from everbell.domain.times import US
 from everbell.domain.work.each_slot import each_slot_counts
 from everbell.domain.work.retries import due_retry
 from everbell.domain.work.slots import UndoneSlot
@@ -33,8 +35,7 @@ async def resume_steps(store: Store, job: Job, slot_us: int, now_us: int) -> int
     """Retry the runs that gave up on a slot, if all their needs are met now; return how many."""
     retries: list[NewRun] = []
     for step in await needing(store, job, STEPS_MAX):
-        is_switched_on = step.enabled and not step.parked and not step.quarantined
-        if is_switched_on and may_start_late(step.definition):
+        if _may_resume(step):
             runs = await dependent_runs(store, job, slot_us, step)
             retries += await _retries(store, step, list(filter(has_given_up, runs)), now_us)
     return await queue_work(store, retries)
@@ -44,11 +45,29 @@ async def _retries(store: Store, step: Job, given_up: list[Run], now_us: int) ->
     retries = []
     needs_by_run = await read_needs(store, [(step, run.key) for run in given_up])
     for run, needs in zip(given_up, needs_by_run, strict=True):
-        work = await work_key(store, run)
-        if obstacle(needs) is None and await _is_listed(store, step, work, run, now_us):
+        if obstacle(needs) is None and await resumes(store, step, run, now_us):
+            work = await work_key(store, run)
             retry = due_retry(step, run, next_retry_key(run), work, now_us)
             retries.append(replace(retry, asks_check=has_unasked_check(step.definition, run)))
     return retries
+
+
+def _may_resume(step: Job) -> bool:
+    is_switched_on = step.enabled and not step.parked and not step.quarantined
+    return is_switched_on and may_start_late(step.definition)
+
+
+async def resumes(store: Store, step: Job, given_up: Run, now_us: int) -> bool:
+    """Return whether a run that gave up is retried once its needs are met."""
+    needs = step.definition.needs
+    if needs is None or not _may_resume(step):
+        return False
+    # A person who has started the step meanwhile may have done this very work, and has to decide.
+    waited_from_us = (given_up.finished_us or now_us) - int(needs.wait_s * US)
+    by_hand = RunFilter(job_id=step.id, triggers=("manual",), from_us=waited_from_us, to_us=now_us)
+    if any(run.state not in FAILED for run in await store.list_runs(by_hand, 1)):
+        return False
+    return await _is_listed(store, step, await work_key(store, given_up), given_up, now_us)
 
 
 async def _is_listed(store: Store, step: Job, work: RunKey, run: Run, now_us: int) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from itertools import takewhile
 
 from everbell.domain.run import Attempt, Run, RunKey, WorkIds
+from everbell.domain.stored_sentences import had_no_connection
 from everbell.domain.work.results import NO_RESPONSE, is_done
 
 
@@ -42,13 +43,20 @@ def ids_of_retry(
         return stored_ids[run.key].call_id if run.key in stored_ids else run.id
 
     started = [run for run in _since_success(newest_first) if run.started_us is not None]
-    if not started:
-        return WorkIds(work_id=work_id, call_id=work_id)
+    tries: dict[RunKey, list[Run | Attempt]] = {
+        run.key: [run, *attempts.get(run.key, ())] for run in started
+    }
     for run in started:
         # A later error proves nothing: it may come from a proxy, while the receiver is down.
-        if _may_have_done_work(run) or any(map(_may_have_done_work, attempts.get(run.key, ()))):
+        if any(map(_may_have_done_work, tries[run.key])):
             return WorkIds(work_id=work_id, call_id=call_id_of(run))
-    return WorkIds(work_id=work_id, call_id=key.id)
+    if not started:
+        return WorkIds(work_id=work_id, call_id=work_id)
+
+    # Without any response, no receiver has stored an error for the latest id.
+    latest = started[0]
+    has_response = any(one.code is not None for one in tries[latest.key])
+    return WorkIds(work_id=work_id, call_id=key.id if has_response else call_id_of(latest))
 
 
 def _since_success(newest_first: Sequence[Run]) -> list[Run]:
@@ -57,5 +65,6 @@ def _since_success(newest_first: Sequence[Run]) -> list[Run]:
 
 
 def _may_have_done_work(attempt: Run | Attempt) -> bool:
-    """Return whether a call has ended without an answer from its receiver."""
-    return attempt.started_us is not None and attempt.code in NO_RESPONSE
+    """Return whether a call was sent, and has ended without an answer from its receiver."""
+    was_sent = attempt.started_us is not None and not had_no_connection(attempt.error)
+    return was_sent and attempt.code in NO_RESPONSE

@@ -11,6 +11,13 @@ from yarl import URL
 
 from everbell.domain.connection_errors import TRUST_ADVICE, UNKNOWN_AUTHORITY, descriptor_shortage
 from everbell.domain.jobs.actions import Tls
+from everbell.domain.stored_sentences import (
+    CERTIFICATE_REFUSED,
+    CONNECTION_REFUSED,
+    LOOKUP_FAILED,
+    NO_ADDRESS,
+    NO_TLS,
+)
 
 HEAD_MAX = 64 * 1024
 """Bytes of the headers of a response."""
@@ -44,7 +51,7 @@ def status_text(status: int) -> str:
 
 
 _REASONS = {
-    errno.ECONNREFUSED: "connection refused by {}",
+    errno.ECONNREFUSED: f"{CONNECTION_REFUSED} {{}}",
     errno.ECONNRESET: "connection reset by {}",
     errno.EHOSTUNREACH: "no route to {}",
     errno.ENETUNREACH: "network of {} is unreachable",
@@ -82,16 +89,16 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
         return f"{place} sent interim responses (1xx) or headers endlessly"
     if isinstance(error, aiohttp.ClientConnectorDNSError | socket.gaierror):
         if error.errno == socket.EAI_AGAIN:  # the name servers are silent, or report a failure
-            return f"the DNS lookup of {target.raw_host} failed: no usable answer"
-        return f"no address found for host {target.raw_host}"
+            return f"{LOOKUP_FAILED} {target.raw_host} failed: no usable answer"
+        return f"{NO_ADDRESS} {target.raw_host}"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         verify_message = getattr(error.certificate_error, "verify_message", "")
         reason = verify_message or "it does not match the name"
-        return f"the certificate of {place} is refused: {reason}"
+        return f"{CERTIFICATE_REFUSED} {place} is refused: {reason}"
     if alert := _tls_alert(error):
         return f"{place} refused the TLS connection: {alert}"
     if isinstance(error, aiohttp.ClientSSLError):
-        return f"no TLS connection to {place}"
+        return f"{NO_TLS} {place}"
     if isinstance(error, aiohttp.ServerDisconnectedError):
         return f"{place} closed the connection without a response"
     if isinstance(error, aiohttp.ClientPayloadError):

@@ -20,7 +20,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.domain.runs.states import FINAL
 from everbell.domain.work.advice import retry_command
-from everbell.domain.work.each_slot import each_slot_counts
+from everbell.domain.work.each_slot import SlotReason, why_each_slot_counts
 from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.runs import runs
@@ -99,7 +99,8 @@ async def _unmet_needs(services: Services, job: Job) -> list[Doubt]:
 
 async def _still_undone(services: Services, job: Job) -> list[Doubt]:
     """Return a doubt if each slot of a job counts, and one has failed or was missed."""
-    if not each_slot_counts(job.definition):
+    # A job that only sends its slot often means "now", and has many missed slots after an outage.
+    if why_each_slot_counts(job.definition) in {None, SlotReason.SLOT}:
         return []
     undone = await count_of_job(services, job)
     if not undone.failed:

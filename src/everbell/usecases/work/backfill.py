@@ -274,7 +274,7 @@ def _has_expired_replacement(deciding: Run, runs: dict[str, Run]) -> bool:
     Only the skipped row is left, whose note names that run. The slot must not run a second time.
     """
     replacement = replacement_in_note(deciding)
-    return replacement is not None and replacement.trigger_id not in runs
+    return replacement is not None and all(run.key != replacement for run in runs.values())
 
 
 def _ranges_by_slot(slots: list[int], rows: SlotRows) -> dict[int, Run]:

@@ -203,3 +203,14 @@ async def test_a_moved_step_that_waits_for_a_held_job_runs_once(life):
     await life.until("23:00")
 
     assert life.calls(name="load") == ["03-01 06:00"]
+
+
+@in_calendar_life
+async def test_a_monthly_job_without_a_date_keeps_one_run_for_the_turn_of_the_month(life):
+    await life.create("0 1 1 * *", misfire=ALL)
+    await life.until("2027-04-10 12:00")
+
+    await life.edit("0 23 L * *")
+    await life.until("2027-05-10 12:00")
+
+    assert [f"{call.at:%m-%d}" for call in life.receiver.calls] == ["03-01", "04-01", "04-30"]

@@ -79,6 +79,17 @@ async def test_a_receiver_that_has_stored_its_error_gets_a_new_key(small, retry)
 
 
 @on_small_cluster()
+async def test_a_refused_connection_neither_changes_the_key_nor_keeps_it(small):
+    refused = Outcome(state="failed", error="connection refused by app.test:443")
+    job = await job_that_answers(small, refused, status(500), DONE)
+
+    for _ in range(2):
+        await by_failed_retry(small, job)
+
+    assert received(small, "idempotency-key") == "aab"
+
+
+@on_small_cluster()
 async def test_an_earlier_attempt_without_a_response_keeps_the_key(small):
     twice = Retry(max=1, delay_s=1)
     job = await job_that_answers(small, TIMEOUT, status(503), DONE, retry=twice)

@@ -102,6 +102,19 @@ async def test_a_dismissed_step_does_not_resume(small):
 
 
 @on_small_cluster()
+async def test_a_step_that_a_person_has_started_does_not_resume(small):
+    load = await failing_load(small)
+    charge = await add_step(small, "charge", "load", misfire=Misfire(policy="all"))
+    await passes(15)
+    await small.start(charge)
+    await passes(2)
+
+    await by_run_retry(small, load)
+
+    assert ran(small) == ["load", "charge", "load"]
+
+
+@on_small_cluster()
 async def test_a_plain_step_resumes_only_its_latest_slot(small):
     load = await failing_load(small)
     await add_step(small, "report", "load", wait_s=1, schedule="5,10,15 0 8 * * *")
@@ -147,6 +160,18 @@ async def test_a_step_with_then_and_needs_runs_once(small, schedule):
     await passes(10)
 
     assert ran(small) == ["load", "report"]
+
+
+@pytest.mark.parametrize("misfire", [Misfire(), Misfire(policy="skip")], ids=["resumes", "follows"])
+@on_small_cluster()
+async def test_a_step_with_then_and_needs_that_gave_up_runs_once(small, misfire):
+    await add_step(small, "report", "load", misfire=misfire)
+    load = await failing_load(small, then=(Then(job="report"),))
+    await passes(15)
+
+    await by_run_retry(small, load)
+
+    assert ran(small) == ["load", "load", "report"]
 
 
 @on_small_cluster()
