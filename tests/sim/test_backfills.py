@@ -125,7 +125,7 @@ async def test_a_backfill_of_several_steps_has_one_audit_entry(small):
     await backfill(small, extract, AGAIN)
 
     entries = await small.store.list_audit(None, 100)
-    assert [entry.target for entry in entries if entry.what == "run.backfill"] == [str(extract.id)]
+    assert [entry.target for entry in entries if entry.what == "job.backfill"] == [str(extract.id)]
 
 
 @on_small_cluster()

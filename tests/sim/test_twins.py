@@ -313,20 +313,21 @@ DIFFERENCES = {
         # Twin.retry_skipped_and_missed retries such a job.
         (
             "A hold or an outage covers its time",
-            (
-                "The misfire policy decides whether it runs, unless you choose with `--then` or"
-                " `--missed`. If it doesn't run, it is listed as failed work."
-            ),
+            "The misfire policy decides whether it runs. If it doesn't, it is listed.",
             "It starts late.",
         ),
         # RunAtTime.redo retries the run.
         (
             "You start the job by hand",
-            "A success settles the failure.",
+            "A success takes the failure off the list.",
             "The failure stays listed.",
         ),
         # RunAtTime.move dismisses the run.
-        ("You choose another time", "The edit settles the failure.", "The failure stays listed."),
+        (
+            "You choose another time",
+            "The edit takes the failure off the list.",
+            "The failure stays listed.",
+        ),
     ),
     # what happens | equal nodes | separate roles
     "how-to/cluster.md": (

@@ -32,11 +32,16 @@ class ShownRun(NamedTuple):
         return self.run.state in UNDONE
 
     @property
+    def is_being_retried(self) -> bool:
+        """Whether it has ended, and another run is doing its work."""
+        return self.run.state not in UNFINISHED and self.work_state in UNFINISHED
+
+    @property
     def outcome_of_retry(self) -> str:
         """What a retry has made of a failed run; "" = its work still needs one."""
         if not (self.is_failed and self.is_covered):
             return ""
-        return "A retry is under way" if self.work_state in UNFINISHED else "Done by a retry"
+        return "A retry is under way" if self.is_being_retried else "Done by a retry"
 
     @property
     def last_line(self) -> str:

@@ -47,9 +47,9 @@ STEPS = [
     ("jobs_skip_next", "POST", "/jobs/j/skip-next", None, "job.skip_next"),
     ("jobs_unskip", "POST", "/jobs/j/unskip", None, "job.unskip"),
     ("jobs_run_instead", "POST", "/jobs/j/run-instead", None, "job.run_instead"),
-    ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "run.backfill"),
-    ("jobs_cancel_backfill", "POST", "/jobs/j/backfill/cancel", {}, "run.cancel"),
-    ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "run.backfill"),
+    ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "job.backfill"),
+    ("jobs_cancel_backfill", "POST", "/jobs/j/backfill/cancel", {}, "job.cancel_backfill"),
+    ("jobs_backfill", "POST", "/jobs/j/backfill", PAST, "job.backfill"),
     ("runs_cancel", "POST", "/runs/{run}/cancel", None, "run.cancel"),
     ("jobs_mark_done", "POST", "/jobs/j/mark-done", {"slot": PAST["from"]}, "run.mark_done"),
     ("runs_mark_done", "POST", "/runs/{run}/mark-done", None, None),  # it is done already

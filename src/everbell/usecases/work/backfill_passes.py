@@ -137,7 +137,15 @@ async def cancel(services: Services, actor: Actor, job: Job, *, dry_run: bool = 
 
 async def _cancel_runs(services: Services, actor: Actor, job: Job, keys: Sequence[RunKey]) -> None:
     now_us = services.clock.now_us()
-    store = audited_store(services, actor, "run.cancel", target=job.id, project_id=job.project_id)
+    store = audited_store(
+        services,
+        actor,
+        "job.cancel_backfill",
+        job,
+        target=job.id,
+        project_id=job.project_id,
+        after=job,
+    )
     withdrawn = await store.withdraw_backfills(keys, now_us)
 
     started_keys = tuple(key for key in keys if key not in withdrawn)

@@ -68,7 +68,9 @@ async def run(services: Services, actor: Actor, job: Job, request: BackfillReque
     backfill.check_range(services, request)
     # If a job changes before the runs are stored, we choose again. That repeats no warning.
     services = dataclasses.replace(services, warn=cache(services.warn))
-    store = audited_store(services, actor, "run.backfill", target=job.id, project_id=job.project_id)
+    store = audited_store(
+        services, actor, "job.backfill", job, target=job.id, project_id=job.project_id, after=job
+    )
     for _ in range(TRIES):
         plan = await _plan(services, job, request)
         if request.dry_run:

@@ -55,6 +55,17 @@ async def test_a_second_click_on_retry_starts_nothing(world, admin):
     assert len(await queued(world)) == 1
 
 
+@pytest.mark.parametrize("path", ["runs/{id}", "jobs/1?at={at}"], ids=["run", "timeline"])
+async def test_a_page_offers_no_repeat_while_a_retry_is_under_way(world, admin, path):
+    run = await ended_slot(world, "failed")
+    await world.local.post(f"/runs/{run.id}/retry")
+
+    page = await admin.open(path.format(id=run.id, at=iso(run.key.slot_us)))
+
+    assert "export" in page.text
+    assert "Repeat the work" not in page.text
+
+
 async def test_run_now_beside_a_failed_step_asks_and_offers_its_retry(world, admin):
     run = await ended_slot(world, "failed")
     await admin.open("jobs/export")
