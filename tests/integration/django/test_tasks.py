@@ -704,6 +704,22 @@ def test_the_list_counts_the_tasks_that_its_link_shows(superuser, repaired):
     assert run.id not in undone
 
 
+def test_the_admin_offers_no_repeat_while_a_retry_is_under_way(superuser, tasks, repaired):
+    _, done = repaired
+    with connect() as client:
+        run = next(iter(client.failed.list(job=done.job))).run
+        hold = client.jobs.hold(done.job)
+        retry = client.runs.retry(run)
+
+        failed = superuser.get(f"{ADMIN_JOBS}runs/?job={run.job_id}&state=failed").text
+
+        client.runs.cancel(retry)
+        client.holds.release(hold)
+    assert "A retry is under way" in failed
+    assert f"{run.id}/retry/" not in failed
+    assert f"{done.id}/retry/" in failed
+
+
 def test_the_admin_asks_before_it_repeats_a_task_that_is_done(superuser, tasks, repaired):
     _, run = repaired
     failed = superuser.get(f"{ADMIN_JOBS}runs/?job={run.job_id}&state=failed").text
