@@ -25,7 +25,7 @@ class FailedWorkOut(Out, frozen=True, kw_only=True):
     """Work that has failed and isn't done. ``id`` is that of its first run; ``run`` failed last.
 
     ``failed_at`` is the time of the first failure. Only scheduled work has ``slot``. It
-    ``is_replaceable`` if its job's next success makes up for it, and then leaves the list at
+    ``is_replaceable`` if its job does the same work each time, and then leaves the list at
     ``expires_at``; ``undone_slots`` of the status counts the rest. All other work stays until it is
     done or dismissed, so its ``expires_at`` is in the year 9999, unless its project has 10,000
     newer items.

@@ -78,8 +78,8 @@ class UndoneSlots(Record, frozen=True):
 def replaceable_text(amount: int) -> str:
     """Return how many slots a list has beyond an ``UndoneSlots``, in words."""
     if amount == 1:
-        return "the latest run of 1 job is not done, but its next success makes up for it"
-    return f"the latest runs of {amount:,} jobs are not done, but a success would replace each"
+        return "1 run of a job that does the same work each time is not done"
+    return f"{amount:,} runs of jobs that do the same work each time are not done"
 
 
 CountUndone = Callable[[Job, int], Awaitable[UndoneSlots]]

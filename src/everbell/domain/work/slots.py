@@ -42,7 +42,7 @@ class UndoneSlot(Record, frozen=True):
     obstacle: Obstacle | None = None
     """Why a bulk retry leaves the slot out; None = nothing is in the way."""
     is_replaceable: bool = False
-    """Whether the job's next success makes up for it. ``UndoneSlots`` doesn't count such a slot."""
+    """Whether its job does the same work each time. ``UndoneSlots`` doesn't count such a slot."""
 
     @property
     def is_under_way(self) -> bool:

@@ -61,7 +61,7 @@ async def test_one_button_repairs_an_outage(world, admin, monkeypatch):
     await admin.press("Retry")
 
     assert "3 scheduled runs are not done" in listing.text
-    assert "latest run of 1 job is not done" in listing.text
+    assert "1 run of a job that does the same work each time is not done" in listing.text
     assert "export: 3 slots, from" in question.text
     assert "sync: 1 slot, at" in question.text
     assert await run_retries(world) == {"export": failed_exports, "sync": [last_sync]}
