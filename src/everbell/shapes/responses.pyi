@@ -434,6 +434,7 @@ class JobJson(TypedDict, closed=True):
     leftovers: NotRequired[str | None]
     on_day_off: NotRequired[str | None]
     expect: NotRequired[ExpectJson | None]
+    max_memory: NotRequired[str | None]
     version: int
     enabled: bool
     created_at: str

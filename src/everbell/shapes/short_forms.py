@@ -23,4 +23,9 @@ def with_long_forms(job: dict[str, Any]) -> dict[str, Any]:
         expanded["needs"] = {"jobs": [needs]}
     elif isinstance(needs, list):
         expanded["needs"] = {"jobs": needs} if needs else None
+
+    # As a string, a number is refused for its missing unit, which says more than its type would.
+    max_memory = job.get("max_memory")
+    if type(max_memory) in {int, float}:
+        expanded["max_memory"] = str(max_memory)
     return expanded

@@ -217,6 +217,7 @@ EXCUSES = {
     "http.oauth": "simulated callbacks open no connections",
     "http.tls": "simulated callbacks open no connections",
     "jitter": "the checker would need the product's hash to know the slots",
+    "max_memory": "simulated programs use no memory",
     "repeat": "the only slot depends on the creation, which tests of schedules cover",
     "python.app": "only the program that registers a function sets it",
     "python.of": "only the program that adds a schedule sets it",

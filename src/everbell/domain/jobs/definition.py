@@ -17,6 +17,7 @@ from everbell.domain.fields import (
     duration,
 )
 from everbell.domain.jobs.actions import Action, ExternalAction, NotifyAction
+from everbell.domain.jobs.memory import MAX_MEMORY
 from everbell.domain.jobs.policies import (
     LEFTOVERS,
     ON_DAY_OFF,
@@ -150,6 +151,7 @@ class Definition(RecordWithJson, frozen=True):
     # Keeps "every 2 weeks" in the same weeks if a new time zone changes the date of `start_us`.
     first_day: int | None = None
     date_variables: tuple[str, ...] = ()
+    max_memory: Annotated[str, MAX_MEMORY] | None = None
 
     @property
     def active_limit(self) -> int | None:

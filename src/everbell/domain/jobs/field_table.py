@@ -29,6 +29,7 @@ class Fold(Enum):
     OVERLAP = "The previous run is still active"
     MISFIRE = "No node was up"
     RETRY = "It keeps failing"
+    MEMORY = "It uses too much memory"
     EXPECT = "It only seems to succeed"
     DELIVERY = "Its node dies"
     CLOCKS = "The clocks change"
@@ -126,6 +127,25 @@ JOB_FIELDS = (
         ),
         row="Processes that are left",
         column=(4, "LEFTOVERS"),
+    ),
+    JobField(
+        "max_memory",
+        "text",
+        Option(
+            "--max-memory",
+            "Stop a run whose processes together use more memory than this, such as 512M or 2G.",
+            metavar="SIZE",
+        ),
+        Input(
+            "max_memory",
+            "Memory limit",
+            Fold.MEMORY,
+            placeholder="No limit",
+            hint="Such as `512M` or `2G`, for all its processes together. A run that uses more"
+            " fails. Only for commands, scripts, and functions in their own process.",
+        ),
+        row="Memory limit",
+        column=(5, "MAX MEMORY"),
     ),
     JobField("name", "text", input=Input("name", "Name")),
     JobField(

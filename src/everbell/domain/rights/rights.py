@@ -36,7 +36,7 @@ NOT_PASSED_ON = frozenset({
     "description", "tags", "schedule", "override", "exclude", "timezone", "start_us", "end_us",
     "anchor_us", "repeat", "jitter_s", "dst", "week_start", "on_day_off", "misfire", "overlap",
     "max_running", "retry", "timeout_s", "on_failure", "delivery", "limits", "run_on", "leftovers",
-    "start_by_url", "start_url_number", *INTERNAL,
+    "start_by_url", "start_url_number", "max_memory", *INTERNAL,
 })  # fmt: skip
 """The fields whose text no follower receives. Any other can reach one, such as in an error."""
 
