@@ -23,6 +23,7 @@ from everbell.config.durable_files import create_directory
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError, ConflictError
+from everbell.domain.jobs.actions import HOME
 from everbell.domain.record import Record
 
 ROOT = Path("/")
@@ -200,5 +201,7 @@ def work_of(job: Mapping[str, Any]) -> str:
 def context_of(job: Mapping[str, Any]) -> str:
     """Return a digest of a job's time zone, variables and directory."""
     variables = sorted(job["action"].get("env", {}).items())
-    context = [job["timezone"], variables, job["action"].get("cwd")]
+    cwd = job["action"].get("cwd")
+    # A line without a directory is stored with the home.
+    context = [job["timezone"], variables, None if cwd == HOME else cwd]
     return digest(repr(context).encode())[:16]

@@ -18,6 +18,7 @@ from everbell.compat.crontab.gone_lines import awaits_line, is_kept
 from everbell.compat.crontab.moved import MAX_PAIRS, command_words
 from everbell.compat.crontab.names import Line
 from everbell.domain.command_checks.pipes import with_kept_pipefail
+from everbell.domain.jobs.actions import HOME
 from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.jobs.tags import AT_BOOT, tag_facts, without_tag
 
@@ -34,7 +35,8 @@ def _argv(job: Body) -> tuple[str, ...]:
 def line_of(job: Body) -> Line:
     """Return what a line or a job runs, as which user and where."""
     action = job["action"]
-    return Line(_argv(job), action.get("user") or "", action.get("cwd") or "")
+    cwd = action.get("cwd") or HOME  # a line without a directory is stored with the home
+    return Line(_argv(job), action.get("user") or "", cwd)
 
 
 def command_of(line: Body) -> str:

@@ -5,9 +5,9 @@ from typing import NamedTuple
 
 from everbell.domain.advice.run_values import template_notes
 from everbell.domain.advice.schedules import misfire_notes, schedule_notes, unaligned_ping_notes
-from everbell.domain.command_checks.directory_notes import directory_notes
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edits import reschedules
+from everbell.domain.jobs.program_defaults import first_line_notes
 
 Concern = Callable[[Definition, Definition], bool]
 
@@ -26,7 +26,7 @@ def _changes(*fields: str) -> Concern:
 
 RULES = (
     Rule(schedule_notes, reschedules),
-    Rule(directory_notes, _changes("action")),
+    Rule(first_line_notes, _changes("action")),
     Rule(
         template_notes,
         _changes("action", "check", "jitter_s", "misfire", "schedule", "override", "repeat"),

@@ -3,18 +3,18 @@
 ``domain.shell`` reads that text. Before you add a rule, see the order of fixes in
 maintainers/review.md.
 
-These refuse a job that a person writes. ``traps`` applies the first four, and also lists them for
+These refuse a job that a person writes. ``traps`` applies the first five, and also lists them for
 imported and stored jobs:
 
 - ``pipes``: a pipe that stores data and hides a failure, as in ``pg_dump | gzip``
-- ``directory_needs``: a command that copies, deletes or writes to its empty directory
+- ``directory_needs``: a command that copies or deletes `.`, and names no directory
+- ``traps``: a script that stops at its first error, in a job that accepts errors
 - ``traps``: ``&>`` in a text for ``sh``
 - ``traps``: a ``#!`` line for an interpreter that isn't allowed
 - ``secrets``: a secret in the text that a shell executes
 
-These warn of a new or changed job:
+This warns of a new or changed job:
 
-- ``directory_notes``: a relative path in a job without a directory
 - ``without_shell``: shell syntax in a command that no shell reads
 
 These refuse a run:
@@ -26,6 +26,5 @@ These refuse a run:
 These explain what went wrong:
 
 - ``first_word``: a missing program is a word of the shell, such as ``cd``
-- ``directory_errors``: the empty directory may be why a file is missing
 - ``silence``: a redirection or Python's buffer may be why a run has no output
 """

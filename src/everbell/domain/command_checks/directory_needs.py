@@ -1,8 +1,7 @@
-"""Finds what a command without a directory would do to its empty one. Pure.
+"""Finds a command that copies or deletes `.`, although its job names no directory. Pure.
 
-Such a run could succeed: `tar czf FILE .` stores nothing, `rsync --delete ./ MIRROR` empties the
-mirror, and the file of `pg_dump > shop.sql` is deleted. The answer causes a refusal, so it only has
-cases that are certain. ``directory_notes`` warns of the likely ones.
+No default is safe for it: `rsync --delete ./ MIRROR` would replace the mirror with the home, or
+with nothing. So its author has to name the directory.
 """
 
 import re
@@ -10,15 +9,11 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise, takewhile
 from typing import NamedTuple
 
-from everbell.domain.command_checks.directory_notes import (
-    runs_in_empty_directory,
-    writes_relative_file,
-)
 from everbell.domain.jobs.actions import Action
+from everbell.domain.jobs.program_defaults import names_no_directory
 from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
 from everbell.domain.shell.calls import POSIX_SHELL, shell_calls
-from everbell.domain.shell.directories import DIRECTORY_OPTIONS
-from everbell.domain.shell.lines import FUNCTION, SUBSTITUTION, Redirection, read_line
+from everbell.domain.shell.lines import FUNCTION, SUBSTITUTION, read_line
 from everbell.domain.shell.wrappers import Unwrapped, unwrapped
 
 _COPIERS = frozenset({
@@ -41,16 +36,16 @@ _PATTERN_OPTION = re.compile(r"--(?:exclude|include|filter)")
 _EXTRACTING_TAR = re.compile(r"-[A-Za-z]{0,9}x[A-Za-z]{0,9}|--extract|--get")
 _LIKE_A_PATH = re.compile(r"(?!-)[^/:$~]*+[/:$~]")
 _LOGIN_OF_SU = re.compile(r"-|-[fmpP]*l.*|--login")
-_FILE_NAME = re.compile(r"[^\s=@:,/'\"]+")
+_DIRECTORY_OF_TAR = re.compile(r"-[A-Za-z]{0,9}C|--directory=?")
+_WRITING_OPERATORS = frozenset({">", ">>", ">|", "&>", "&>>"})
 _SHELL_DEPTH_MAX = 3
 
 
 class DirectoryNeed(NamedTuple):
-    """A ``path`` in the job's directory that a ``program`` reads or writes."""
+    """A ``path`` in the job's directory that a ``program`` copies or deletes."""
 
     program: str
     path: str
-    is_read: bool
     is_certain: bool = False
     """Whether each run goes wrong. Otherwise, root's job may use the directory as scratch space."""
 
@@ -59,58 +54,32 @@ class _Command(NamedTuple):
     """A command that runs in the job's directory."""
 
     words: Unwrapped
-    redirections: Sequence[Redirection] = ()
+    may_create_file: bool = False
+    """Whether it redirects its output to a relative path."""
     is_in_block: bool = False
     """Whether it is in a function, an `if` or a loop, and so may run later or never."""
 
 
 def directory_need(action: Action) -> DirectoryNeed | None:
     """Return why an action needs a directory that it doesn't have; None = it needs none."""
-    if not runs_in_empty_directory(action):
+    words = command_with_text(action)
+    # Each run asks, so most commands must not be parsed.
+    names_dot = any(_MAY_NAME_DIRECTORY.search(word, 0, SEARCHED_LENGTH) for word in words)
+    if not (names_dot and names_no_directory(action)):
         return None
     is_surely_empty = True
-    unread_files: dict[str, DirectoryNeed] = {}  # by their names
-    commands = list(_commands_here(command_with_text(action), _SHELL_DEPTH_MAX))
+    commands = list(_commands_here(words, _SHELL_DEPTH_MAX))
     working_count = sum(command.words.program not in _WRITE_NO_FILE for command in commands)
     for command in commands:
         program = command.words.program
-        tree = _tree_operand(command.words)
-        if tree is not None and tree.is_read:
+        if path := _tree_source(command.words):
             # Cleaning the empty directory does no harm, unless that is all the job's work.
             is_harmful = program not in _ONLY_DELETE or working_count == 1
             is_certain = is_harmful and is_surely_empty and not command.is_in_block
-            return tree._replace(is_certain=is_certain)
-
-        outputs = [one.target.value for one in command.redirections if writes_relative_file(one)]
-        _forget_read_files(unread_files, command)
-        if tree is not None:
-            unread_files["."] = tree
-        for path in outputs:
-            unread_files[path.rpartition("/")[2]] = DirectoryNeed(program, path, is_read=False)
-        is_surely_empty = is_surely_empty and program in _WRITE_NO_FILE and not outputs
-    return next(iter(unread_files.values()), None)
-
-
-def reads_empty_directory(action: Action) -> DirectoryNeed | None:
-    """Return what would surely mistake the empty directory for the user's files."""
-    words = command_with_text(action)
-    # Each run asks, so most commands must not be parsed.
-    if not any(_MAY_NAME_DIRECTORY.search(word, 0, SEARCHED_LENGTH) for word in words):
-        return None
-    need = directory_need(action)
-    return need if need is not None and need.is_certain else None
-
-
-def _forget_read_files(unread_files: dict[str, DirectoryNeed], command: _Command) -> None:
-    """Remove the files that a command may read: those are scratch space, and aren't lost."""
-    if command.words.program not in _WRITE_NO_FILE:
-        unread_files.pop(".", None)  # a copy into the directory has files with any names
-    inputs = [one.target.value for one in command.redirections if not writes_relative_file(one)]
-    for word in (*command.words.argv, *inputs):
-        if word.startswith(("*", "./*")) or word == ".":
-            unread_files.clear()
-        for name in _FILE_NAME.findall(word):
-            unread_files.pop(name, None)
+            return DirectoryNeed(program, path, is_certain)
+        if command.may_create_file or program not in _WRITE_NO_FILE:
+            is_surely_empty = False
+    return None
 
 
 def _commands_here(argv: Sequence[str], depth: int) -> Iterator[_Command]:
@@ -155,36 +124,40 @@ def _commands_of_line(text: str, depth: int) -> Iterator[_Command]:
         elif not (may_move and FUNCTION in command.blocks):  # it may be called after the `cd`
             for inner in _commands_here(command.argv, depth):
                 yield inner._replace(is_in_block=inner.is_in_block or bool(command.blocks))
-            yield _Command(Unwrapped((), is_moved=False), command.redirections)
+            may_create_file = any(
+                one.operator in _WRITING_OPERATORS
+                and not one.target.value.startswith(("/", "$", "~"))
+                for one in command.redirections
+            )
+            yield _Command(Unwrapped((), is_moved=False), may_create_file)
 
 
-def _tree_operand(words: Unwrapped) -> DirectoryNeed | None:
-    """Return the operand with which a program copies or deletes the whole directory."""
+def _tree_source(words: Unwrapped) -> str:
+    """Return the operand with which a program copies or deletes the whole directory; "" = none."""
     program = words.program
     if program not in _TREE_PROGRAMS:
-        return None
+        return ""
     arguments = list(words.argv[1:])
     if program == "tar" and arguments and not arguments[0].startswith("-"):
         # The old style, as in `tar czfC OUT /srv .`, has its options' values after all letters.
         if "C" in arguments[0]:
-            return None
+            return ""
         arguments[0] = f"-{arguments[0]}"
     if program == "find":  # later words are its expression
         arguments = list(takewhile(lambda word: word[:1] != "-" or word in {"-L", "-H"}, arguments))
     for at, word in enumerate(arguments):
         before = arguments[at - 1] if at else ""
         if _WHOLE_DIRECTORY.fullmatch(word) and not _PATTERN_OPTION.fullmatch(before):
-            return DirectoryNeed(program, word, is_read=_is_source(program, arguments, at))
+            return word if _is_source(program, arguments, at) else ""
         # After `tar -C /srv`, a dot means /srv.
         if program == "tar" and _is_directory_of_tar(word, before):
-            return None
-    return None
+            return ""
+    return ""
 
 
 def _is_directory_of_tar(word: str, before: str) -> bool:
-    option = DIRECTORY_OPTIONS["tar"]
-    has_own_value = option.match(word) is not None and option.fullmatch(word) is None
-    return has_own_value or option.fullmatch(before) is not None
+    has_own_value = _DIRECTORY_OF_TAR.match(word) and not _DIRECTORY_OF_TAR.fullmatch(word)
+    return bool(has_own_value or _DIRECTORY_OF_TAR.fullmatch(before))
 
 
 def _is_source(program: str, arguments: Sequence[str], at: int) -> bool:

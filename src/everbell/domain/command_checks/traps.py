@@ -16,6 +16,7 @@ from everbell.domain.hint_codes import joined_text, not_on_pages, restated
 from everbell.domain.jobs.actions import Action, ScriptAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import actions_of
+from everbell.domain.jobs.program_defaults import accepts_errors, has_first_line
 from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.secrets.command_passwords import without_passwords
@@ -25,13 +26,13 @@ from everbell.domain.shell.lines import read_line
 _PORTABLE_REDIRECTIONS = {"&>": "> FILE 2>&1", "&>>": ">> FILE 2>&1"}
 _SHOWN_COMMAND_MAX = 1000
 _WITHOUT_BASH = "Without bash, as on Alpine, begin the text with `set -o pipefail;`"
-_ACCEPTING = "To accept a failure, put `|| true` after the pipe"
+_ACCEPTING = "To accept a failure, write `{ PROGRAM || true; } |`"
 
 
 class Trap(NamedTuple):
     """One trap of a job. ``problem`` continues a sentence whose subject is the job or its field."""
 
-    kind: Literal["pipe", "directory", "redirection", "interpreter"]
+    kind: Literal["pipe", "directory", "redirection", "interpreter", "early_exit"]
     pointer: str
     identities: frozenset[Hashable]
     """What makes it the same trap after an edit of the job, such as the words of its pipes."""
@@ -87,6 +88,12 @@ def _traps(definition: Definition, interpreters: Collection[str]) -> Iterator[Tr
     )
     if not notices_failure:
         yield from _pipe_traps(definition.action)
+    if has_first_line(definition.action) and accepts_errors(definition):
+        problem = (
+            "stops at its first error, so an accepted exit code can hide that the rest didn't run"
+        )
+        advice = "change the script's first line to `#!/bin/sh`"
+        yield Trap("early_exit", "/action/text", frozenset({""}), problem, advice)
     for pointer, action in actions_of(definition):
         yield from _directory_traps(pointer, action)
         yield from _redirection_traps(pointer, action)
@@ -125,11 +132,8 @@ def _directory_traps(pointer: str, action: Action) -> Iterator[Trap]:
     need = directory_need(action)
     if need is None:
         return
-    if need.is_read:
-        problem = f"gives `{need.path:.80}` to {need.program}, but runs in an empty directory"
-    else:
-        problem = f"writes to `{need.path:.80}`, but runs in a directory that keeps no files"
-    advice = "set the job's directory (`cwd`), or use a full path"
+    problem = f"gives `{need.path:.80}` to {need.program}, but names no directory"
+    advice = "set the job's directory (`cwd`) to a full path, or use one in the command"
     identities = frozenset({(need.program, need.path)})
     yield Trap("directory", _text_pointer(pointer, action), identities, problem, advice)
 

@@ -8,6 +8,9 @@ from everbell.domain.record import Record, RecordWithJson
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD"]
 
+HOME = "~"
+"""As a ``cwd``: the home of the job's user, on the machine that runs it."""
+
 
 class Tls(Record, frozen=True):
     """Private TLS for one callback. Both fields are PEM text, or a reference to a secret with it.
@@ -64,6 +67,8 @@ class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
 class CommandAction(Record, frozen=True, tag_field="kind", tag="command"):
     """A program with its arguments, started without a shell.
 
+    ``cwd`` is a full path, or ``~`` for its user's home, which a new job gets by default. A stored
+    job without ``cwd`` runs in an empty directory, and ``""`` chooses that.
     ``env`` is added to a small allow-listed environment; ``user`` needs a privileged node.
     ``umask`` is octal text such as ``022``; null = the node's. ``keep_background``: programs that
     it starts in the background continue after it exits.

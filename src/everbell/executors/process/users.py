@@ -6,13 +6,16 @@ import pwd
 import re
 import sys
 import time
-from functools import lru_cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
+from everbell.config.homes import usable_home
 from everbell.config.schema import Execution
 from everbell.domain.errors import MissingInProcess, MissingOnNode, RefusedError
-from everbell.domain.jobs.actions import CommandAction, ScriptAction
+from everbell.domain.jobs.actions import HOME, CommandAction, ScriptAction
 from everbell.domain.machines.accounts import expired_accounts
 from everbell.domain.machines.machines import COMMANDS_LABEL, USER_LABEL
 from everbell.executors.launcher import linux
@@ -47,6 +50,26 @@ def find_user(
     if settings.project_uids:
         return _project_user(settings.project_uids + project_id, project_id)
     return None
+
+
+def in_home(
+    action: CommandAction | ScriptAction, user: User | None
+) -> CommandAction | ScriptAction:
+    """Return an action with the ``cwd`` that ``~`` means here; None = there is no usable home."""
+    if action.cwd != HOME:
+        return action
+    home = user.home if user else os.path.expanduser(HOME)  # noqa: PTH111 - `Path` may raise
+    uid = user.ids[0] if user and user.ids else os.geteuid()
+    return replace(action, cwd=usable_home(home, uid))
+
+
+@cache
+def own_name() -> str:
+    """Return the name of this process's user; "" = it has none, as in some containers."""
+    try:
+        return pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        return ""
 
 
 def named_user(name: str) -> User:

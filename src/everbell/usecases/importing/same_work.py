@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from everbell.compat.crontab import Entry
 from everbell.domain.budget import check_budget
+from everbell.domain.jobs.actions import HOME
 from everbell.domain.jobs.tags import tag_facts
 
 Body = Mapping[str, Any]
@@ -51,8 +52,8 @@ def jobs_with_same_work(
         # The machine's zone isn't compared: `UTC` and `Etc/UTC` would give a line a second job.
         if entry.has_cron_tz and job["timezone"] != entry.timezone:
             return False
-        directories = {job["action"].get("cwd"), lines[index]["action"].get("cwd")} - {None, ""}
-        if len(directories) > 1:
+        directories = {job["action"].get("cwd"), lines[index]["action"].get("cwd")}
+        if len(directories - {None, "", HOME}) > 1:
             return False
         return not sees_variables or _has_variables_of(job, lines[index], entry)
 
