@@ -99,3 +99,15 @@ async def test_a_timeout_after_the_lookup_names_the_target(http, server, names):
         if "lookup" not in outcome.error:
             break
     assert outcome.error.startswith("no complete response from localhost")
+
+
+async def test_a_node_without_a_free_thread_does_not_blame_the_receiver(http, names, monkeypatch):
+    def refuse(thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+
+    outcome = await start(http, "http://localhost/")
+
+    assert outcome.error.startswith("can't connect to localhost")
+    assert "the node can't start a thread" in outcome.error

@@ -19,6 +19,10 @@ LOOKUPS_MAX = 500
 other names wait only if this many are silent."""
 
 
+class NoThreadError(RuntimeError):
+    """A name wasn't looked up, because the node can't start another thread."""
+
+
 class _Query(Struct, frozen=True, kw_only=True):
     host: str
     family: socket.AddressFamily
@@ -63,7 +67,10 @@ class SystemResolver(AbstractResolver):
             thread = threading.Thread(
                 target=_deliver, args=(query, result), name="everbell-dns", daemon=True
             )
-            thread.start()
+            try:
+                thread.start()
+            except RuntimeError:
+                raise NoThreadError from None
             return await asyncio.wrap_future(result)
 
     def _on_ended(self, query: _Query, lookup: asyncio.Task[list[ResolveResult]]) -> None:
