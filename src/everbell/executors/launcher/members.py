@@ -116,6 +116,10 @@ class Sessions:
             if process.create_time() == member.born:
                 process.send_signal(number)
 
+    def read(self, path: str) -> bytes:
+        """Return a file of ``/proc``; empty if it can't be read."""
+        return _read(path)
+
     def _owner_by_session(self, pid: int) -> int:
         try:
             return self._sessions.get(os.getsid(pid), 0) if pid else 0
@@ -225,6 +229,19 @@ class Descendants(Sessions):
             else:
                 signal.pidfd_send_signal(handle, number)
 
+    def is_child(self, pid: int) -> bool:
+        """Return whether the launcher has started or adopted a process."""
+        return pid in self._owners
+
+    def descriptors(self, pid: int) -> list[bytes] | None:
+        """Return the proc_pid_fdinfo(5) of each file that a process has open; None = hidden."""
+        folder = f"/proc/{pid}/fdinfo"
+        names = self._list(folder)
+        if names is None:
+            return None
+        descriptors = [self.read(f"{folder}/{name}") for name in names]
+        return descriptors if any(descriptors) or not names else None
+
     def _find_orphans(self) -> None:
         launcher_pid = os.getpid()
         for pid in map(int, _read(f"/proc/{launcher_pid}/task/{launcher_pid}/children").split()):
@@ -246,15 +263,18 @@ class Descendants(Sessions):
         return head.partition(b"(")[2].decode(errors="replace"), rest.split()
 
     def _children(self, pid: int) -> list[int]:
-        try:
-            threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
-        except OSError:
-            threads = [str(pid)]
-            for user in set(self._users.values()):
-                with linux.reading_as(*user), contextlib.suppress(OSError):
-                    threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
+        threads = self._list(f"/proc/{pid}/task") or [str(pid)]
         lists = (self.read(f"/proc/{pid}/task/{thread}/children") for thread in threads)
         return [int(child) for children in lists for child in children.split()]
+
+    def _list(self, folder: str) -> list[str] | None:
+        """Return the names in a folder of ``/proc``, as any user of the runs; None = hidden."""
+        with contextlib.suppress(OSError):
+            return os.listdir(folder)  # noqa: PTH208
+        for user in set(self._users.values()):
+            with linux.reading_as(*user), contextlib.suppress(OSError):
+                return os.listdir(folder)  # noqa: PTH208
+        return None
 
     def read(self, path: str) -> bytes:
         """Return a file of ``/proc``, as any user of the runs; empty if it can't be read."""

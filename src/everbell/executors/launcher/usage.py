@@ -15,16 +15,14 @@ import time
 from collections.abc import Iterator
 
 from everbell.executors.launcher.members import Descendants, Sessions
+from everbell.executors.launcher.memory import MIB, SHARED_MAX, held_bytes, share_bytes, size_of
 from everbell.executors.launcher.messages import Used, now_s
 
-MIB = 1 << 20
 SHORTEST_S = 0.25
 LONGEST_S = 5.0
 """The time between two samples of a run is a quarter of its age, within these bounds."""
 REST = 100
 """After a sample, none is taken for this many times the CPU time that it cost."""
-SHARED_MAX = 4096 * MIB
-"""Finding the shared pages of a larger process would block the launcher for too long."""
 
 
 class _Tally:
@@ -93,7 +91,7 @@ class Meter:
     def _own_peak(self) -> int:
         if self._proc is None:
             return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * self._unit
-        return _size(self._proc.read("/proc/self/status"), b"\nVmHWM:")
+        return size_of(self._proc.read("/proc/self/status"), b"\nVmHWM:")
 
     def step(self) -> float:
         """Read a little, if a sample is due; return the seconds until the next call."""
@@ -127,30 +125,24 @@ class Meter:
 
 def _sample(proc: Descendants, launch_id: int, tally: _Tally) -> Iterator[bool]:
     """Update the peak of a run. Yields before each slow read, so that output keeps flowing."""
-    resident = {}
+    held = {}
     for member in proc.members(launch_id):
         status = proc.read(f"/proc/{member.pid}/status")
-        resident[member.pid] = _size(status, b"\nVmRSS:")
-        tally.sampled = max(tally.sampled, _size(status, b"\nVmHWM:"))
+        held[member.pid] = held_bytes(status)
+        tally.sampled = max(tally.sampled, size_of(status, b"\nVmHWM:"))
 
-    # The sum of the resident sizes is too high, because it counts shared pages several times. The
-    # exact sum (of `Pss`) is slow to read, so skip it unless it could raise the peak noticeably.
-    if sum(resident.values()) <= 1.1 * tally.sampled + 4 * MIB:
+    # That sum is too high, because it counts shared pages several times. The exact sum is slow to
+    # read, so skip it unless it could raise the peak noticeably.
+    if sum(held.values()) <= 1.1 * tally.sampled + 4 * MIB:
         return
     total = 0
-    for pid, size in resident.items():
+    for pid, size in held.items():
         if not 0 < size <= SHARED_MAX:
             continue
         yield True
-        share = _size(proc.read(f"/proc/{pid}/smaps_rollup"), b"\nPss:")
+        share = share_bytes(proc.read(f"/proc/{pid}/smaps_rollup"))
         total += share
         # A process that has changed its user can't be read. A small one hardly changes the sum.
-        if not share and _size(proc.read(f"/proc/{pid}/status"), b"\nVmRSS:") > tally.sampled / 10:
+        if not share and held_bytes(proc.read(f"/proc/{pid}/status")) > tally.sampled / 10:
             tally.is_hidden = True
     tally.sampled = max(tally.sampled, total)
-
-
-def _size(text: bytes, name: bytes) -> int:
-    """Return the bytes in a line such as ``VmRSS: 12 kB``; 0 if there is none."""
-    words = text.partition(name)[2].split(maxsplit=1)
-    return int(words[0]) * 1024 if words else 0

@@ -2,6 +2,10 @@
 
 They are *kept*: they continue after their run, as they would in a shell. But they may hold a lock
 or a port, so the job's next run first stops them.
+
+*Daemons* have detached, and have inherited no lock (``launcher.daemons``). They continue as under
+cron, even after the node has stopped. But a job that starts another one in each run would fill the
+machine, so they are stopped when a later run of the job leaves programs with the same names.
 """
 
 import asyncio
@@ -31,6 +35,8 @@ class _Kept:
     run: RunKey
     job_name: str
     is_released: bool = False
+    has_later_run: bool = False
+    """Whether a run of the job has started here since these programs were kept."""
 
 
 class KeptPrograms:
@@ -40,31 +46,55 @@ class KeptPrograms:
         self._launcher = launcher
         self._kept: list[_Kept] = []
 
-    def add(self, launch: Launch, work: AttemptRequest) -> None:
-        """Remember a launch with kept programs. Above the limit, the oldest ones are stopped."""
+    def add(self, launch: Launch, work: AttemptRequest) -> list[str]:
+        """Remember a launch with kept programs. Stop the daemons that they replace.
+
+        Returns the names of those daemons.
+        """
+        replaced: list[str] = []
+        for kept in self._of_job(work):
+            is_repeated = set(kept.launch.kept) <= set(launch.kept)
+            if is_repeated and kept.has_later_run and not kept.is_released:
+                self._release(kept, "a later run has left the same programs")
+                replaced += kept.launch.kept
         self._kept.append(_Kept(launch, work.run.key, work.job_name))
-        for kept in self._unreleased()[:-KEPT_RUNS_MAX]:
-            self._release(kept, f"{KEPT_RUNS_MAX} later runs have also left programs")
+        return replaced
 
     def runs(self) -> list[RunKey]:
-        """Return the runs whose programs continue."""
-        return [kept.run for kept in self._unreleased()]
+        """Return the runs whose programs end with their job, at most ``KEPT_RUNS_MAX``.
+
+        If there are more, they take turns: after ``stop``, this returns the next ones.
+        """
+        return [kept.run for kept in self._stoppable()[:KEPT_RUNS_MAX]]
 
     def stop(self, runs: Collection[RunKey], reason: str) -> None:
-        """Begin to stop the programs of these runs, and log the reason."""
-        for kept in self._unreleased():
+        """Begin to stop the programs of these runs, and log the reason. Daemons are spared."""
+        stoppable = self._stoppable()
+        for kept in stoppable:
             if kept.run in runs:
                 self._release(kept, reason)
+        if len(stoppable) > KEPT_RUNS_MAX:
+            next_turn = self._kept.index(stoppable[KEPT_RUNS_MAX])
+            self._kept = self._kept[next_turn:] + self._kept[:next_turn]
+
+    def stop_all(self, reason: str) -> None:
+        """Begin to stop all programs but daemons, and log the reason."""
+        for kept in self._stoppable():
+            self._release(kept, reason)
 
     async def make_way_for(
         self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink
     ) -> list[Report]:
-        """Stop what the job's earlier runs have left, and return how that ended.
+        """Stop what the job's earlier runs have left, except daemons; return how that ended.
 
         Programs that are working get five minutes, or the job's timeout if that is shorter.
         After ``cancel``, this returns early, and the programs keep their time.
         """
-        earlier = [kept for kept in self._living() if kept.run.job_id == work.run.key.job_id]
+        earlier = []
+        for kept in self._of_job(work):
+            kept.has_later_run = True
+            if not kept.launch.has_daemons:
+                earlier.append(kept)
         if not earlier:
             return []
         for kept in earlier:
@@ -85,8 +115,12 @@ class KeptPrograms:
         self._kept = [kept for kept in self._kept if not kept.launch.gone.is_set()]
         return self._kept
 
-    def _unreleased(self) -> list[_Kept]:
-        return [kept for kept in self._living() if not kept.is_released]
+    def _of_job(self, work: AttemptRequest) -> list[_Kept]:
+        return [kept for kept in self._living() if kept.run.job_id == work.run.key.job_id]
+
+    def _stoppable(self) -> list[_Kept]:
+        unreleased = (kept for kept in self._living() if not kept.is_released)
+        return [kept for kept in unreleased if not kept.launch.has_daemons]
 
     def _release(self, kept: _Kept, reason: str = "") -> None:
         if kept.is_released:

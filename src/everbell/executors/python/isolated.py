@@ -18,7 +18,7 @@ from everbell.domain.reasons import of_function
 from everbell.domain.run import Outcome
 from everbell.executors.launcher.connection import python_program
 from everbell.executors.process.environment import run_directory
-from everbell.executors.process.running import ProcessRunner, Spawn
+from everbell.executors.process.running import MemoryFailure, ProcessRunner, Spawn
 from everbell.executors.python_child import Report
 from everbell.ports.executor import AttemptRequest, OutputSink
 
@@ -94,7 +94,10 @@ def _merge(outcome: Outcome, path: Path, sink: OutputSink, max_bytes: int) -> Ou
     if outcome.state == "failed" and report.error:
         if report.result:
             sink.write("result", report.result.encode())
-        fields = {**msgspec.structs.asdict(outcome), "error": report.error}
+        # An exception such as BrokenProcessPool doesn't show that memory was its cause.
+        is_memory_failure = isinstance(outcome, MemoryFailure)
+        error = f"{report.error} ({outcome.error})" if is_memory_failure else report.error
+        fields = {**msgspec.structs.asdict(outcome), "error": error}
         return Raised(**fields, exception=substitute(report.error_type, report.traceback))
     if outcome.state != "succeeded":
         return outcome
