@@ -1,6 +1,6 @@
 """Real programs beside `sh -c`: each difference is announced, and its advice removes it.
 
-Unlike a shell, a job starts in an empty directory, and its next run stops what it leaves running.
+Unlike a shell, a job's next run stops what it leaves running.
 """
 
 import contextlib
@@ -19,8 +19,9 @@ from support.processes.nodes import NodeProcess, until
 pytestmark = [pytest.mark.e2e, pytest.mark.requires("rsync", "start-stop-daemon")]
 
 GIT = "git -c user.name=test -c user.email=test@example.com"
-REFUSED_WORK = {"rsync": "rsync -a --delete ./ {out}/", "tar": "tar czf {out}/pages.tgz ."}
-DOUBTFUL_WORK = {
+WORK = {
+    "rsync": "rsync -a --delete ./ {out}/",
+    "tar": "tar czf {out}/pages.tgz .",
     "pattern": "sh -c 'cp *.html {out} 2>/dev/null; true'",
     "git": f"sh -c 'git init -q {{out}} && {GIT} --git-dir {{out}}/.git --work-tree . add .'",
 }
@@ -63,48 +64,19 @@ def results(out):
     return sorted(path.name for path in out.iterdir())
 
 
-@pytest.mark.parametrize("name", REFUSED_WORK)
-def test_a_copy_of_the_directory_is_refused_until_the_job_has_one(node, site, tmp_path, name):
-    out = tmp_path / "out"
-    out.mkdir()
-    command = shlex.split(REFUSED_WORK[name].format(out=out))
-    assert "error: action.argv gives" in type_in(site, node, "job", "create", name, "--", *command)
-
-    type_in(site, node, "job", "create", name, "--cwd", str(site), "--", *command)
-    type_in(site, node, "job", "run", name, "--wait")
-
-    assert results(out)[-1].endswith("index.html")
-
-
-@pytest.mark.parametrize("name", DOUBTFUL_WORK)
-def test_the_advice_gives_a_job_the_files_that_a_shell_has(node, site, tmp_path, name):
-    # A shell runs the program in the site's folder.
+@pytest.mark.parametrize("name", WORK)
+def test_a_typed_job_stores_the_files_that_a_shell_stores(node, site, tmp_path, name):
     of_shell = tmp_path / "of-shell"
     of_job = tmp_path / "of-job"
     for out in (of_shell, of_job):
         out.mkdir()
-    subprocess.run(["sh", "-c", DOUBTFUL_WORK[name].format(out=of_shell)], cwd=site, check=True)
+    subprocess.run(["sh", "-c", WORK[name].format(out=of_shell)], cwd=site, check=True)
 
-    # A job that is created in the same folder stores other files.
-    command = shlex.split(DOUBTFUL_WORK[name].format(out=of_job))
-    created = type_in(site, node, "job", "create", name, "--", *command)
+    type_in(site, node, "job", "create", name, "--", *shlex.split(WORK[name].format(out=of_job)))
     type_in(site, node, "job", "run", name, "--wait")
-    assert results(of_job) != results(of_shell)
 
-    # With the `--cwd` that the warning advised, it stores the same files.
-    [directory] = re.findall(r"warning: .* empty directory.* --cwd (\S+)`", created)
-    edited = type_in(site, node, "job", "edit", name, "--cwd", directory.replace("DIR", str(site)))
-    type_in(site, node, "job", "run", name, "--wait")
-    assert "warning" not in edited
     assert results(of_job) == results(of_shell)
-
-
-def test_why_mentions_the_directory_after_a_missing_file(node, site):
-    type_in(site, node, "job", "create", "count", "--", "wc", "pages.txt")
-    type_in(site, node, "job", "run", "count", "--wait")
-
-    assert "empty directory" in why(site, node, "count")
-    assert "job run count" in type_in(site, node, "failed", "retry", "--job", "count")
+    assert results(of_job)[-1].endswith("index.html")
 
 
 @pytest.fixture
@@ -164,21 +136,6 @@ def test_deleting_a_job_stops_its_daemon(node, site, pid_file):
     type_in(site, node, "job", "delete", "helper", "--yes")
 
     until(lambda: not is_running(pid_file), 30, "the daemon has stopped")
-
-
-def test_why_says_how_to_keep_the_file_of_a_successful_run(node, site):
-    # A run succeeds, but writes its file into a directory that isn't kept.
-    type_in(site, node, "job", "create", "dump", "--", "sh", "-c", "touch dump.sql; true")
-    type_in(site, node, "job", "run", "dump", "--wait")
-
-    # After the command that `why` advises, the advice is gone.
-    [advice] = re.findall(r"keep files.*`everbell (.*--cwd) DIR`", why(site, node, "dump"))
-    everbell(site, os.environ, *shlex.split(advice), str(site))
-    assert "keep files" not in why(site, node, "dump")
-
-    # The file of the next run stays.
-    type_in(site, node, "job", "run", "dump", "--wait")
-    assert (site / "dump.sql").exists()
 
 
 def test_a_timeout_names_the_daemon_without_advice(node, site, pid_file):
