@@ -1,8 +1,9 @@
 """Finds a pipe that stores data, such as ``pg_dump | gzip``, and hides a failure. Pure.
 
 A shell reports only the last program of a pipe, so a broken dump is stored and its run succeeds.
-The text must say what it wants: ``pipefail``, or ``|| true``. A node never changes a text. Other
-pipes are left alone, because ``pipefail`` would fail working ones such as ``sort | head``.
+The text must say what it wants: ``pipefail``, or ``{ pg_dump || true; } | gzip``. A node never
+changes a text. Other pipes are left alone, because ``pipefail`` would fail working ones such as
+``sort | head``.
 """
 
 import re
@@ -39,6 +40,7 @@ _ANSWER_WITH_CODE = frozenset({"diff", "egrep", "fgrep", "grep", "rg", "zgrep"})
 _ECHO_WITH_ESCAPE = re.compile(r"\becho\b[^\n;|&]{0,200}\\[0abcfnrtv]")
 """dash prints a tab for `echo "\\t"`, but bash doesn't."""
 _PIPES = frozenset({"|", "|&"})
+_JOINING = _PIPES | {"&&", "||"}
 _SHELL_WITH_PIPEFAIL = re.compile(r"r?(?:ba|z)sh|m?ksh\d*")
 _ERREXIT = re.compile(r"-[A-Za-z]{0,9}e[A-Za-z]{0,9}|errexit")
 _SHELL_DEPTH_MAX = 3
@@ -53,8 +55,6 @@ class StoringPipe(NamedTuple):
     """The command's shell that has the pipe; None = a shell inside another one's text."""
     is_followed: bool
     """Whether later commands decide the exit code, so that ``pipefail`` alone isn't enough."""
-    exit_at: int | None
-    """Where ``|| exit`` belongs in the text, if it is followed; None = that isn't certain."""
 
 
 def storing_pipes(argv: Sequence[str], depth: int = _SHELL_DEPTH_MAX) -> list[StoringPipe]:
@@ -90,13 +90,15 @@ def _pipes_in(call: ShellCall, shell_words: Sequence[str], depth: int) -> Iterat
         if command.separator in _PIPES:
             continue
         pipe = commands[first : last + 1]
-        first = last + 1
         program = "" if is_handled or _is_accepted(commands, last) else _fed_program(pipe)
+        # After a group such as `{ tar || true; }`, the pipe begins with the group's wordless end.
+        if program and not pipe[0].words and _is_excused(commands, first, call.line):
+            program = _fed_program(pipe[1:])
+        first = last + 1
         if program:
             words = tuple(word.text for part in pipe for word in part.words)
-            end = list_ends[last]
-            is_followed = not exits_on_error and _is_followed(commands, end)
-            yield StoringPipe(program, words, call, is_followed, _exit_position(commands[end]))
+            is_followed = not exits_on_error and _is_followed(commands, list_ends[last])
+            yield StoringPipe(program, words, call, is_followed)
 
 
 def _last_index(words: Sequence[str], word: str) -> int:
@@ -108,6 +110,45 @@ def _is_accepted(commands: Sequence[Command], last: int) -> bool:
     """Return whether ``|| true`` follows the pipe that ends with the command at ``last``."""
     has_alternative = commands[last].separator == "||" and last + 1 < len(commands)
     return has_alternative and commands[last + 1].program in {"true", ":"}
+
+
+def _is_excused(commands: Sequence[Command], last: int, text: str) -> bool:
+    """Return whether the text accepts a failure of each program in a pipe, up to ``last``."""
+    while True:
+        first = last if commands[last].words else _group_start(commands, last, text)
+        if first is None:
+            return False
+        is_accepted = False
+        for at in reversed(range(first, max(last, first + 1))):
+            # A `|| true` covers the commands that are joined to it, as in `cd /srv && tar || true`.
+            if commands[at].separator not in _JOINING:
+                is_accepted = at > first and _is_accepted(commands, at - 1)
+            if not (is_accepted or _only_prints(commands[at])):
+                return False
+        if not first or commands[first - 1].separator not in _PIPES:
+            return True
+        last = first - 1
+
+
+def _group_start(commands: Sequence[Command], end: int, text: str) -> int | None:
+    """Return the first command of the ``{ }`` or ``( )`` whose wordless end is at ``end``.
+
+    None = it is another kind of block, or it contains one.
+    """
+    outer_blocks = commands[end].blocks
+    for at in reversed(range(end)):
+        command = commands[at]
+        if not command.words or command.blocks not in {(*outer_blocks, "{"), (*outer_blocks, "(")}:
+            return None
+        # The commands of two groups in a row have equal blocks, so only the text separates them.
+        word = (*command.assignments, *command.words)[0]
+        if text[: word.end - len(word.text)].rstrip().endswith(command.blocks[-1]):
+            return at
+    return None
+
+
+def _only_prints(command: Command) -> bool:
+    return command.program in _ONLY_PRINT or command.argv == ["cat"]  # as `cat <<EOF`
 
 
 def _list_ends(commands: Sequence[Command]) -> list[int]:
@@ -128,14 +169,6 @@ def _is_followed(commands: Sequence[Command], end: int) -> bool:
     return "?" not in commands[end + 1].parameters
 
 
-def _exit_position(command: Command) -> int | None:
-    # In a condition, a subshell or the background, `exit` would do something else.
-    if set(command.blocks) - {"for"} or command.separator == "&":
-        return None
-    targets = (redirection.target for redirection in command.redirections)
-    return max((word.end for word in (*command.words, *targets)), default=None)
-
-
 def _fed_program(pipe: Sequence[Command]) -> str:
     """Return the program that stores the output of one that can fail; "" = there is none."""
     # With `pipefail`, a working pipe would fail if `grep` finds nothing, or `head` ends it.
@@ -146,8 +179,7 @@ def _fed_program(pipe: Sequence[Command]) -> str:
     for command in pipe:
         if can_fail and (program := _storing_program(command)):
             return program
-        only_prints = command.program in _ONLY_PRINT or command.argv == ["cat"]  # as `cat <<EOF`
-        can_fail = can_fail or not only_prints
+        can_fail = can_fail or not _only_prints(command)
     return ""
 
 
@@ -188,16 +220,17 @@ def with_pipefail(argv: Sequence[str]) -> list[str]:
 
 def corrected(argv: Sequence[str], pipes: Sequence[StoringPipe]) -> list[str] | None:
     """Return a command that fails if one of its ``pipes`` does; None = a person must decide how."""
+    return None if any(pipe.is_followed for pipe in pipes) else _with_pipefail_shell(argv, pipes)
+
+
+def _with_pipefail_shell(argv: Sequence[str], pipes: Sequence[StoringPipe]) -> list[str] | None:
+    """Return a command whose shell has ``pipefail`` for these pipes; None = that isn't safe."""
     call = pipes[0].call
     if call is None or any(pipe.call != call for pipe in pipes):
         return None
     line = call.line
     if not _SHELL_WITH_PIPEFAIL.fullmatch(call.shell_name) and _ECHO_WITH_ESCAPE.search(line):
         return None
-    for position in reversed(dict.fromkeys(pipe.exit_at for pipe in pipes if pipe.is_followed)):
-        if position is None:
-            return None
-        line = f"{line[:position]} || exit{line[position:]}"
 
     words = list(argv)
     at = call.line_at
@@ -205,7 +238,6 @@ def corrected(argv: Sequence[str], pipes: Sequence[StoringPipe]) -> list[str] | 
     is_given_to_su = unwrapped(argv).program in {"su", "runuser"}
     if shell_at < at and words[at] == call.line and not is_given_to_su:
         shell = call.shell if _SHELL_WITH_PIPEFAIL.fullmatch(call.shell_name) else "bash"
-        words[at] = line
         words[shell_at : shell_at + 1] = [shell, "-o", "pipefail"]
     else:  # as in `su postgres -c LINE`, where the user's own shell reads it
         words[at] = words[at].removesuffix(call.line) + shlex.join((*BASH_WITH_PIPEFAIL, line))
@@ -217,9 +249,17 @@ def with_kept_pipefail(action: Mapping[str, Any], stored: Mapping[str, Any]) -> 
 
     An import advises adding ``pipefail`` to a job, so the next import must not remove it.
     """
-    if not any("pipefail" in word for word in stored.get("argv") or ()):
-        return action
+    stored_argv = stored.get("argv") or ()
     argv = action.get("argv") or ()
-    pipes = storing_pipes(argv)
-    command = corrected(argv, pipes) if pipes else None
-    return {**action, "argv": command} if command else action
+    pipes = storing_pipes(argv) if any("pipefail" in word for word in stored_argv) else []
+    command = _with_pipefail_shell(argv, pipes) if pipes else None
+    if command is None:
+        return action
+    if _without_exits(command) == _without_exits(stored_argv):
+        return {**action, "argv": list(stored_argv)}
+    # The line has changed. If it also needs `|| exit`, leave its trap, so that the import warns.
+    return action if any(pipe.is_followed for pipe in pipes) else {**action, "argv": command}
+
+
+def _without_exits(argv: Sequence[str]) -> list[str]:
+    return [word.replace(" || exit", "") for word in argv]
