@@ -1,15 +1,17 @@
 """Finds the crontab lines that this machine's cron still runs, so that no import doubles them.
 
 A line is *live* if a cron is running here, and a crontab that it reads has a line with the same
-words. So the lines of a copy are live too, such as those that ``crontab -l`` prints. A crontab that
-we can't read has no live lines.
+words. So the lines of a copy are live too, such as those that ``crontab -l`` prints. The same words
+in another user's crontab are other work, as with ``$HOME/bin/backup``. A crontab that we can't read
+has no live lines.
 """
 
 import contextlib
 import os
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from everbell.compat.crontab import daemons
 from everbell.compat.crontab.installed import Cron, installed_cron
@@ -34,24 +36,40 @@ _SPOOLS = (
 )
 
 
+class _Place(NamedTuple):
+    """A crontab that cron reads: its path or ``OWN_CRONTAB``, and its user."""
+
+    name: str
+    user: str = ""
+    """Whose lines it has. "" = a line there counts for any job: a system crontab names the user in
+    the line, and people import their own crontab for other users too."""
+
+
 class LiveLines:
     """The lines that cron runs on this machine."""
 
-    def __init__(self, places: Mapping[tuple[str, ...], str]) -> None:
+    def __init__(self, places: Mapping[tuple[str, ...], Sequence[_Place]]) -> None:
         self._places = places
 
-    def place_of(self, line_text: str) -> str:
-        """Return the path of the crontab that has this line, or "your crontab"; "" = not live."""
-        return self._places.get(tuple(line_text.split()), "")
+    def place_of(self, line_text: str, user: str = "", source: str = "") -> str:
+        """Return the path of the crontab that has this line, or "your crontab"; "" = not live.
+
+        With ``user``, the crontabs of other users don't count, except the file ``source`` from
+        which the line was read.
+        """
+        for place in self._places.get(tuple(line_text.split()), ()):
+            if not user or place.user in {"", user} or place.name == source:
+                return place.name
+        return ""
 
 
 def live_lines() -> LiveLines:
     """Read the lines that cron runs now. It blocks, and may run ``crontab -l``."""
-    places: dict[tuple[str, ...], str] = {}
+    places: dict[tuple[str, ...], list[_Place]] = {}
     if _may_cron_run():
         for place, text in _crontabs():
             for line in filter(ENTRY.match, text.split("\n")):
-                places.setdefault(tuple(line.split()), place)
+                places.setdefault(tuple(line.split()), []).append(place)
     return LiveLines(places)
 
 
@@ -86,7 +104,7 @@ def _status_of(process: Path) -> dict[str, str]:
     return {name: value.strip() for name, _, value in fields}
 
 
-def _crontabs() -> Iterator[tuple[str, str]]:
+def _crontabs() -> Iterator[tuple[_Place, str]]:
     """Yield the place and the text of each crontab that cron reads, and that we can read."""
     cron = installed_cron()
     cron_d = _children(ROOT / "etc/cron.d")
@@ -94,10 +112,10 @@ def _crontabs() -> Iterator[tuple[str, str]]:
     system_paths += [path for path in cron_d if not daemons.ignored_name(cron, path.name)]
     user_paths = [path for spool in _SPOOLS for path in _children(ROOT / spool)]
     for path in user_paths:
-        yield str(path), _text_for_cron(cron, path, system=False)
+        yield _Place(str(path), path.name), _text_for_cron(cron, path, system=False)
     for path in system_paths:
-        yield str(path), _text_for_cron(cron, path, system=True)
-    yield OWN_CRONTAB, _own_crontab()  # only root can read the files of users
+        yield _Place(str(path)), _text_for_cron(cron, path, system=True)
+    yield _Place(OWN_CRONTAB), _own_crontab()  # only root can read the files of users
 
 
 def _text_for_cron(cron: Cron, path: Path, *, system: bool) -> str:

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from everbell.compat.crontab import live
-from everbell.usecases.importing.crontab_jobs import Fitted
+from everbell.usecases.importing.crontab_jobs import Body, Fitted
 
 _SHOWN = 3
 
@@ -33,9 +33,20 @@ def doubled_lines(fitted: Fitted) -> Doubled | None:
     if not fitted.starting:
         return None
     lines = live.live_lines()
-    places = {name: lines.place_of(entry.text) for name, entry in fitted.starting.items()}
+    users = {body["name"]: _user_of_line(body) for body in fitted.bodies}
+    places = {
+        name: lines.place_of(entry.text, users[name], fitted.owner.path)
+        for name, entry in fitted.starting.items()
+    }
     names = [name for name, place in places.items() if place]
     return Doubled(names, sorted({places[name] for name in names})) if names else None
+
+
+def _user_of_line(body: Body) -> str:
+    """Return the name of the user from whose crontab a job's line is; "" = unknown."""
+    user: str = body["action"].get("user") or ""
+    # A job gets root by default when root imports a copy, which can be of anyone's crontab.
+    return "" if user == "root" or user.isdigit() else user
 
 
 def _some(texts: list[str]) -> str:

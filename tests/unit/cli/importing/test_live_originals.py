@@ -18,7 +18,7 @@ from everbell.cli.messages import EXIT_OK, EXIT_USAGE
 from everbell.compat.crontab.moved import MARK
 from everbell.domain.schedule import parse
 from everbell.importing import delayed_slots, originals, systemctl
-from support.machines.fake_machine import MOVE, UNITS, Killed, fake_machine
+from support.machines.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
 from support.machines.fake_processes import start_process
 
 pytestmark = pytest.mark.requires("root")
@@ -96,6 +96,28 @@ def test_yes_does_not_double_a_line_and_the_hint_moves_it(machine, live_crontab)
 
     assert live_crontab.read_text() == MARK + LINE
     assert len(enabled_jobs(machine)) == 1
+
+
+@pytest.mark.parametrize(
+    ("file", "options", "is_imported"),
+    [
+        pytest.param("copy", ("--user", "nobody"), True, id="another user's line"),
+        pytest.param("copy", ("--user", "daemon"), False, id="the user's own line"),
+        pytest.param("copy", (), False, id="a copy of an unknown user's line"),
+        pytest.param(f"{SPOOL}/daemon", ("--user", "nobody"), False, id="the live file itself"),
+    ],
+)
+def test_the_same_words_in_another_users_crontab_are_other_work(
+    machine, file, options, is_imported
+):
+    start_process(machine.root, "cron")
+    machine.write("copy", "0 3 * * * $HOME/bin/backup\n")
+    machine.write(f"{SPOOL}/daemon", "0 3 * * * $HOME/bin/backup\n", "daemon")
+
+    machine.cli("import", "crontab", str(machine.root / file), *options)
+
+    assert ("would run twice" not in machine.cli.err) == is_imported
+    assert bool(machine.jobs()) == is_imported
 
 
 @pytest.mark.parametrize("source", ["machine", "systemd"])
