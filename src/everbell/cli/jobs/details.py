@@ -31,6 +31,7 @@ from everbell.cli.output import (
     print_record,
     with_short_times,
 )
+from everbell.domain.jobs.actions import HOME
 from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.times import duration_text
@@ -165,6 +166,10 @@ def _settings_in_words(job: JobJson) -> dict[str, Any]:
         return words | {"action": None}
     if action["kind"] in {"command", "script"} and not action["cwd"]:
         words["directory"] = "an empty one; --cwd sets another"
+    elif action["kind"] in {"command", "script"} and action["cwd"] == HOME:
+        words["directory"] = "its user's home, unless that is missing or holds Everbell's files"
+        action = action.copy()
+        action["cwd"] = None  # its own row says more than `cwd ~`
     return words | {"action": _action(action)}
 
 
