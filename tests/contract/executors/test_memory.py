@@ -33,9 +33,10 @@ def python(code):
     return f"{sys.executable} -I -S -c {shlex.quote(f'import mmap, os, time\n{code}')}"
 
 
-def holding(mib):
-    """Return a command that prints its process id, and then holds memory until it is killed."""
-    return python(f"print(os.getpid(), flush=True); data = b'x' * ({mib} << 20); time.sleep(900)")
+def holding(mib, forks=0):
+    """Return a command whose processes print their ids, and hold memory until they are killed."""
+    hold = f"os.write(1, b'%d\\n' % os.getpid()); data = b'x' * ({mib} << 20); time.sleep(900)"
+    return python("os.fork(); " * forks + hold)
 
 
 async def run(command, text, **fields):
@@ -125,7 +126,7 @@ def test_a_node_of_release_2_gets_only_messages_that_it_knows(count_a_kill):
     ("text", "leftovers"),
     [
         pytest.param(f"{holding(80)}; echo finished", "wait", id="one large process"),
-        pytest.param(f"{holding(20)} & " * 4 + "wait", "wait", id="many small ones"),
+        pytest.param(holding(9, forks=3), "wait", id="many small ones"),
         pytest.param(f"(setsid {holding(80)} &); sleep 900", "stop_group", id="a detached one"),
     ],
 )

@@ -21,6 +21,7 @@ from collections.abc import Collection
 from everbell.executors.launcher import linux
 from everbell.executors.launcher.members import (
     FLAGS,
+    FORKED_WITHOUT_EXEC,
     PARENT,
     START_TIME,
     STATE,
@@ -35,9 +36,6 @@ PYTHON_OPTIONS = ("-I", "-S", "-c")
 """A launcher's command has these options, followed by code that imports from ``_PACKAGE``. Nodes
 recognize the launchers of other releases by that, so neither may change."""
 _PACKAGE = "from everbell.executors.launcher"
-
-_FORKED_WITHOUT_EXEC = 0x40
-"""The kernel's flag ``PF_FORKNOEXEC``."""
 
 
 def kill_leftovers(launch_ids: Collection[int], users: Collection[Ids | None]) -> bool:
@@ -107,7 +105,7 @@ class _Search(Descendants):
         """Return whether a process is a living launcher. A dead process has no command."""
         _, stat = self._stat(pid)
         # A launcher's child has the same command until it has become its program.
-        if not stat or int(stat[FLAGS]) & _FORKED_WITHOUT_EXEC:
+        if not stat or int(stat[FLAGS]) & FORKED_WITHOUT_EXEC:
             return False
         _, *arguments = os.fsdecode(self.read(f"/proc/{pid}/cmdline")).split("\0")
         count = len(PYTHON_OPTIONS)

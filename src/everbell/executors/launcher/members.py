@@ -30,9 +30,15 @@ PARENT = 1
 GROUP = 2
 SESSION = 3
 FLAGS = 6
+MINOR_FAULTS = 7
 CPU_TICKS = slice(11, 15)  # user and system time, of the process and of its reaped children
 THREADS = 17
 START_TIME = 19
+
+FORKED_WITHOUT_EXEC = 0x40
+"""The kernel's flag ``PF_FORKNOEXEC``."""
+_VFORK_FAULTS_MAX = 30
+"""A child of ``vfork`` uses its parent's pages, so it causes only a few page faults."""
 
 
 Reaped = tuple[int, int, resource.struct_rusage, int]
@@ -48,6 +54,9 @@ class Member(NamedTuple):
     group: int
     cpu_s: float
     is_runnable: bool
+    may_be_vfork: bool = False
+    """Whether it may be about to become a program. Until then, a child of ``vfork`` has the very
+    same memory as its parent, and both show all of it as their own."""
 
 
 class Sessions:
@@ -206,7 +215,10 @@ class Descendants(Sessions):
                 cpu_s = sum(map(int, stat[CPU_TICKS])) / os.sysconf("SC_CLK_TCK")
                 is_runnable = stat[STATE] in b"RD"  # running, or waiting for a disk
                 born = int(stat[START_TIME])
-                members.append(Member(pid, born, name, int(stat[GROUP]), cpu_s, is_runnable))
+                group = int(stat[GROUP])
+                is_fork = bool(int(stat[FLAGS]) & FORKED_WITHOUT_EXEC)
+                may_be_vfork = is_fork and int(stat[MINOR_FAULTS]) <= _VFORK_FAULTS_MAX
+                members.append(Member(pid, born, name, group, cpu_s, is_runnable, may_be_vfork))
             pending += [(child, pid) for child in self._children(pid)]
         return members
 

@@ -30,28 +30,7 @@ def share_bytes(rollup: bytes) -> int:
     return sum(size_of(rollup, name) for name in (b"\nPss_Anon:", b"\nPss_Shmem:", b"\nSwapPss:"))
 
 
-def without_vforks(statuses: dict[int, bytes]) -> dict[int, bytes]:
-    """Return the files ``status`` by process id, except those that repeat their parent's memory.
-
-    While a process starts a program with ``vfork``, its child has the very same memory, and both
-    show all of it as their own. After a plain ``fork``, the figures that we compare differ.
-    """
-
-    def figures(status: bytes) -> tuple[int, int]:
-        return size_of(status, b"\nRssFile:"), size_of(status, b"\nVmPTE:")
-
-    return {
-        pid: status
-        for pid, status in statuses.items()
-        if figures(status) != figures(statuses.get(_number(status, b"\nPPid:"), b""))
-    }
-
-
 def size_of(text: bytes, name: bytes) -> int:
     """Return the bytes in a line such as ``VmRSS: 12 kB``; 0 if there is none."""
-    return _number(text, name) * 1024
-
-
-def _number(text: bytes, name: bytes) -> int:
     words = text.partition(name)[2].split(maxsplit=1)
-    return int(words[0]) if words else 0
+    return int(words[0]) * 1024 if words else 0

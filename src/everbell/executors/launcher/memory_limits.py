@@ -59,16 +59,13 @@ class _Watch:
         return used_bytes if used_bytes > self._max_bytes else 0
 
     def _measure(self) -> Check:
-        known_pids = self._held.keys()
         members = self._processes.members(self._launch_id)
         statuses = self._statuses(member.pid for member in members)
         self._held = {pid: memory.held_bytes(status) for pid, status in statuses.items()}
         largest = max(map(memory.anonymous_bytes, statuses.values()), default=0)
         if largest > self._max_bytes or sum(self._held.values()) <= self._max_bytes:
             return largest
-        # `without_vforks` misses a child if another thread of its parent changes their memory just
-        # then. Such a child rarely lasts, so a process only counts from its second check.
-        pids = [pid for pid in memory.without_vforks(statuses) if pid in known_pids]
+        pids = [member.pid for member in members if not member.may_be_vfork]
         return (yield from self._add_shares(pids))
 
     def _add_shares(self, pids: list[int]) -> Check:

@@ -127,6 +127,8 @@ def _sample(proc: Descendants, launch_id: int, tally: _Tally) -> Iterator[bool]:
     """Update the peak of a run. Yields before each slow read, so that output keeps flowing."""
     held = {}
     for member in proc.members(launch_id):
+        if member.may_be_vfork:
+            continue
         status = proc.read(f"/proc/{member.pid}/status")
         held[member.pid] = held_bytes(status)
         tally.sampled = max(tally.sampled, size_of(status, b"\nVmHWM:"))
