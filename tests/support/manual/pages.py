@@ -6,6 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -58,6 +59,8 @@ WAITS = re.compile(r"run \S+ is queued: |note: no node is running")
 """Only printed on a busy machine, or by a page that needs no node. Readers have one."""
 HOME = "/srv"
 """Pages show this for the directory in which their commands run."""
+USER_HOME = "/home/user"
+"""And this for the home of the user who types them."""
 IN_BACKGROUND = re.compile(r" &( echo \$! .*)?$")
 STARTS_NODE = re.compile(r"everbell start .*2>>? (\S+) &")
 STARTS_WEB_SERVER = re.compile(r"(receiver\.py|uvicorn) .* &$")
@@ -242,6 +245,7 @@ class Shell:
         if not installed:
             places.insert(0, str(directory.parent))
             program.write_script(directory.parent / "everbell")
+        self._user_home = tempfile.mkdtemp(prefix="home-", dir=directory.parent)
         self.process = subprocess.Popen(
             ["bash", "--noprofile", "--norc"],
             cwd=directory,
@@ -252,7 +256,7 @@ class Shell:
             start_new_session=True,
             env={
                 "PATH": ":".join(places),
-                "HOME": str(directory),
+                "HOME": self._user_home,
                 "LANG": "C.UTF-8",
                 "COLUMNS": "200",
                 "NO_COLOR": "1",
@@ -285,6 +289,7 @@ class Shell:
             seen += os.read(self.master, 65536)
         text = seen[: last.start()].decode().replace("\r\n", "\n")
         text = replace_ports(text, {port: shown for shown, port in self.ports.items()})
+        text = text.replace(self._user_home, USER_HOME)
         return text.replace(str(self.directory), HOME).splitlines(), int(last[1])
 
     def _expect_server(self, command: str) -> None:

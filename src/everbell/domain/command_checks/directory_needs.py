@@ -29,7 +29,7 @@ _WRITE_NO_FILE = frozenset({
 })  # fmt: skip
 """Programs that neither write a file nor decide whether the next command runs."""
 _ONLY_DELETE = frozenset({"find", "rm"})
-_DIRECTORY = r"(?:\.|\$PWD|\$\{PWD\}|\$\(pwd\))(?:/[.*]?)?"
+_DIRECTORY = r"(?:(?:\.|\$PWD|\$\{PWD\}|\$\(pwd\))(?:/[.*]?)?|\*)"
 _WHOLE_DIRECTORY = re.compile(_DIRECTORY)
 _MAY_NAME_DIRECTORY = re.compile(rf"(?<![\w./]){_DIRECTORY}(?![\w./])")
 _PATTERN_OPTION = re.compile(r"--(?:exclude|include|filter)")

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.command_checks.directory_needs import reads_empty_directory
+from everbell.domain.command_checks.directory_needs import directory_need
 from everbell.domain.command_checks.traps import new_traps
 from everbell.domain.jobs.actions import CommandAction, ScriptAction
 from everbell.domain.jobs.definition import Definition
@@ -35,14 +35,18 @@ find . -mtime +7 -delete
 sh -c 'set -e; echo cleaning; rm -rf ./*'
 """
 TRAPS_THAT_STILL_START = """\
-sh -c 'pg_dump shop > shop.sql'
-rsync -a web1:/srv/site/ .
+sh -c 'pg_dump shop > a.sql; cp a.sql /b/; rm -rf *'
 sh -c 'wget -q https://example.com/a; tar czf /b/x.tgz .'
 sh -c 'rm -rf ./*; pg_dump shop > /b/x.sql'
 sh -c 'pack() { tar czf /b/x.tgz .; }; pg_dump shop > a.sql; pack'
 sh -c 'if [ "$1" = mirror ]; then rsync -a ./ /srv/mirror/; fi; pg_dump shop > /b/x.sql'
 """
 HARMLESS = """\
+sh -c 'pg_dump shop > shop.sql'
+sh -c '. app/env.sh; ./task.sh >> app.log'
+rsync -a web1:/srv/site/ .
+aws s3 sync /srv s3://pages --exclude '*' --include '*.html'
+find /srv/spool -name '*' -delete
 sh -c 'aide --check 2>&1 | mail root'
 sh -c 'openssl s_client -connect a:443 | openssl x509 -checkend 86400'
 sh -c 'curl -s https://example.com/a.gz | gzip -d > /srv/a'
@@ -90,19 +94,22 @@ def test_a_pipe_that_stores_data_is_a_trap(line):
 
 
 @pytest.mark.parametrize("line", (DIRECTORY_TRAPS + TRAPS_THAT_STILL_START).splitlines())
-def test_work_in_the_empty_directory_is_a_trap_until_the_job_has_its_own(line):
+def test_work_on_the_whole_directory_is_a_trap_until_the_job_names_it(line):
     assert kinds(job(line)) == ["directory"]
+    assert kinds(job(line, cwd="~")) == ["directory"]
     assert kinds(job(line, cwd="/srv")) == []
 
 
 @pytest.mark.parametrize("line", DIRECTORY_TRAPS.splitlines())
 def test_a_stored_job_that_would_read_the_empty_directory_does_not_start(line):
-    assert reads_empty_directory(job(line).action)
+    assert directory_need(job(line).action).is_certain
 
 
 @pytest.mark.parametrize("line", (TRAPS_THAT_STILL_START + HARMLESS).splitlines())
 def test_other_stored_jobs_start(line):
-    assert reads_empty_directory(job(line).action) is None
+    need = directory_need(job(line).action)
+
+    assert need is None or not need.is_certain
 
 
 @pytest.mark.parametrize("line", HARMLESS.splitlines())
