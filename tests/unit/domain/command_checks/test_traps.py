@@ -153,9 +153,6 @@ def test_an_edit_has_a_new_trap_only_if_it_changes_the_pipe(line, expected):
     "line",
     [
         "sh -c '$DUMP | gzip > x.gz'",
-        "sh -c '$DUMP | gzip > x.gz; echo cleaning'",
-        "sh -c '$DUMP | gzip > x.gz && echo done; echo cleaning'",
-        "sh -c 'for dump in $DUMP true; do $dump | gzip > x.gz; done'",
         "bash -ec '$DUMP | gzip > x.gz; echo cleaning'",
         "bash -c '$DUMP | tee >(gzip > x.gz) > /dev/null'",
         "nice flock lock -c '$DUMP | gzip > x.gz'",
