@@ -70,6 +70,25 @@ def postgres_programs() -> Path | None:
     return None
 
 
+def memory_cgroup_parent() -> Path | None:
+    """Return the nearest control group of this process whose children can have a memory limit."""
+    root = Path("/sys/fs/cgroup")
+    for line in Path("/proc/self/cgroup").read_text().splitlines():
+        _, controllers, name = line.split(":", 2)
+        if controllers == "memory":  # cgroup v1
+            # A container sees its own group at the top.
+            groups = [root / "memory" / name.lstrip("/"), root / "memory"]
+            return next((group for group in groups if os.access(group, os.W_OK)), None)
+        if not controllers and (root / "cgroup.controllers").exists():
+            # In v2, a group with processes can't pass the controller on, but an ancestor can.
+            own = root / name.lstrip("/")
+            for group in (own, *own.parents):
+                passed_on = group / "cgroup.subtree_control"
+                if os.access(passed_on, os.W_OK) and "memory" in passed_on.read_text().split():
+                    return group
+    return None
+
+
 @cache
 def _has_git_history() -> bool:
     command = ["git", "-c", "safe.directory=*", "cat-file", "-e", _FIRST_RELEASE]
@@ -92,6 +111,7 @@ REQUIREMENTS = {
     },
     "root": Requirement(lambda: os.geteuid() == 0, "run the tests as root"),
     "loop-devices": Requirement(Path("/dev/loop-control").exists, "don't test in a container"),
+    "memory-cgroup": Requirement(memory_cgroup_parent, "test as root, and not in a container"),
     "mkfs.ext4": _program("mkfs.ext4")._replace(advice="install e2fsprogs"),
     "java": _program("javac"),  # `java X.java` needs the compiler, which a runtime alone lacks
     "git-history": Requirement(_has_git_history, "run `git fetch --unshallow`"),

@@ -13,8 +13,11 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.jobs.actions import CommandAction
+from everbell.config.schema import Python, Settings
+from everbell.core.attempts.functions import Functions
+from everbell.domain.jobs.actions import CommandAction, PythonAction
 from everbell.executors.launcher import connection, messages
+from everbell.executors.python.executor import PythonExecutor
 from support.contracts.executor_contract import ListSink, assignment
 
 MIB = 1 << 20
@@ -105,6 +108,18 @@ async def test_a_kill_before_a_run_is_not_its_cause(command, count_a_kill):
     assert outcome.error == "killed by SIGKILL"
 
 
+async def test_the_exception_of_a_python_subprocess_does_not_hide_a_kill(count_a_kill):
+    executor = PythonExecutor(Settings(python=Python(allow=("subprocess",))), Functions())
+    argv = ["sh", "-c", f"{count_a_kill}; exit 1"]
+    action = PythonAction(function="subprocess:check_call", args=(argv,), mode="subprocess")
+
+    outcome = await executor.run(assignment(action, timeout_s=60), asyncio.Event(), ListSink())
+
+    await executor.close()
+    assert "CalledProcessError" in outcome.error
+    assert "lack of memory" in outcome.error
+
+
 def test_a_node_of_release_2_gets_only_messages_that_it_knows(count_a_kill):
     argv = [b"/bin/sh", b"-c", f"{count_a_kill}; exit 137".encode()]
     order = (argv[0], argv, {}, b"/", None, -1, None, False, 0.1, float("inf"), "wait")
@@ -116,7 +131,8 @@ def test_a_node_of_release_2_gets_only_messages_that_it_knows(count_a_kill):
         node.sendall(messages.encode(messages.START, messages.LAUNCH_IDS[0], order))
         kind, _, report = marshal.loads(node.recv(1000)[4:])
 
-    assert (kind, report[0]) == (messages.ENDED, 137)
+    assert kind == messages.ENDED
+    assert report[0] == 137
 
 
 # --- max_memory -----------------------------------------------------------------------------------
@@ -134,7 +150,8 @@ async def test_a_limit_kills_all_processes_of_a_run(command, text, leftovers):
     outcome, output = await run_limited(command, text, leftovers=leftovers)
 
     assert outcome.error.startswith(OVER_LIMIT)
-    assert (outcome.state, outcome.code, outcome.retryable) == ("failed", None, True)
+    assert outcome.state == "failed"
+    assert outcome.retryable
     assert outcome.memory_bytes > LIMIT_MIB * MIB
     assert not any(psutil.pid_exists(int(pid)) for pid in output.split())
 

@@ -1,6 +1,6 @@
 """Real programs beside `sh -c`: each difference is announced, and its advice removes it.
 
-Unlike a shell, a job's next run stops what it leaves running.
+Unlike a shell, a job's next run stops what it leaves running, unless that is a daemon.
 """
 
 import contextlib
@@ -26,6 +26,7 @@ WORK = {
     "git": f"sh -c 'git init -q {{out}} && {GIT} --git-dir {{out}}/.git --work-tree . add .'",
 }
 DAEMON = "start-stop-daemon --start -b --make-pidfile --pidfile {} --startas /bin/sleep -- 300"
+HELPER = "nohup sleep 300 > /dev/null 2>&1 & echo $! > {}"
 
 
 @pytest.fixture(scope="module")
@@ -94,28 +95,34 @@ def is_running(pid_file):
         return False
 
 
-def test_the_advice_keeps_a_daemon_as_a_shell_does(node, site, pid_file):
-    # A shell leaves the daemon running.
-    subprocess.run(["sh", "-c", DAEMON.format(pid_file)], check=True)
-    until(lambda: is_running(pid_file), 20, "the shell's daemon is running")
-    psutil.Process(int(pid_file.read_text())).kill()
-    pid_file.unlink()
-
-    # A job leaves it running too, but only until its next run.
-    type_in(site, node, "job", "create", "restart", "--", *DAEMON.format(pid_file).split())
-    type_in(site, node, "job", "run", "restart", "--wait")
-    first_daemon = psutil.Process(int(pid_file.read_text()))
-    type_in(site, node, "job", "run", "restart", "--wait")
-    assert not first_daemon.is_running()
-
-    # After the command that `why` advises, the daemon stays, and the advice is gone.
+def test_a_daemon_survives_the_next_run_as_in_a_shell(node, site, pid_file):
+    type_in(site, node, "job", "create", "ensure", "--", *DAEMON.format(pid_file).split())
+    type_in(site, node, "job", "run", "ensure", "--wait")
     daemon = psutil.Process(int(pid_file.read_text()))
+    assert "left sleep running as a daemon" in why(site, node, "ensure")
+
+    type_in(site, node, "job", "run", "ensure", "--wait")
+
+    assert daemon.is_running()
+
+
+def test_the_advice_keeps_a_background_program_as_a_shell_does(node, site, pid_file):
+    # A job leaves it running, but only until its next run.
+    type_in(site, node, "job", "create", "restart", "--", "sh", "-c", HELPER.format(pid_file))
+    type_in(site, node, "job", "run", "restart", "--wait")
+    first_helper = psutil.Process(int(pid_file.read_text()))
+    type_in(site, node, "job", "run", "restart", "--wait")
+    assert not first_helper.is_running()
+
+    # After the command that `why` advises, the program stays, and the advice is gone.
+    helper = psutil.Process(int(pid_file.read_text()))
     explanation = why(site, node, "restart")
     [advice] = re.findall(r"run stopped sleep.*`everbell (.*--keep-background)`", explanation)
     everbell(site, os.environ, *shlex.split(advice))
     type_in(site, node, "job", "run", "restart", "--wait")
-    assert daemon.is_running()
+    assert helper.is_running()
     assert "left running" not in why(site, node, "restart")
+    helper.kill()
 
 
 def test_why_names_what_a_failed_run_has_stopped(node, site, pid_file):
@@ -128,14 +135,14 @@ def test_why_names_what_a_failed_run_has_stopped(node, site, pid_file):
     assert re.search("stopped tail, sleep, .* if it is a server that should stay", explanation)
 
 
-def test_deleting_a_job_stops_its_daemon(node, site, pid_file):
-    type_in(site, node, "job", "create", "helper", "--", *DAEMON.format(pid_file).split())
+def test_deleting_a_job_stops_its_background_program(node, site, pid_file):
+    type_in(site, node, "job", "create", "helper", "--", "sh", "-c", HELPER.format(pid_file))
     type_in(site, node, "job", "run", "helper", "--wait")
     assert is_running(pid_file)
 
     type_in(site, node, "job", "delete", "helper", "--yes")
 
-    until(lambda: not is_running(pid_file), 30, "the daemon has stopped")
+    until(lambda: not is_running(pid_file), 30, "the program has stopped")
 
 
 def test_a_timeout_names_the_daemon_without_advice(node, site, pid_file):

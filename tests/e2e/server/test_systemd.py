@@ -377,6 +377,13 @@ def assert_no_job_starts_in_the_nodes_directory(node):
     assert refused["error"].startswith("can't enter the working directory")
 
 
+def assert_the_kernel_prefers_to_kill_a_job(node):
+    """The launcher must still change its score after it has examined the jobs of other users."""
+    node.make("/jobs", {"name": "score", "action": probe("cat /proc/self/oom_score_adj")})
+
+    assert run_to_its_end(node, "score").split()[-1] == "300"
+
+
 def assert_other_ways_to_store_a_command_leak_nothing(node, project, secret_words):
     spy = probe(READ_ENVIRONMENTS)
     harmless = {"kind": "command", "argv": ["sh"]}
@@ -429,6 +436,7 @@ def test_commands_reach_nothing_of_the_node_or_of_another_project(machine, node)
         assert output.startswith(f"{beta.uid}\nSeccomp:\t2\n"), (name, output)
         assert found_in(output, [*secret_words, "stopped"]) == [], (name, output)
     assert_no_job_starts_in_the_nodes_directory(node)
+    assert_the_kernel_prefers_to_kill_a_job(node)
     assert_other_ways_to_store_a_command_leak_nothing(node, beta, secret_words)
 
     # The node can still cancel alpha's command, although that runs as another user.
