@@ -50,7 +50,7 @@ RestartPreventExitStatus={final_exit_codes}
 TimeoutStopSec=60
 LimitNOFILE=65536
 
-# If a job uses too much memory, only that job is killed.
+# If the kernel kills a job for lack of memory, the service continues.
 OOMPolicy=continue
 
 # Allow the node to run commands as other users (execution.project_uids, execution.user, \
