@@ -1,5 +1,6 @@
 """What all tests share. Kept minimal: fixtures live next to the tests that use them."""
 
+import contextlib
 import fcntl
 import gc
 import os
@@ -13,7 +14,7 @@ from hypothesis import HealthCheck, settings
 from everbell.compat.crontab import live
 from everbell.config import service
 from everbell.stores.sqlite.connection import empty_database
-from everbell.telemetry.disk import RESERVE_NAME, Reserve
+from everbell.telemetry.disk import SPARE_NAME, SpareFile
 from support import closing_tls
 from support.effort import EFFORT
 from support.machines.fake_processes import start_process
@@ -80,8 +81,11 @@ def _without_reserves(request: pytest.FixtureRequest) -> Iterator[None]:
     home = request.getfixturevalue("tmp_path") if "tmp_path" in request.fixturenames else None
     yield
     for directory, _, names in os.walk(home) if home else ():
-        if RESERVE_NAME in names:
-            Reserve(Path(directory)).remove()
+        if SPARE_NAME in names:
+            SpareFile(Path(directory)).remove()
+            for file in Path(directory).glob("*.db*"):
+                with contextlib.suppress(OSError):
+                    os.truncate(file, file.stat().st_size)  # frees the blocks beyond its end
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from everbell.domain.health.server import ServerProblem
 from everbell.domain.holds import Hold
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.times import DAY_US, US
-from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
+from everbell.telemetry.disk import SPARE_BYTES, SPARE_NAME, DatabaseDisk, SpareFile
 from everbell.usecases import holds, secrets
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects, signing
@@ -33,11 +33,13 @@ async def add_alert(world, name, path, project=None, **fields):
 
 
 @contextlib.asynccontextmanager
-async def watched(world, directory=None, reserve=None):
+async def watched(world, directory=None, spare_file=None):
     """Let the node report its own problems during the block."""
     problems = partial(own_problems, world.node, "db1", DatabaseDisk(directory, "db1"))
     services = dataclasses.replace(world.services, own_problems=problems)
-    alerts = OwnAlerts(world.node, services, world.node.dependencies.executors["notify"], reserve)
+    alerts = OwnAlerts(
+        world.node, services, world.node.dependencies.executors["notify"], spare_file
+    )
     tasks = [asyncio.create_task(run()) for run in alerts.tasks().values()]
     await world.clock.sleep(1)
     yield
@@ -308,16 +310,16 @@ async def test_a_disk_near_the_limit_is_reported_once(world, monkeypatch, tmp_pa
 
 
 class Disk:
-    """A small disk. ``room_bytes`` is what other files leave, including the node's reserve."""
+    """A small disk. ``room_bytes`` is what other files leave, including the node's spare file."""
 
     def __init__(self, directory):
         self.directory = directory
-        self.reserve_file = directory / RESERVE_NAME
+        self.spare_file = directory / SPARE_NAME
         self.room_bytes = 100e6
 
     def usage(self, _path):
-        reserved = self.reserve_file.stat().st_size if self.reserve_file.exists() else 0
-        return SimpleNamespace(total=200e6, free=self.room_bytes - reserved)
+        spare_bytes = self.spare_file.stat().st_size if self.spare_file.exists() else 0
+        return SimpleNamespace(total=200e6, free=self.room_bytes - spare_bytes)
 
 
 @pytest.fixture
@@ -328,7 +330,7 @@ def disk(monkeypatch, tmp_path):
 
 
 async def use_all_space(world, disk):
-    disk.room_bytes = RESERVE_BYTES
+    disk.room_bytes = SPARE_BYTES
     await world.clock.sleep(7)
 
 
@@ -338,7 +340,7 @@ async def exceed_quota(world, disk):
     async def over_quota(*_):
         raise DiskFull("full")
 
-    disk.room_bytes = 1.9 * RESERVE_BYTES
+    disk.room_bytes = 1.9 * SPARE_BYTES
     world.database.heartbeat = over_quota
     await world.clock.sleep(7)
     del world.database.heartbeat
@@ -346,43 +348,43 @@ async def exceed_quota(world, disk):
 
 @pytest.mark.parametrize("fill", [use_all_space, exceed_quota])
 @with_receivers()
-async def test_a_full_disk_releases_the_reserve_and_is_reported_at_once(world, disk, fill):
+async def test_a_full_disk_releases_the_spare_file_and_is_reported_at_once(world, disk, fill):
     await add_alert(world, "ops", "alert")
 
-    async with watched(world, disk.directory, Reserve(disk.directory)):
+    async with watched(world, disk.directory, SpareFile(disk.directory)):
         await fill(world, disk)
 
-        assert disk.reserve_file.stat().st_size == 0
+        assert disk.spare_file.stat().st_size == 0
         [message] = world.about_node
         assert message.data["node"]["problem"] == "low_disk"
 
 
 @pytest.mark.parametrize("fill", [use_all_space, exceed_quota])
 @with_receivers()
-async def test_the_reserve_returns_only_when_there_is_twice_its_room(world, disk, fill):
+async def test_the_spare_file_returns_only_when_there_is_twice_its_room(world, disk, fill):
     await add_alert(world, "ops", "alert")
 
-    async with watched(world, disk.directory, Reserve(disk.directory)):
+    async with watched(world, disk.directory, SpareFile(disk.directory)):
         await fill(world, disk)
         await world.clock.sleep(60)
-        assert disk.reserve_file.stat().st_size == 0
+        assert disk.spare_file.stat().st_size == 0
         assert len(world.about_node) == 1
 
-        disk.room_bytes = 2 * RESERVE_BYTES
+        disk.room_bytes = 2 * SPARE_BYTES
         await world.clock.sleep(45)
 
-        assert disk.reserve_file.stat().st_size == RESERVE_BYTES
+        assert disk.spare_file.stat().st_size == SPARE_BYTES
         assert world.about_node[-1].data["node"]["is_over"]
 
 
 @with_receivers()
-async def test_the_reserve_takes_real_space_until_the_node_stops(world, disk):
-    async with watched(world, disk.directory, Reserve(disk.directory)):
-        allocated_bytes = disk.reserve_file.stat().st_blocks * 512
+async def test_the_spare_file_takes_real_space_until_the_node_stops(world, disk):
+    async with watched(world, disk.directory, SpareFile(disk.directory)):
+        allocated_bytes = disk.spare_file.stat().st_blocks * 512
     await world.clock.sleep(1)
 
-    assert allocated_bytes >= RESERVE_BYTES
-    assert not disk.reserve_file.exists()
+    assert allocated_bytes >= SPARE_BYTES
+    assert not disk.spare_file.exists()
 
 
 @with_receivers()

@@ -16,7 +16,7 @@ from everbell.domain.cluster.formats import FORMAT
 from everbell.executors.registry import build_executors
 from everbell.ports.agents import Sync
 from everbell.stores.sqlite import SqliteStore
-from everbell.telemetry.disk import Reserve
+from everbell.telemetry.disk import SpareFile
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
 from everbell.usecases.alerts import alerts
 from everbell.usecases.context import LOCAL
@@ -35,7 +35,7 @@ TASKS_OF_A_NODE = {
     "addresses of alerts",
     "cluster problems",
     "forgotten hold",
-    "disk reserve",
+    "spare file",
     "container labels",
     "hosts of earlier projects",
 }
@@ -82,8 +82,8 @@ def node(run, starts, tmp_path, monkeypatch):
         built = assemble(settings, Secrets("k" * 64), (store, None), "", None, machine=machine)
         await built.engine.start()
         services = dataclasses.replace(built.services, primaries=AsyncMock(writable=[]))
-        reserve = Reserve(tmp_path)
-        start_watches(built.engine, services, built.side_tasks, program, reserve=reserve)
+        spare_file = SpareFile(tmp_path)
+        start_watches(built.engine, services, built.side_tasks, program, spare_file=spare_file)
         await clock.sleep(10)
         return built
 

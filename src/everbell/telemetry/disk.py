@@ -1,4 +1,4 @@
-"""Watches the free space on the disk of a local database, and keeps a reserve there."""
+"""Watches the free space on the disk of a local database, and keeps some for mail about it."""
 
 import contextlib
 import os
@@ -12,22 +12,22 @@ LOW_SHARE = 0.1
 """Space is low when it is below both."""
 RECOVERY_FACTOR = 1.5
 """The problem ends well above the limit, so that a disk near the limit is reported only once."""
-RESERVE_NAME = ".everbell-reserve"
-RESERVE_BYTES = 32 << 20
-"""Enough for SQLite's log, which grows to 16 MB, and for a mail system."""
+SPARE_NAME = ".everbell-reserve"
+SPARE_BYTES = 32 << 20
 MAIL_BYTES = 10 << 20
 """Exim accepts no mail if less than this is free."""
 
 
-class Reserve:
-    """A file whose space lets jobs and messages continue for a while when the disk is full.
+class SpareFile:
+    """A file that gives up its space when the disk is full, so that local mail can report that.
 
-    A released reserve is an empty file, so that commands can see that state too.
+    Any program can take that space, so jobs rely on ``stores.sqlite.reserve`` instead. A released
+    file is empty, so that commands can see that state too.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._path = directory / RESERVE_NAME
+        self._path = directory / SPARE_NAME
 
     def _size(self) -> int | None:
         try:
@@ -42,7 +42,7 @@ class Reserve:
 
     def release_if_needed(self, *, has_failed_write: bool = False) -> bool:
         """Give up the space if the disk is full; return whether that happened now."""
-        with contextlib.suppress(OSError):  # a disk that can't be used has no reserve
+        with contextlib.suppress(OSError):  # a disk that can't be used has no spare file
             is_full = has_failed_write or shutil.disk_usage(self._directory).free < MAIL_BYTES
             if is_full and self._size():
                 os.truncate(self._path, 0)
@@ -52,8 +52,8 @@ class Reserve:
     def take_if_possible(self) -> None:
         """Take the space, if twice as much is free."""
         with contextlib.suppress(OSError):
-            has_room = shutil.disk_usage(self._directory).free >= 2 * RESERVE_BYTES
-            if has_room and self._size() != RESERVE_BYTES:
+            has_room = shutil.disk_usage(self._directory).free >= 2 * SPARE_BYTES
+            if has_room and self._size() != SPARE_BYTES:
                 self._take()
 
     def _take(self) -> None:
@@ -61,7 +61,7 @@ class Reserve:
             return
         file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
         try:
-            os.posix_fallocate(file, 0, RESERVE_BYTES)
+            os.posix_fallocate(file, 0, SPARE_BYTES)
         except OSError:
             os.ftruncate(file, 0)  # a quota allows only a part of it
             raise
@@ -95,8 +95,8 @@ class DatabaseDisk:
             limit_bytes *= RECOVERY_FACTOR
         self._is_low = usage.free < limit_bytes
         free = f"{usage.free / 1e6:,.0f} MB are free on the disk of {self._directory}"
-        if usage.free < 2 * RESERVE_BYTES and Reserve(self._directory).is_released:
+        if usage.free < 2 * SPARE_BYTES and SpareFile(self._directory).is_released:
             self._is_low = True
-            free += ", which was full until the node released its reserve"
-        detail = f"{free}; free some space, because no job starts when that disk is full"
+            free += ", which has been full"
+        detail = f"{free}; free some space, because jobs only start for a while on a full disk"
         return [ServerProblem("low_disk", self._node, detail)] if self._is_low else []

@@ -17,7 +17,7 @@ class Disk:
     def fill(self) -> None:
         """Use all free space, as fast as possible."""
         assert self.is_mounted
-        with (self._place / "filling").open("wb", buffering=0) as file:
+        with (self._place / "filling").open("ab", buffering=0) as file:
             try:
                 while True:
                     file.write(bytes(1 << 20))
@@ -28,6 +28,10 @@ class Disk:
     def free(self) -> None:
         """Undo ``fill``."""
         (self._place / "filling").unlink()
+
+    def resize(self, megabytes: int) -> None:
+        """Change the size of the disk."""
+        subprocess.run(["mount", "-o", f"remount,size={megabytes}m", self._place], check=True)
 
     def close(self) -> None:
         """Remove the disk with all its files."""

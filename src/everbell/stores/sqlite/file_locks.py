@@ -72,6 +72,14 @@ class FileId(NamedTuple):
     inode: int
 
 
+class Descriptors(NamedTuple):
+    """The open files of a database. Never close one: that would release SQLite's locks."""
+
+    database: int
+    log: int
+    wal_index: int
+
+
 def file_id(path: str) -> FileId | None:
     """Return the id of the file with this name; None = no such file."""
     try:
@@ -95,7 +103,7 @@ class _ProcessLocks:
         """How many of the connections have called ``keep_locks``."""
         self.descriptor: int | None = None
         """That of the database; None = this process takes no locks."""
-        self._index_descriptors: list[int] = []
+        self.index_descriptors: list[int] = []
         self._own_wal_byte: int | None = None
 
     def enable(self, path: str) -> None:
@@ -107,8 +115,8 @@ class _ProcessLocks:
 
     def acquire(self, path: str) -> None:
         """Take SHARED and the dead-man switch, and lock the WAL's byte. Raises OSError."""
-        index = os.open(f"{path}-shm", os.O_RDONLY)
-        self._index_descriptors.append(index)
+        index = _open_for_writing_if_allowed(f"{path}-shm")
+        self.index_descriptors.append(index)
         self._own_wal_byte = _wal_byte(path)
         _set_lock(index, fcntl.F_RDLCK, _DEAD_MAN_SWITCH)
         _set_lock(self.descriptor, fcntl.F_RDLCK, _SHARED)
@@ -116,7 +124,7 @@ class _ProcessLocks:
 
     def release(self) -> None:
         """Undo ``acquire``, so that SQLite can merge and delete the WAL when it closes."""
-        for index in self._index_descriptors:
+        for index in self.index_descriptors:
             _set_lock(index, fcntl.F_UNLCK, _DEAD_MAN_SWITCH)
         _set_lock(self.descriptor, fcntl.F_UNLCK, _SHARED)
         _set_lock(self.descriptor, fcntl.F_UNLCK, _WAL_BYTES)
@@ -132,8 +140,8 @@ class _ProcessLocks:
 
     def close(self) -> None:
         """Close the descriptors. In a forked child, that leaves the parent's locks as they are."""
-        while self._index_descriptors:
-            os.close(self._index_descriptors.pop())
+        while self.index_descriptors:
+            os.close(self.index_descriptors.pop())
         if self.descriptor is not None:
             os.close(self.descriptor)
             self.descriptor = None
@@ -201,12 +209,19 @@ class Connection(apsw.Connection):
             if locks.descriptor is None:
                 return
             # SQLite never locks the WAL itself, so each connection can have its own descriptor.
-            self._wal_descriptor = os.open(f"{path}-wal", os.O_RDONLY)
+            self._wal_descriptor = _open_for_writing_if_allowed(f"{path}-wal")
             locks.keepers += 1
             if locks.keepers == 1:
                 locks.acquire(path)
         finally:
             _set_lock(locks.descriptor, fcntl.F_UNLCK, _CONNECT)
+
+    def descriptors(self) -> Descriptors | None:
+        """Return the files, which stay open until ``close``; None = we keep no locks on them."""
+        locks = self._locks
+        if locks is None or locks.descriptor is None or self._wal_descriptor is None:
+            return None
+        return Descriptors(locks.descriptor, self._wal_descriptor, locks.index_descriptors[-1])
 
     def replaced_file(self) -> str | None:
         """Return the name of a file that is no longer the one that this connection has open.
@@ -434,6 +449,14 @@ class _Witness:
         if is_unchanged:
             os.close(self._descriptor)
         return is_unchanged
+
+
+def _open_for_writing_if_allowed(path: str) -> int:
+    """Open a file. Locks only need to read it, but ``reserve`` allocates space in it."""
+    try:
+        return os.open(path, os.O_RDWR)
+    except PermissionError:
+        return os.open(path, os.O_RDONLY)
 
 
 def _wal_files(path: str) -> list[str]:

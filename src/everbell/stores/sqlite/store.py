@@ -16,6 +16,7 @@ from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
 from everbell.ports.cluster import NO_END_US, HeartbeatReply
+from everbell.ports.output import OutputChunk
 from everbell.stores.sqlite.connection import (
     open_memory,
     open_read_only_file,
@@ -34,6 +35,7 @@ from everbell.stores.sqlite.queries import (
     output,
     queue,
 )
+from everbell.stores.sqlite.reserve import Reserve, has_reserve_at_risk
 from everbell.stores.sqlite.sql_store import SqlStore
 from everbell.stores.sqlite.worker import Inline, Transaction, Worker
 lazy from everbell.stores.sqlite.older_copy import OlderCopy
@@ -66,6 +68,7 @@ class SqliteStore(SqlStore):
         reader: Worker | Inline | OlderCopy,
         new_reader: Callable[[], Worker] | None = None,
         presence: Presence | None = None,
+        reserve: Reserve | None = None,
     ) -> None:
         super().__init__(writer, reader)
         self._readers = [reader]
@@ -73,6 +76,7 @@ class SqliteStore(SqlStore):
         # Where `take_queued` continues in queues that are too long to read in one call.
         self._full_scan = queue.FullScan(positions={})
         self._presence = presence
+        self._reserve = reserve
         self._watch: WriteWatch | None = None
         # The rows that this node's heartbeats have changed. `watch_writes` ignores them.
         self._heartbeat_changes = 0
@@ -135,7 +139,7 @@ class SqliteStore(SqlStore):
             db.close()
             raise
         writer = Worker(Transaction(db, name, write=True), "everbell-sqlite-writer", group=True)
-        return cls(writer, reader, new_reader, Presence(name))
+        return cls(writer, reader, new_reader, Presence(name), Reserve(db))
 
     @classmethod
     def in_memory(cls) -> SqliteStore:
@@ -192,6 +196,21 @@ class SqliteStore(SqlStore):
             self._watch = WriteWatch(database, lambda: self._writer.call(fingerprint))
         return self._watch
 
+    async def keep_reserve(self) -> None:
+        """Allocate space for writes on a full disk. A node repeats this. Raises StoreError."""
+        reserve = self._reserve
+        if reserve is None:
+            return
+
+        def take(sql: apsw.Cursor) -> bool:
+            if has_reserve_at_risk(cast("Connection", sql.connection)):
+                # Commands can't empty the log now, so do it for them when there is space again.
+                self._writer.has_traces = True
+            return reserve.take()
+
+        if await self._writer.call(take, plain=True):
+            await self._writer.call(reserve.make_free_pages)
+
     # --- runs ---
 
     decide = writes(claims.decide)
@@ -200,8 +219,17 @@ class SqliteStore(SqlStore):
     orphans = reads(active_runs.orphans)
     still_claimed = reads(active_runs.still_claimed)
     list_runs = reads(history.list_runs)
-    append_output = writes(output.append_output)
     report_loads = writes(cluster.report_loads)
+
+    async def append_output(self, chunks: Sequence[OutputChunk]) -> None:
+        """See OutputStore. On a full disk, output is dropped before it uses up the reserve."""
+        reserve = self._reserve
+
+        def append(sql: apsw.Cursor) -> None:
+            fitting = chunks if reserve is None else reserve.fitting_output(sql, chunks)
+            output.append_output(sql, fitting)
+
+        await self._write(append, affects_claims=False, erases=False)
 
     async def take_queued(
         self,

@@ -24,6 +24,7 @@ from everbell.domain.errors import (
 )
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.file_locks import DISTURBED_READ, Connection
+from everbell.stores.sqlite.reserve import FULL_BYTES, has_reserve_at_risk, keeping_reserve
 from everbell.stores.sqlite.waiting import BusyHandler
 
 type Operation[T] = Callable[[apsw.Cursor], T]
@@ -183,12 +184,15 @@ class Transaction:
         """Move the write-ahead log into the file and empty it; return whether that was possible.
 
         Until then, deleted and replaced data can be read in the log. This doesn't wait long for
-        readers in other processes that need the log.
+        readers in other processes that need the log. On a nearly full disk, the log stays as it is,
+        unless a file was replaced: emptying it is then the only way to save its content.
         """
         with self.db.in_use:
+            if has_reserve_at_risk(self.db) and not self.db.replaced_file():
+                return False
             self.db.set_busy_timeout(wait_ms)
             try:
-                with self.db.write_lock(BusyHandler(self.path, wait_ms)):
+                with self.db.write_lock(BusyHandler(self.path, wait_ms)), keeping_reserve(self.db):
                     is_blocked, _, _ = self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").get
             except apsw.Error:
                 return False
@@ -201,7 +205,20 @@ class Transaction:
         with contextlib.suppress(OSError):  # its directory has become unreadable
             if self._writes and self.db.replaced_file():
                 self.empty_log(LAST_WAIT_MS)
+            elif self._writes:
+                self._leave_reserve()
         self.db.close()
+
+    def _leave_reserve(self) -> None:
+        """On a full disk, let ``close`` leave the log, without whose space no node could start."""
+        with self.db.in_use:
+            if not has_reserve_at_risk(self.db, FULL_BYTES):
+                return
+            self.db.leave_wal_at_close()
+            # The database's file is still complete without the log, as after any clean close.
+            waiting = BusyHandler(self.path, LAST_WAIT_MS)
+            with contextlib.suppress(apsw.Error), self.db.write_lock(waiting):
+                self.db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 class _Call(NamedTuple):
