@@ -880,6 +880,7 @@ class StepJson(TypedDict, closed=True):
     next_run: str | None
     work: NotRequired[list[FieldJson]]
     policies: NotRequired[PoliciesJson]
+    directory: NotRequired[str]
 
 class StretchJson(TypedDict, closed=True):
     mark: str

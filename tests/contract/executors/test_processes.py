@@ -66,7 +66,7 @@ async def test_environment_is_an_allow_list(command, monkeypatch):
     assert env["EVERBELL_PROJECT"] == "ops"
     assert env["EVERBELL_JOB_UUID"].endswith("17")
     assert set(env) <= {
-        *("PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "MINE"),
+        *("PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "MINE", "USER", "LOGNAME"),
         *("EVERBELL_RUN_ID", "EVERBELL_JOB", "EVERBELL_JOB_UUID", "EVERBELL_PROJECT"),
         *("EVERBELL_SLOT", "EVERBELL_ATTEMPT", "EVERBELL_TOKEN", "EVERBELL_WORK_ID"),
     }

@@ -68,7 +68,7 @@ def test_a_command_of_a_file_starts_in_the_home_and_stays_there(typed, project, 
     second = typed("apply -f jobs.toml --yes")
     typed("job run applied --wait")
 
-    assert "1 new job will run in the user's home" in first.stderr
+    assert "directory: its user's home" in first.stdout
     assert "1 unchanged" in second.stdout
     assert (home / "applied.sql").exists()
 

@@ -59,7 +59,7 @@ WAITS = re.compile(r"run \S+ is queued: |note: no node is running")
 """Only printed on a busy machine, or by a page that needs no node. Readers have one."""
 HOME = "/srv"
 """Pages show this for the directory in which their commands run."""
-USER_HOME = "/home/user"
+USER_HOME = "/home/USER"
 """And this for the home of the user who types them."""
 IN_BACKGROUND = re.compile(r" &( echo \$! .*)?$")
 STARTS_NODE = re.compile(r"everbell start .*2>>? (\S+) &")

@@ -45,3 +45,7 @@ RULE_WORDS: dict[str, Callable[[Any], str]] = {
     "retry": _retries,
 }
 """The function that describes each field of a job."""
+
+
+DIRECTORY_WORDS = {"home": "its user's home", "empty": "an empty one, which keeps no files"}
+"""Where a command runs if its job has no path for that."""

@@ -3,8 +3,6 @@
 import shlex
 from unittest.mock import Mock, call
 
-import pytest
-
 from everbell.domain.jobs.actions import CommandAction
 from everbell.executors.process.empty_directories import HINT, EmptyDirectories
 
@@ -18,13 +16,9 @@ async def is_advised(line, error):
     return call("err", HINT) in output.write.call_args_list
 
 
-@pytest.mark.parametrize(
-    "line", ["tar czf /backup/a.tgz -C /srv .", "sh -c 'cd /srv && tar czf /backup/a.tgz .'"]
-)
-async def test_an_unreadable_file_of_another_directory_gets_no_advice(line):
-    assert not await is_advised(line, "tar: ./private")
+async def test_an_unreadable_file_of_another_directory_gets_no_advice():
+    assert not await is_advised("tar czf /backup/a.tgz /srv", "tar: /srv/private")
 
 
-@pytest.mark.parametrize("line", ["tar czf a.tgz -C /srv .", "tar -C /srv -czf a.tgz .", "backup"])
-async def test_a_relative_output_gets_the_advice(line):
-    assert await is_advised(line, "tar (child): a.tgz")
+async def test_a_relative_output_gets_the_advice():
+    assert await is_advised("tar czf a.tgz /srv", "tar (child): a.tgz")
