@@ -2,6 +2,7 @@
 
 The idle programs of a successful run continue until the job's next run. The executor stops them if
 it starts that run itself. Only the database shows a next run elsewhere, or a job's deletion.
+Daemons are never listed here.
 """
 
 from collections.abc import Collection, Iterable

@@ -113,7 +113,8 @@ JOB_FIELDS = (
         Option(
             "--leftovers",
             "When it exits: wait while its other processes work, and leave idle ones until its"
-            " next run (default); stop them at once; or stop all but daemons.",
+            " next run, and daemons beyond it (default); stop them at once; or stop all but daemons"
+            " at once.",
         ),
         Input(
             "leftovers",

@@ -97,9 +97,9 @@ ON_DAY_OFF = Rule(
 Leftovers = Literal["wait", "stop", "stop_group"]
 LEFTOVERS = Rule(
     "What happens to the processes that a program leaves when it exits: `wait` while they work, and"
-    " after a success let idle ones continue until the job's next run; `stop` them at once;"
-    " `stop_group`: kill those of its process group, and leave daemons running. Null = `wait`, or"
-    " `stop_group` for a command from before version 1.0"
+    " after a success let idle ones continue until the job's next run, and daemons beyond it;"
+    " `stop` them at once; `stop_group`: kill those of its process group, and leave daemons"
+    " running. Null = `wait`, or `stop_group` for a command from before version 1.0"
 )
 
 
