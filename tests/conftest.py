@@ -1,10 +1,13 @@
 """What all tests share. Kept minimal: fixtures live next to the tests that use them."""
 
+import atexit
 import contextlib
 import fcntl
 import gc
 import os
+import shutil
 import signal
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -47,6 +50,10 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # No test calls a public server, and each process would parse the certificates of all authorities.
 os.environ["SSL_CERT_FILE"] = os.devnull
 os.environ["PATH"] = PROGRAM_PATH
+# A new command starts in its user's home, which must not be that of the developer.
+os.environ.setdefault("GOCACHE", str(Path.home() / ".cache" / "go-build"))
+os.environ["HOME"] = tempfile.mkdtemp(prefix="everbell-test-home-")
+atexit.register(shutil.rmtree, os.environ["HOME"], ignore_errors=True)
 os.environ.pop("SUDO_USER", None)  # it would appear in the audit log
 # Commands in an empty directory must not find the service of the machine that runs the tests.
 service.HOME = service.AGENT_HOME = Path("/nonexistent/everbell")

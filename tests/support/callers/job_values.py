@@ -115,7 +115,7 @@ VALUES: dict[str, list[Any]] = {
     **_inside("http", {"template": [True, False], "tls": [TLS, {"ca": TLS["ca"]}]}),
     "http.oauth": [FULL_OAUTH, OAUTH],
     **_inside("command", {"argv": _COMMANDS, **_STARTED_HERE}),
-    **_inside("script", {"text": ["#!/bin/sh\r\ndate\r\n", "\ndate"], "args": _ARGUMENTS}),
+    **_inside("script", {"text": ["#!/bin/sh\r\ndate\r\ndate\r\n", "\ndate"], "args": _ARGUMENTS}),
     **_inside("script", {"interpreter": ["bash"], **_STARTED_HERE}),
     **_inside("container", {"container": ["web"], "service": ["shop/db"], "restart": [True]}),
     **_inside("container", {"argv": _COMMANDS, **_PROCESS}),

@@ -17,7 +17,11 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.history import versions
 
 PASSWORD = "pasted-hunter2"
-SCRIPT = {"kind": "script", "text": f"set -e\ncd /srv\npg_dump --password {PASSWORD}\ngzip d\n"}
+SCRIPT = {
+    "kind": "script",
+    "interpreter": "sh",
+    "text": f"set -e\ncd /srv\npg_dump --password {PASSWORD}\ngzip d\n",
+}
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 
 
@@ -83,13 +87,13 @@ async def test_an_undo_keeps_later_changes_but_a_restore_does_not(world, edited_
     assert job["action"]["cwd"] == "/srv"
     assert job["timeout"] == 3600
 
-    # Restoring version 2 brings back its whole action, which had no directory.
+    # Restoring version 2 brings back its whole action, which had the default directory.
     await colleague.open("jobs/1/restore?version=2")
     result = await colleague.press("Restore")
     assert "Restored version 2" in result.text
     job = await stored(world)
     assert "rm" in job["action"]["text"]
-    assert job["action"]["cwd"] is None
+    assert job["action"]["cwd"] == "~"
 
 
 async def test_an_undo_warns_of_a_later_change_that_it_removes(world, admin):

@@ -6,22 +6,11 @@ from everbell.usecases.jobs import job_warnings
 async def test_a_warning_is_shown_once_beside_the_confirmation(admin):
     await admin.open("jobs/new")
 
-    page = await admin.press("Create job", name="size", argv="du .")
+    page = await admin.press("Create job", name="size", kind="script", text="du /srv")
 
     assert 'role="status">Created size</p>' in page.html
-    assert "Warning: job size runs in an empty directory" in page.text
+    assert "Warning: job size stops at the first error" in page.text
     assert "Warning:" not in (await admin.open("jobs/size")).text
-
-
-async def test_the_warning_after_an_edit_names_the_field(admin):
-    await admin.open("jobs/new")
-    await admin.press("Create and run now", name="size", argv="du /srv")
-    await admin.open("jobs/size/edit")
-
-    page = await admin.press("Save", argv="du .")
-
-    assert "fill in the Directory field" in page.text
-    assert "--cwd" not in page.text
 
 
 async def test_warnings_that_exceed_a_cookie_are_counted(admin, monkeypatch):

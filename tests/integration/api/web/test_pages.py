@@ -365,7 +365,8 @@ async def test_after_an_undo_only_the_schedule_differs_from_the_defaults(world, 
     page = await admin.press("Undo")
 
     settings = re.search("Settings that differ from the defaults (.*?) Alerts", page.text)[1]
-    assert settings == "Schedule */5 * * * *"
+    directory = "Directory Its user's home, unless that is missing or holds Everbell's files"
+    assert settings == f"{directory} Schedule */5 * * * *"
 
 
 async def test_deleting_the_only_job_leads_to_an_empty_list(world, admin):

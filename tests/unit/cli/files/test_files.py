@@ -95,6 +95,7 @@ def test_lines_run_in_the_home_directory_as_with_cron(bare_cli, here):
     assert found == {
         "every-night": mine,
         "mail-s-report-ops": mine,
+        "one": "~",  # nobody's home doesn't exist
         "two": pwd.getpwnam("root").pw_dir,
         "three": "/srv",
     }

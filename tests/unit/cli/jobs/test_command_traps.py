@@ -11,7 +11,7 @@ import pytest
 BROKEN_DUMP = "false | gzip > /dev/null"
 ACTIONS = {
     "pipe into gzip": {"kind": "command", "argv": ["sh", "-c", BROKEN_DUMP]},
-    "empty directory": {"kind": "command", "argv": ["nice", "tar", "czf", "/b/x.tgz", "."]},
+    "names no directory": {"kind": "command", "argv": ["nice", "tar", "czf", "/b/x.tgz", "."]},
     "`&>`": {"kind": "script", "text": "backup &> /var/log/backup"},
     "#! line for `ruby`": {"kind": "script", "text": "#!/usr/bin/ruby\nputs 1"},
 }
@@ -129,7 +129,7 @@ def test_the_edit_from_doctor_reaches_the_job_in_its_project(cli):
 
 
 def test_the_edit_from_an_import_protects_the_line_and_keeps_its_directory(cli):
-    Path("tab").write_text(f"# a\n0 3 * * * {BROKEN_DUMP}; true\n")
+    Path("tab").write_text(f"# a\n0 3 * * * {BROKEN_DUMP}\n")
     assert cli("import", "crontab", "tab", "--cwd", "/srv") == 0
 
     type_the_fix(cli)

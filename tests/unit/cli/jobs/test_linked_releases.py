@@ -12,6 +12,9 @@ import pytest
 from everbell.cli.jobs.full_paths import use_full_paths
 from everbell.config.loader import load_settings
 
+AT_HOME = {"kind": "command", "argv": ["true"], "cwd": "~"}
+STORED = {"name": "task", "project": "default", "action": AT_HOME, "check": AT_HOME}
+
 
 def complete_paths(body, stored_job=None):
     use_full_paths(body, stored_job, load_settings(None, os.environ))
@@ -43,7 +46,7 @@ def test_paths_start_at_pwd_if_they_name_the_same_file(
     with_program = {"argv": [f"{directory}/task"]}
 
     complete_paths({field: with_directory})
-    complete_paths({field: with_program})
+    complete_paths({field: with_program}, STORED)
 
     assert with_directory["cwd"] == str(tmp_path / expected)
     assert with_program["argv"] == [str(tmp_path / expected / "task")]
@@ -59,13 +62,19 @@ def home(cli, tmp_path, monkeypatch):
     return home
 
 
-@pytest.mark.parametrize("verb", ["create new", "edit old"])
-@pytest.mark.parametrize(("typed", "path"), [("--cwd . -- true", "app"), ("./task", "app/task")])
-def test_a_completed_path_is_printed(cli, home, verb, typed, path):
+@pytest.mark.parametrize(
+    ("typed", "path"),
+    [
+        ("create new --cwd . -- true", "app"),
+        ("edit old --cwd . -- true", "app"),
+        ("edit old ./task", "app/task"),
+    ],
+)
+def test_a_completed_path_is_printed(cli, home, typed, path):
     (home / "app/task").symlink_to("/bin/true")
     cli("job", "create", "old", "--", "true")
 
-    assert cli(*f"job {verb} {typed}".split()) == 0
+    assert cli(*f"job {typed}".split()) == 0
 
     assert f"`{home / path}`" in cli.err
 

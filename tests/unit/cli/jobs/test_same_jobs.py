@@ -47,13 +47,13 @@ def command(options, form, *, warnings=(), **body):
     return Case({"action": TRUE} | body, words, typed, tuple(warnings))
 
 
-def process(kind, own, options, form):
+def process(kind, own, options, form, warnings=()):
     """Return a case with everything that commands and scripts share."""
     action = {"kind": kind, "cwd": "/usr", "user": "nobody", "umask": "027", "env": {"A": "b c"}}
     action |= {"keep_background": True}
     options = f"--cwd /usr --user nobody --umask 027 --env 'A=b c' --keep-background {options}"
     form |= {"kind": kind, "cwd": "/usr", "user": "nobody", "umask": "027", "env": "A=b c"}
-    return Case({"action": action | own}, options, form | {"background": "keep"})
+    return Case({"action": action | own}, options, form | {"background": "keep"}, warnings)
 
 
 def action(options, form, *, warnings=(), **fields):
@@ -81,7 +81,13 @@ GOOD = {
     "command": process(
         "command", {"argv": ["echo", "a b"]}, "-- echo 'a b'", {"argv": "echo 'a b'"}
     ),
-    "script": process("script", {"text": "date\n"}, "--script date.sh", {"text": "date\r\n"}),
+    "script": process(
+        "script",
+        {"text": "#!/bin/sh -e\ndate\n"},
+        "--script date.sh",
+        {"text": "date\r\n"},
+        ("stops at the first error",),
+    ),
     "interpreter": action(
         "--script date.sh --interpreter bash",
         None,

@@ -26,11 +26,8 @@ def backup_script(tmp_path):
     return str(program)
 
 
-def test_a_relative_program_is_stored_in_full(cli, backup_script):
-    words = ["--check", "./backup.sh -n", "--", "./backup.sh", "--all"]
-
-    assert cli("job", "create", "one", *words) == 0
-    assert stored_action(cli, "one")["argv"] == [backup_script, "--all"]
+def test_a_relative_program_is_stored_in_full_if_the_job_runs_elsewhere(cli, backup_script):
+    assert cli("job", "create", "one", "--check", "./backup.sh -n", "--", "true") == 0
     assert stored_action(cli, "one", "check")["argv"] == [backup_script, "-n"]
 
     assert cli("job", "edit", "one", "--", "./backup.sh", "-v") == 0
@@ -45,16 +42,6 @@ def test_a_program_stays_relative_if_the_job_has_a_directory(cli, backup_script)
 
     assert cli("job", "edit", "two", "--", "./backup.sh", "-v") == 0
     assert stored_action(cli, "two")["argv"] == ["./backup.sh", "-v"]
-
-
-def test_a_relative_argument_gets_a_warning_unless_the_job_has_a_directory(cli):
-    Path("report.py").write_text("")
-
-    assert cli("job", "create", "one", "--", "python3", "report.py") == 0
-    assert "won't find your files at `report.py`" in cli.err
-
-    assert cli("job", "create", "two", "--cwd", ".", "--", "python3", "report.py") == 0
-    assert "empty directory" not in cli.err
 
 
 def test_scopes_are_granted_by_name(cli, monkeypatch):

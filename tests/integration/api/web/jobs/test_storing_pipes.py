@@ -57,10 +57,10 @@ async def test_otherwise_the_form_refuses_and_shows_the_command(world, admin, fi
     assert "bash -o pipefail -c" in page.text
 
 
-async def test_a_mirror_of_the_empty_directory_is_refused(world, admin):
+async def test_a_mirror_of_an_unnamed_directory_is_refused(world, admin):
     await admin.open("jobs/new")
 
     page = await admin.press("Create and run now", name="copy", argv="cp -r . /srv/mirror")
 
     assert await stored_commands(world) == []
-    assert "runs in an empty directory" in page.text
+    assert "names no directory" in page.text
