@@ -47,13 +47,13 @@ def command(options, form, *, warnings=(), **body):
     return Case({"action": TRUE} | body, words, typed, tuple(warnings))
 
 
-def process(kind, own, options, form, warnings=()):
+def process(kind, own, options, form):
     """Return a case with everything that commands and scripts share."""
     action = {"kind": kind, "cwd": "/usr", "user": "nobody", "umask": "027", "env": {"A": "b c"}}
     action |= {"keep_background": True}
     options = f"--cwd /usr --user nobody --umask 027 --env 'A=b c' --keep-background {options}"
     form |= {"kind": kind, "cwd": "/usr", "user": "nobody", "umask": "027", "env": "A=b c"}
-    return Case({"action": action | own}, options, form | {"background": "keep"}, warnings)
+    return Case({"action": action | own}, options, form | {"background": "keep"})
 
 
 def action(options, form, *, warnings=(), **fields):
@@ -83,16 +83,15 @@ GOOD = {
     ),
     "script": process(
         "script",
-        {"text": "#!/bin/sh -e\ndate\n"},
+        {"text": "#!/bin/sh\ndate\n"},
         "--script date.sh",
-        {"text": "date\r\n"},
-        ("stops at the first error",),
+        {"text": "#!/bin/sh\r\ndate\r\n"},
     ),
     "interpreter": action(
         "--script date.sh --interpreter bash",
         None,
         kind="script",
-        text="date\n",
+        text="#!/bin/sh\ndate\n",
         interpreter="bash",
     ),
     "http": action(
@@ -404,7 +403,7 @@ def test_each_field_is_tried_or_listed_with_a_reason(interface):
 
 @pytest.fixture
 def interfaces(cli):
-    Path("date.sh").write_text("date\n")
+    Path("date.sh").write_text("#!/bin/sh\ndate\n")
     Path("perl.pl").write_text("#!/usr/bin/perl\n")
     Path("everbell.toml").write_text('[queues]\ndrivers = ["mail"]\n')
     with Interfaces(cli, ("api", "file", "command", "form")) as it:
