@@ -89,6 +89,20 @@ def test_a_new_command_runs_on_an_older_agent(tmp_path):
             assert "everbell-node-" in new(node, "job run where --wait").stdout
 
 
+def test_a_new_command_runs_on_an_older_agent_that_was_offline(tmp_path):
+    with closing(as_admin(NodeProcess(tmp_path / "node"))) as node:
+        node.start()
+        with closing(AgentProcess(node, tmp_path / "web1").start(release=PREVIOUS)) as agent:
+            agent.process.terminate()
+            agent.process.wait()
+            new(node, "job create where --run-on host=web1 -- pwd")
+            agent.start(release=PREVIOUS)
+
+            node.cli("job", "run", "where")
+
+            until(lambda: node.runs("&state=succeeded"), 20, "the agent has run the job")
+
+
 def test_a_new_command_starts_in_the_home_on_an_agent(tmp_path, home):
     with closing(as_admin(NodeProcess(tmp_path / "node"))) as node:
         node.start()

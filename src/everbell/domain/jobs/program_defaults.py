@@ -65,8 +65,9 @@ def accepts_errors(definition: Definition) -> bool:
 
 
 def first_line_notes(old: Definition | None, new: Definition) -> list[str]:
-    """Return a note if a job's script has got ``FIRST_LINE``. ``old`` is None for a new job."""
-    if not has_first_line(new.action) or (old is not None and has_first_line(old.action)):
+    """Return a note if a new or edited script has ``FIRST_LINE``. ``old`` is None for a new job."""
+    old_text = None if old is None else getattr(old.action, "text", None)
+    if not has_first_line(new.action) or old_text == getattr(new.action, "text", None):
         return []
     advice = "to continue after errors, begin it with `#!/bin/sh`"
     return [f"job `{new.name:.80}` stops at the first error in its script; {advice}"]

@@ -5,7 +5,7 @@ or a port, so the job's next run first stops them.
 
 *Daemons* have detached, and have inherited no lock (``launcher.daemons``). They continue as under
 cron, even after the node has stopped. But a job that starts another one in each run would fill the
-machine, so they are stopped when a later run of the job leaves programs with the same names.
+machine, so they are stopped when a later run of the job leaves the same commands.
 """
 
 import asyncio
@@ -23,6 +23,9 @@ log = logging.getLogger(__name__)
 
 OUTLIVED = "the job was deleted, or has run elsewhere"
 """The reason if the engine stops kept programs."""
+NAMESAKES_MAX = 10
+"""Of how many runs a job keeps daemons that have the same names, but other arguments. Those may be
+different servers, or one leak whose arguments change."""
 SILENT_WAIT_S = 1.0
 """If a run waits longer for kept programs, its output says so."""
 
@@ -51,10 +54,14 @@ class KeptPrograms:
 
         Returns the names of those daemons.
         """
+        earlier = (
+            kept for kept in self._of_job(work) if kept.has_later_run and not kept.is_released
+        )
+        namesakes = [kept for kept in earlier if set(kept.launch.kept) <= set(launch.kept)]
+        surplus = namesakes[: 1 - NAMESAKES_MAX]
         replaced: list[str] = []
-        for kept in self._of_job(work):
-            is_repeated = set(kept.launch.kept) <= set(launch.kept)
-            if is_repeated and kept.has_later_run and not kept.is_released:
+        for kept in namesakes:
+            if kept in surplus or kept.launch.kept_commands <= launch.kept_commands:
                 self._release(kept, "a later run has left the same programs")
                 replaced += kept.launch.kept
         self._kept.append(_Kept(launch, work.run.key, work.job_name))

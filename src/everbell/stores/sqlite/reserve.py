@@ -141,10 +141,10 @@ class Reserve:
         return int(pages * self._db.pragma("page_size"))
 
 
-def has_reserve_at_risk(db: Connection, below_bytes: int = NEARLY_FULL_BYTES) -> bool:
-    """Return whether the log has a reserve, on a disk with less free space than this."""
+def has_reserve_at_risk(db: Connection) -> bool:
+    """Return whether the log has a reserve, on a nearly full disk."""
     files = db.descriptors()
-    return files is not None and _is_kept(files) and _free_bytes(files) < below_bytes
+    return files is not None and _is_kept(files) and _free_bytes(files) < NEARLY_FULL_BYTES
 
 
 @contextlib.contextmanager

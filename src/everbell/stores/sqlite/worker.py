@@ -24,7 +24,7 @@ from everbell.domain.errors import (
 )
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.file_locks import DISTURBED_READ, Connection
-from everbell.stores.sqlite.reserve import FULL_BYTES, has_reserve_at_risk, keeping_reserve
+from everbell.stores.sqlite.reserve import has_reserve_at_risk, keeping_reserve
 from everbell.stores.sqlite.waiting import BusyHandler
 
 type Operation[T] = Callable[[apsw.Cursor], T]
@@ -205,20 +205,7 @@ class Transaction:
         with contextlib.suppress(OSError):  # its directory has become unreadable
             if self._writes and self.db.replaced_file():
                 self.empty_log(LAST_WAIT_MS)
-            elif self._writes:
-                self._leave_reserve()
         self.db.close()
-
-    def _leave_reserve(self) -> None:
-        """On a full disk, let ``close`` leave the log, without whose space no node could start."""
-        with self.db.in_use:
-            if not has_reserve_at_risk(self.db, FULL_BYTES):
-                return
-            self.db.leave_wal_at_close()
-            # The database's file is still complete without the log, as after any clean close.
-            waiting = BusyHandler(self.path, LAST_WAIT_MS)
-            with contextlib.suppress(apsw.Error), self.db.write_lock(waiting):
-                self.db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 class _Call(NamedTuple):

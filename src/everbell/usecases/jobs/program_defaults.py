@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from everbell.domain.agents.agents import is_online
+from everbell.domain.agents.agents import is_online, latest_sessions
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.jobs.actions import HOME
 from everbell.domain.jobs.definition import Definition
@@ -15,6 +15,7 @@ from everbell.domain.jobs.program_defaults import (
     with_directories,
     with_first_line,
 )
+from everbell.domain.machines.machines import matches
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import Services
 
@@ -24,18 +25,25 @@ async def default_directory(services: Services, drafts: Iterable[Draft]) -> str 
 
     A node or an agent of 2.0 can't run a job with ``~``, so beside one they get none.
     """
-    actions = (
-        action
+    places = {
+        draft.definition.run_on
         for draft in drafts
         if draft.lacks_defaults
-        for _, action in actions_of(draft.definition)
-    )
-    if not any(map(names_no_directory, actions)):
+        if any(names_no_directory(action) for _, action in actions_of(draft.definition))
+    }
+    if not places:
         return None
-    nodes = await services.store.current_nodes()
+    # An agent that is offline now will want its jobs later. Only jobs with `run_on` reach agents.
+    store = services.store
+    nodes = await (store.list_nodes() if any(places) else store.current_nodes())
     now_us = services.clock.now_us()
-    has_older = any(node.format < FORMAT and is_online(node, now_us) for node in nodes)
-    return None if has_older else HOME
+    affected = [node for node in nodes if is_online(node, now_us)]
+    affected += [
+        agent
+        for agent in latest_sessions(nodes).values()
+        if any(matches(run_on, agent.labels) for run_on in places if run_on)
+    ]
+    return None if any(node.format < FORMAT for node in affected) else HOME
 
 
 def with_defaults(draft: Draft, stored: Definition | None, directory: str | None) -> Draft:
@@ -48,4 +56,6 @@ def with_defaults(draft: Draft, stored: Definition | None, directory: str | None
     # A crontab's line lacks a directory if its home is on another machine.
     if draft.is_handwritten or is_imported_crontab(definition.owner):
         definition = with_directories(definition, stored, directory)
+    else:
+        definition = with_directories(definition, None, None)
     return replace(draft, definition=definition, lacks_defaults=False)

@@ -134,12 +134,7 @@ async def test_the_node_empties_the_log_for_a_command_when_there_is_space_again(
 
 
 @needs_root
-async def test_the_database_opens_again_after_a_clean_close(full):
+async def test_a_clean_close_leaves_no_log_that_could_damage_a_copied_backup(full):
     await full.store.close()
-    log = full.path.with_name("everbell.db-wal")
-    assert log.stat().st_blocks * 512 >= LOG_BYTES
-    full.disk.fill()
 
-    full.store = await SqliteStore.open(full.path)
-
-    await full.run()
+    assert not full.path.with_name("everbell.db-wal").exists()

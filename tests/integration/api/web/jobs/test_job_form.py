@@ -10,10 +10,14 @@ from typing import get_args
 import msgspec
 import pytest
 
-from everbell.domain.jobs.actions import Action, NotifyAction, OAuth, Tls
+from everbell.domain.jobs.actions import Action, NotifyAction, OAuth, ScriptAction, Tls
+from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Dst, Expect, Misfire, Needs, OnFailure, Retry
 from everbell.shapes.job import Fallbacks, as_body, patched, to_draft
+from everbell.shapes.job_draft import Draft
 from everbell.shapes.job_forms import JobIn
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from everbell.web.jobs.job_fields import FIELDS, patch_of, texts_of
 from support.schedules.month_days import FIRST_RUNS, START
 from support.schedules.schedule_texts import ADDED
@@ -220,6 +224,19 @@ async def test_a_refused_duplicate_does_not_reveal_the_variables(world, with_key
 
     assert page.status == 422
     assert "/opt/mine" not in page.html
+
+
+async def test_a_duplicate_of_an_older_script_keeps_its_text_and_empty_directory(world, admin):
+    stored = Definition(name="old", action=ScriptAction(text="rm -f report.csv\n"))
+    await jobs.create(world.services, LOCAL, [Draft(definition=stored)])
+    await admin.open("jobs/1")
+
+    await admin.click("Duplicate…")
+    await admin.press("Create job")
+
+    duplicate = await world.store.get_job(2)
+    assert duplicate.definition.action.text == "rm -f report.csv\n"
+    assert duplicate.definition.action.cwd is None
 
 
 async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world, admin):
