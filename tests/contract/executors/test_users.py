@@ -324,6 +324,30 @@ async def test_a_command_enters_its_directory_as_its_own_user(directory):
     assert sink.text() == "swordfish"
 
 
+CHOWN_AFTER_ACCOUNT_CHECK = """
+import os, sys
+from everbell.executors.process import users
+file = os.open(sys.argv[1], os.O_RDONLY)
+users.check_account(None)
+os.fchown(file, 1, 1)
+"""
+
+
+@pytest.mark.requires("root")
+def test_the_service_can_give_a_script_to_its_user_after_checking_an_account(tmp_path):
+    script = tmp_path / "script"
+    script.touch()
+    capabilities = "+chown,+setuid,+setgid,+dac_read_search"
+    as_service = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+    as_service += [f"--inh-caps={capabilities}", f"--ambient-caps={capabilities}"]
+
+    subprocess.run(
+        [*as_service, sys.executable, "-c", CHOWN_AFTER_ACCOUNT_CHECK, script], check=True
+    )
+
+    assert script.stat().st_uid == 1
+
+
 def test_user_ids_missing_in_the_container_are_reported_at_startup():
     check = "from everbell.executors.process import users; users.check_project_users(1900000000)"
     with_only_uid_0 = ["unshare", "--user", "--map-root-user", sys.executable, "-c", check]

@@ -96,6 +96,16 @@ def test_a_pattern_without_a_match_deletes_nothing_in_the_home(typed, project, h
     assert not (project / file).exists()
 
 
+def test_a_script_that_names_a_file_here_starts_here(typed, project):
+    (project / "tidy").write_text("rm -f spool/*.tmp\n")
+    (project / "spool/a.tmp").touch()
+    typed("job create stored --script tidy")
+
+    typed("job run stored --wait")
+
+    assert not (project / "spool/a.tmp").exists()
+
+
 @pytest.mark.parametrize(
     "command",
     [

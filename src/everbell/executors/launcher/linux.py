@@ -13,6 +13,7 @@ _RAISE = 2
 _LOWER = 3
 _CLEAR_ALL = 4
 _CAPABILITIES = range(64)
+_CAPABILITY_VERSION_3 = 0x20080522
 _MFD_CLOEXEC = 1
 
 
@@ -53,6 +54,10 @@ def passing_capabilities() -> Iterator[None]:
 @contextlib.contextmanager
 def reading_as(uid: int, gid: int) -> Iterator[None]:
     """Open files as another user, whose processes ``/proc`` may hide (``ProtectProc``)."""
+    # Returning from the user 0 turns off capabilities such as CAP_CHOWN, see capabilities(7).
+    header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
+    capabilities = (ctypes.c_uint32 * 6)()
+    is_saved = uid == 0 and _LIBC.capget(header, capabilities) == 0
     _LIBC.setfsgid(gid)
     _LIBC.setfsuid(uid)
     try:
@@ -60,6 +65,8 @@ def reading_as(uid: int, gid: int) -> Iterator[None]:
     finally:
         _LIBC.setfsuid(os.geteuid())
         _LIBC.setfsgid(os.getegid())
+        if is_saved:
+            _LIBC.capset(header, capabilities)
 
 
 def create_memory_file() -> int:

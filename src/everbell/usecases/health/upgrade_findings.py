@@ -29,7 +29,10 @@ async def check_upgrade(store: Store) -> list[Finding]:
         "a run that leaves files in its empty directory will fail, and the last run of these jobs"
         f" did so, or tried to: {', '.join(names[:NAMED_MAX])}{more}"
     )
-    hint = "`everbell job edit ID --cwd DIR` keeps the files; otherwise, let the job delete them"
+    hint = (
+        "let the job delete its scratch files by name; to keep files between runs, set `cwd` in the"
+        " job's file, or with `everbell job edit ID --cwd DIR`"
+    )
     return [Finding(WARN, "upgrade", text, hint)]
 
 
