@@ -12,7 +12,7 @@ NAMED = re.compile(r"^- `([\w/.-]+\.py)::(\w+)`$", re.MULTILINE)
 def test_all_promises_name_tests() -> None:
     parts = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
     numbered = [part for part in parts if part[0].isdigit()]
-    assert [int(part.partition(".")[0]) for part in numbered] == list(range(1, 17))
+    assert [int(part.partition(".")[0]) for part in numbered] == list(range(1, 18))
     assert [part.splitlines()[0] for part in numbered if not NAMED.search(part)] == []
 
 

@@ -82,7 +82,7 @@ CHANGES = (
     "import systemd sync.timer --as-node", "init", "job create b -- true", "job delete a --yes",
     "job disable a", "job edit a --timeout 1m", "job enable a", "job erase-actions a --yes",
     "job import jobs.json", "job resolve a", "job restore a 1", "job run a", "job run-instead a",
-    "job skip-next a", "job unskip a",
+    "job skip-next a", "job unskip a", "job expand-homes",
     "limit delete db", "limit set db 3", "migrate --to sqlite:///other.db",
     "node drain n", "node remove n", "node resume n", "open", "person invite ann --role viewer",
     "person remove ann --yes", "person reset ann", "person role ann admin", "project create shop",
