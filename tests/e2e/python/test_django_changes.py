@@ -336,11 +336,14 @@ def test_concurrent_changes_follow_their_commits_beside_two_runners(on_postgres)
             list(pool.map(write, range(48)))
         with connection.cursor() as cursor:
             cursor.execute("SELECT name FROM customer WHERE pays")
-            print(*(name for (name,) in cursor.fetchall()))
+            print("paying:", *(name for (name,) in cursor.fetchall()))
     """
     with on_postgres.runner(), on_postgres.runner():
         until(on_postgres.billed, 30, "a runner has started")
-        paying = on_postgres.run(writers).split()
+        printed = on_postgres.run(writers)
+
+    # A warning may be printed too, if a schedule is removed while it runs.
+    [paying] = [line.split()[1:] for line in printed.splitlines() if line.startswith("paying:")]
 
     assert on_postgres.customers_of_a_runner() == {"ann", "bob", *paying}
 

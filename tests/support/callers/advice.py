@@ -74,7 +74,7 @@ class AdviceShell:
 
     def __init__(self, home: Path) -> None:
         self._home = home
-        self._shell = Shell(home)
+        self._shell = Shell(home, is_home=True)
         self._shell.run(FUNCTIONS)
         # `manage.py` must import the same Everbell as the tests.
         self._shell.run(f"export PYTHONPATH={quote(os.environ['PYTHONPATH'])}")

@@ -233,9 +233,10 @@ class Shell:
     """A bash that keeps its state between commands, like a reader's terminal.
 
     ``installed``: run the installed program, as readers do, not the one that starts faster.
+    ``is_home``: the directory is also the user's home.
     """
 
-    def __init__(self, directory: Path, *, installed: bool = False) -> None:
+    def __init__(self, directory: Path, *, installed: bool = False, is_home: bool = False) -> None:
         self.directory = directory
         self.ports = {port: str(free_port()) for port in PORTS}
         self.script = directory.parent / "step.sh"
@@ -256,7 +257,7 @@ class Shell:
             start_new_session=True,
             env={
                 "PATH": ":".join(places),
-                "HOME": self._user_home,
+                "HOME": str(directory) if is_home else self._user_home,
                 "LANG": "C.UTF-8",
                 "COLUMNS": "200",
                 "NO_COLOR": "1",
