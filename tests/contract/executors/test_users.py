@@ -174,10 +174,10 @@ async def test_an_ordinary_user_who_writes_a_file_fails_and_gets_a_hint(command)
 
 
 @pytest.mark.requires("root")
-async def test_a_file_that_root_writes_is_discarded_with_a_hint(command):
+async def test_a_file_that_root_leaves_fails_the_run_with_a_hint(command):
     outcome, sink = await run(command, ScriptAction(text="echo x > dump"))
 
-    assert outcome.state == "succeeded"
+    assert outcome.error == "left `dump` in a directory that keeps no files"
     assert sink.text("err").endswith(SET_A_CWD_HINT)
     assert await files_seen_by_the_next_run(command) == []
 
@@ -186,7 +186,7 @@ async def test_a_refused_write_to_a_full_path_gets_no_hint_about_the_directory(c
     _, sink = await run(command, ScriptAction(text="echo x > /dump", user=ORDINARY_USER))
 
     assert "denied" in sink.text("err")
-    assert "`cwd`" not in sink.text("err")
+    assert "--cwd" not in sink.text("err")
 
 
 NODE_WITH_A_RUN_DIRECTORY = """
@@ -397,7 +397,9 @@ async def test_a_stored_command_cannot_empty_a_mirror_even_as_root(command, mirr
 
 @pytest.mark.requires("root")
 async def test_a_stored_job_of_root_still_has_its_scratch_space(command, mirror):
-    outcome, _ = await run(command, shell_command(f"echo rows > dump.sql && cp -r . {mirror}"))
+    outcome, _ = await run(
+        command, shell_command(f"echo rows > dump.sql && cp -r . {mirror} && rm dump.sql")
+    )
 
     assert outcome.state == "succeeded"
     assert (mirror / "dump.sql").read_text() == "rows\n"

@@ -109,7 +109,7 @@ ACTIONS = {
     "http": _http,
     "command": lambda d, text: {"argv": ["cat", text], **_process(d)},
     "script": lambda d, text: {
-        "text": f"cat {text}",
+        "text": f"#!/bin/sh\ncat {text}",  # without that line, a new script gets another
         **d.some(interpreter="sh", args=[d.marker()]),
         **_process(d),
     },
