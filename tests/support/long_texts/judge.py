@@ -5,7 +5,7 @@ from functools import cache
 from typing import NamedTuple
 
 from support.costs.cpu import loop_s
-from support.long_texts.site import MAX_BODY, Cost, Hangs, Request, Site
+from support.long_texts.site import MAX_BODY, SETTINGS, Cost, Hangs, Request, Site
 from support.long_texts.syntax import Filling
 
 NOTICEABLE_S = 0.05
@@ -17,6 +17,9 @@ MAX_EVENT_LOOP = 50
 HUGE = 1_000_000
 """A longer text may occupy the event loop twice as long. Scanning 8 MB for secrets takes 40 loops
 on an idle machine, which would leave no margin on a busy one."""
+BATCH_SHARE = 50
+"""So many jobs of a batch count as one request. The event loop serves others between their queries,
+whose switches of threads cost twice as much on a busy machine."""
 MEASUREMENTS = 3
 """Only the cheapest of these counts, because a garbage collection can hit any request."""
 SMALLEST = 50
@@ -61,12 +64,15 @@ async def problem_of(site: Site, text: Input, filling: Filling, largest: int) ->
 
 async def _problem_at(site: Site, text: Input, filling: Filling, size: int) -> str:
     requests = _fitting(text, filling, size)
+    request_count = len(requests)
+    if "/batch/" in text.place and text.place.endswith("/jobs (many)"):
+        request_count += min(size, SETTINGS.api.max_batch) // BATCH_SHARE
     problem = ""
     for _ in range(MEASUREMENTS):
         cost = await site.measure(requests)
         if cost.status == 500:
             return "status 500"
-        problem = _blocking(cost, len(requests), size)
+        problem = _blocking(cost, request_count, size)
         if not problem and cost.user_s > NOTICEABLE_S:
             tenth = await site.measure(_fitting(text, filling, size // 10))
             problem = _growth(cost, tenth)
