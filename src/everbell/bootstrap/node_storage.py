@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from everbell import queues
-from everbell.bootstrap import left_behind
+from everbell.bootstrap import left_behind, originals
 from everbell.bootstrap.known_databases import open_checked, remember
 from everbell.config import published_key
 from everbell.config.file_facts import is_unused
@@ -111,8 +111,10 @@ async def open_connections(
         await store.close()
 
 
-def copy_refusal(loaded: Loaded) -> ConfigError:
-    """Return the error for a restored copy, with the command that activates this database.
+def copy_refusal(loaded: Loaded, original: Path | None = None) -> ConfigError:
+    """Return the error for a copy, with the command that activates this database.
+
+    ``original`` is the file with a running node; None = `everbell restore` has marked the copy.
 
     It is a ConfigError, because systemd doesn't restart the service after that exit code.
     """
@@ -123,12 +125,16 @@ def copy_refusal(loaded: Loaded) -> ConfigError:
         # The command line doesn't know the settings that a Python program sets.
         url = without_password(loaded.settings.database.url)
         prefix = f"EVERBELL_DATABASE_URL={shlex.quote(url)} "
+    problem = COPY_PROBLEM
     hint = COPY_HINT.format(prefix)
+    if original is not None:
+        problem = f"this database is a copy of {original}, whose node runs the same jobs"
+        hint = f"stop that node; to run the jobs in both, run `{prefix}everbell restore --activate`"
     # The error of an application or a service is read in a log, far from its working directory.
     if loaded.path is not None and not loaded.is_django:
         config = shlex.quote(str(Path(loaded.path).absolute()))
         hint = hint.replace("everbell restore", f"everbell --config {config} restore")
-    return ConfigError(COPY_PROBLEM, hint=hint)
+    return ConfigError(problem, hint=hint)
 
 
 async def _prepare_for_node(
@@ -137,6 +143,9 @@ async def _prepare_for_node(
     """Do what must happen to an opened database before this node runs any job."""
     if await is_copy(store):
         raise copy_refusal(loaded)
+    if original := await originals.running_original(store, loaded):
+        raise copy_refusal(loaded, original)
+    await originals.record_path(store, loaded)
     await require_compatible_nodes(store, SystemClock())
 
     # Take over the API keys that were created before the cluster's database existed.

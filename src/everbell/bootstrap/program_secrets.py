@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from everbell import presence
+from everbell.bootstrap import release_directories
 from everbell.bootstrap.storage import open_store
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import (
@@ -32,7 +33,8 @@ def load_or_create_secrets(loaded: Loaded) -> Secrets:
     """Return the secrets of a node inside another program; create them for a new database.
 
     If several processes do so at the same time, all get the secrets of the first. Raises
-    ConfigError if the database exists without its secrets, OSError if its file is hidden from us.
+    ConfigError if the database exists without its secrets or only in an earlier release, OSError if
+    its file is hidden from us.
     """
     new_secrets = Secrets(secret_key=new_secret_key(SystemEntropy().token_bytes(32)))
     if loaded.settings.database.url == "memory:":
@@ -43,6 +45,8 @@ def load_or_create_secrets(loaded: Loaded) -> Secrets:
     # Another process may be creating both right now, the secrets first. If we looked in that order
     # too, we could miss the secrets, then see the database, and report the secrets as lost.
     has_database = sqlite_file is not None and presence.exists(sqlite_file)
+    if sqlite_file is not None and not has_database:
+        release_directories.refuse_new_database(sqlite_file)
     secrets = load_secrets(home, os.environ)
     if secrets is not None:
         return secrets

@@ -108,7 +108,7 @@ def prepare_by_activation(old, url):
     """Raise the token, hold all jobs and let nodes start, as if the upgraded database was lost."""
     words = from_guide(RESTORE, "everbell restore --after-pg-restore")
     without_replaced = words[: words.index("--replaces")]
-    run_in_release(old, [*without_replaced, "--activate", "--yes"])
+    run_in_release(old, [*without_replaced, "--activate", "--hold", "--yes"])
 
 
 def prepare_by_restore(old, url):

@@ -4,14 +4,16 @@
 confirmation. It then prepares a copy of the file, and swaps that copy in. PostgreSQL is restored
 with its own tools, and ``--after-pg-restore`` only does the preparing.
 
-``domain.database.restore_relation`` decides whether nodes may start on the result, and
-``usecases.database.revocations`` what stays revoked.
+``domain.database.restore_relation`` decides whether nodes may start on the result,
+``usecases.database.revocations`` what stays revoked, and ``usecases.database.done_work`` which runs
+aren't repeated.
 """
 
 import asyncio
 import os
-from collections.abc import Sequence
-from contextlib import closing, suppress
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -41,17 +43,26 @@ from everbell.config.secrets import (
 )
 from everbell.config.service import installed_config
 from everbell.domain.amounts import some
-from everbell.domain.database.restore_relation import COPY_HINT, COPY_PROBLEM
-from everbell.domain.errors import ConfigError, ConflictError, NotFoundError, StoreError, UsageError
+from everbell.domain.database.restore_relation import COPY_HINT, COPY_PROBLEM, Relation
+from everbell.domain.errors import (
+    ConfigError,
+    ConflictError,
+    NotFoundError,
+    StoreCorrupt,
+    StoreError,
+    UsageError,
+)
 from everbell.domain.secrets.secrets import key_check, key_id
 from everbell.shapes.times import iso
 from everbell.system import SystemClock
 lazy from everbell.bootstrap import replaced, restoring
-lazy from everbell.bootstrap.copies import RestoreTarget, restore_target
+lazy from everbell.bootstrap.copies import RestoreTarget, database_copy, restore_target
 lazy from everbell.bootstrap.replaced import Replaced, with_database
 lazy from everbell.bootstrap.restoring import Restarts
 lazy from everbell.bootstrap.storage import database_copies
+lazy from everbell.domain.work.each_slot import as_planned
 lazy from everbell.usecases.context import LOCAL, Actor
+lazy from everbell.usecases.database.done_work import Outlook
 lazy from everbell.usecases.database.restoring import AgentCommand
 lazy from everbell.usecases.database.revocations import Access
 
@@ -67,7 +78,7 @@ RESTORED: list[Column] = [
 ]
 
 _NAMED = 20
-"""How many of the credentials that stay revoked are named."""
+"""How many credentials or jobs a line names."""
 _POLICIES = {
     "skip": "all missed runs are skipped (misfire `skip`)",
     "latest": "the latest missed run starts, if it is not too old (misfire `latest`)",
@@ -100,12 +111,12 @@ class _Options(NamedTuple):
 @click.option(
     "--activate",
     is_flag=True,
-    help="Let nodes start on a restored copy, because the original has stopped. Needs no FILE.",
+    help="Let nodes start on a copy, because the original has stopped. Needs no FILE.",
 )
 @click.option(
     "--replaces",
     metavar="URL",
-    help="Activate, and keep what was revoked in this previous database (PostgreSQL or SQLite).",
+    help="Activate, and keep the runs and revocations of this previous PostgreSQL or SQLite URL.",
 )
 @click.option(
     "--skip",
@@ -151,11 +162,14 @@ def _activate(options: _Options) -> None:
     if previous is not None:
         asyncio.run(replaced.refuse_nodes(loaded))
     if options.dry_run:
-        was_copy = asyncio.run(restoring.is_copy(loaded))
+        is_marked = asyncio.run(restoring.is_copy(loaded))
+        was_copy = is_marked or asyncio.run(restoring.has_running_original(loaded))
         say("this copy would be activated" if was_copy else "this database is already active")
         return
 
     _carry_over(loaded, secrets, previous)
+    if source := _previous_database(options, loaded):
+        _carry_work(loaded, secrets, source)
     was_copy = asyncio.run(restoring.activate(loaded, secrets, _actor()))
     if state().form != "table":
         print_record({"data": {"copy": False}}, RESTORED[-2:-1])
@@ -180,7 +194,9 @@ def _prepare_postgres(options: _Options) -> None:
     is_copy = not options.activates
     held = options.held
     skipped_ids = _skipped_ids(loaded, restarts, options.skip)
-    _show_restarts(restarts, skipped_ids, held=held)
+    outlook = _foresee(loaded, _previous_database(options, loaded))
+    _show_done_work(outlook, held=held)
+    _show_restarts(_remaining(restarts, outlook), skipped_ids)
     _show_access(is_carried=previous is not None, is_copy=is_copy)
     _show_agents(on_agents=())
     if options.dry_run:
@@ -190,7 +206,8 @@ def _prepare_postgres(options: _Options) -> None:
     previous = _read_previous(options, loaded)  # it may have changed during the question
     # Raise the ids first, because the hold and its audit entry need new ones.
     asyncio.run(restoring.recover_postgres(loaded, secrets, upgrade=note))
-    _prepare(loaded, secrets, options, skipped_ids, previous=previous)
+    source = _previous_database(options, loaded)
+    _prepare(loaded, secrets, options, skipped_ids, source, previous=previous)
     if state().form != "table":
         print_record({"data": {"copy": is_copy, "held": held}}, RESTORED[-2:])
     _show_next_step(needs_start=True, held=held, is_copy=is_copy)
@@ -227,8 +244,10 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
     is_copy = current.relation.gives_copy and database.can_be_copy and not options.activates
 
     # 3. Show what will happen, and ask.
-    _show_plan(content, skipped_ids, held=options.held)
-    _show_restarts(content.restarts, skipped_ids, held=options.held)
+    own_database = loaded if current.relation is Relation.OWN else None
+    source = _previous_database(options, loaded) or own_database
+    outlook = _foresee(_with_file(loaded, backup), source)
+    _show_plan(content, outlook, skipped_ids, held=options.held)
     _show_access(is_carried=previous is not None or current.access is not None, is_copy=is_copy)
     _show_agents(on_agents)
     if not content.key_ids.issubset(map(key_id, secrets.keys_of_values)):
@@ -247,20 +266,29 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
         raise ConflictError(f"{database.name} has changed meanwhile", hint="try again")
 
     # 4. Prepare a copy of the backup, and swap it in only when it is ready.
-    try:
+    with ExitStack() as cleanups:
+        cleanups.callback(database_copies.remove_staged_files, target)
         try:
             with progress("copying the backup"):
                 staged = database_copies.stage(backup, target, released)
             new = _with_file(loaded, staged)
-            _prepare(new, secrets, options, skipped_ids, previous=previous, replaced=latest.access)
+            if source is loaded and not database.needs_start:
+                source = cleanups.enter_context(_held_cluster(loaded, secrets, target.parent))
+            _prepare(
+                new,
+                secrets,
+                options,
+                skipped_ids,
+                source,
+                previous=previous,
+                replaced=latest.access,
+            )
             asyncio.run(restoring.set_mark(new, secrets, is_copy=is_copy))
         except KeyboardInterrupt:
             say(f"{database.name} was not replaced")
             raise
         with progress("replacing the database"):
             database.replace(staged, old)
-    finally:
-        database_copies.remove_staged_files(target)
     left_behind.record_restore(loaded)
 
     if with_secrets:
@@ -279,6 +307,19 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
     print_record({"data": shown}, RESTORED)
     needs_start = database.needs_start or not has_old_database
     _show_next_step(needs_start=needs_start, held=options.held, is_copy=is_copy)
+
+
+@contextmanager
+def _held_cluster(loaded: Loaded, secrets: Secrets, directory: Path) -> Iterator[Loaded]:
+    """Hold the jobs of a running cluster, and yield a snapshot. A failure ends the hold."""
+    hold_id = asyncio.run(restoring.hold_cluster(loaded, secrets))
+    try:
+        with database_copy(loaded, directory) as snapshot:
+            yield _with_file(loaded, snapshot)
+    except BaseException:
+        if hold_id is not None:
+            asyncio.run(restoring.release_cluster(loaded, secrets, hold_id))
+        raise
 
 
 def _require_directory(path: Path) -> None:
@@ -418,12 +459,19 @@ def _free_name(target: Path, now_us: int) -> Path:
     raise ConfigError(f"too many old databases next to {target}", hint="remove some")
 
 
-def _show_plan(content: database_copies.Content, skipped_ids: set[int], *, held: bool) -> None:
+def _show_plan(
+    content: database_copies.Content, outlook: Outlook | None, skipped_ids: set[int], *, held: bool
+) -> None:
     """Say what the backup contains, and what happens to its missed and unfinished runs."""
     say(f"the backup contains {count(content.jobs, 'job')} and {count(content.runs, 'run')}")
     last = local_time(iso(content.last_slot_us) or "", None)
     say(f"its last run is from {last}" if last else "its ledger is empty")
-    for policy, jobs in content.waiting.items():
+    late_counts = content.waiting
+    active_count = content.active
+    if outlook is not None:
+        late_counts = Counter(as_planned(job.definition).misfire.policy for job in outlook.late)
+        active_count = len(outlook.active)
+    for policy, jobs in sorted(late_counts.items()):
         if held:
             then = "you decide when you release the hold"
         else:
@@ -432,19 +480,48 @@ def _show_plan(content: database_copies.Content, skipped_ids: set[int], *, held:
     if choice := content.ended_hold_choice:
         say(f"  its hold of everything has ended: `{choice}` applies to the runs that this held,")
         say("    whatever you choose later")
-    active_ids = content.restarts.active.keys()
+    active_ids = _remaining(content.restarts, outlook).active.keys()
     if active_ids - skipped_ids:
         fate = "restarted, or lost if `at_most_once`"
         if active_ids & skipped_ids:
             fate += ", except those of skipped jobs"
-        say(f"  {count(content.active, 'active run')}: {fate}")
+        say(f"  {count(active_count, 'active run')}: {fate}")
     if content.requested:
         waiting = f"{count(content.requested, 'requested run')} that hadn't started"
-        say(f"  {waiting}: each starts, even if it has run or was cancelled since")
+        if outlook is None:
+            say(f"  {waiting}: each starts, even if it has run or was cancelled since")
+        else:
+            say(f"  {waiting}: each starts unless it has run since, even if it was cancelled")
         say("hint: with --hold, you can cancel them first: `everbell run list --state queued`")
+    _show_done_work(outlook, held=held)
+    _show_restarts(_remaining(content.restarts, outlook), skipped_ids)
 
 
-def _show_restarts(restarts: Restarts, skipped_ids: set[int], *, held: bool) -> None:
+def _remaining(restarts: Restarts, outlook: Outlook | None) -> Restarts:
+    """Return the jobs that a node would still start once the runs since the backup are kept."""
+    if outlook is None:
+        return restarts
+    return msgspec.structs.replace(
+        restarts,
+        active={job.id: job.name for job in outlook.active},
+        late={job.id: job.name for job in outlook.late[:_NAMED]},
+        late_count=len(outlook.late),
+    )
+
+
+def _show_done_work(outlook: Outlook | None, *, held: bool) -> None:
+    """Say whether the work since the backup can be repeated."""
+    if outlook is None:
+        say("the runs since the backup are unknown, so their work can be repeated")
+        if not held:
+            say("hint: with --hold, nothing starts until you release it")
+        return
+    say("the runs that have started since the backup are kept, and not repeated")
+    if names := [f"`{plain(job.name)}`" for job in outlook.deleted]:
+        say(f"deleted jobs skip the work that was due before their deletion: {some(names, _NAMED)}")
+
+
+def _show_restarts(restarts: Restarts, skipped_ids: set[int]) -> None:
     """Name the jobs that a node would repeat or catch up, so that the user can skip them."""
 
     def unskipped_names(jobs: dict[int, str]) -> list[str]:
@@ -460,8 +537,6 @@ def _show_restarts(restarts: Restarts, skipped_ids: set[int], *, held: bool) -> 
         say(f"jobs that may catch up: {', '.join(late)}{more}")
     if active or late:
         say("hint: if one of these jobs would overwrite a newer backup, add --skip JOB")
-        if not held:
-            say("hint: with --hold, nothing starts until you release it")
 
 
 def _show_access(*, is_carried: bool, is_copy: bool) -> None:
@@ -504,6 +579,27 @@ def _read_previous(options: _Options, loaded: Loaded, backup: Path | None = None
         return asyncio.run(replaced.read_previous(options.replaces, loaded, of_backup))
 
 
+def _previous_database(options: _Options, loaded: Loaded) -> Loaded | None:
+    return replaced.previous_database(options.replaces, loaded) if options.replaces else None
+
+
+def _foresee(backup: Loaded, source: Loaded | None) -> Outlook | None:
+    """Return what is left to do after the runs of ``source``; None = those are unknown."""
+    if source is None:
+        return None
+    with suppress(StoreError), progress("reading the runs since the backup"):
+        return asyncio.run(restoring.foresee(backup, source))
+    return None
+
+
+def _carry_work(loaded: Loaded, secrets: Secrets, source: Loaded) -> None:
+    try:
+        with progress("keeping the runs since the backup"):
+            asyncio.run(restoring.carry_work(loaded, secrets, source))
+    except StoreCorrupt as error:  # damage is the usual reason for a restore, and mustn't stop it
+        warn(f"some runs since the backup can't be read, and may be repeated: {error.message}")
+
+
 def _examine_replaced(loaded: Loaded, backup: Path, database: RestoreTarget) -> Replaced:
     identity = asyncio.run(replaced.identity(_with_file(loaded, backup)))
     return asyncio.run(replaced.examine(loaded, identity, exists=database.exists()))
@@ -527,15 +623,21 @@ def _prepare(
     secrets: Secrets,
     options: _Options,
     skipped_ids: set[int],
+    source: Loaded | None,
     *,
     previous: Access | None,
     replaced: Access | None = None,
 ) -> None:
-    """Open the database as a node would, which upgrades its schema, and apply the options."""
+    """Open the database as a node would, which upgrades its schema, and apply the options.
+
+    ``source`` is the database with the runs since the backup.
+    """
     with closing(open_api(loaded, secrets)) as api:
         api.call("holds_list")  # any call opens the database; the result isn't needed
-    # Before --skip, whose changes would make a job look newer than in the replaced database.
+    # This is first, because skipping slots makes a job look newer than in the replaced database.
     _carry_over(loaded, secrets, previous, replaced)
+    if source is not None:
+        _carry_work(loaded, secrets, source)
     asyncio.run(restoring.prepare(loaded, secrets, skipped_ids, held=options.held, warn=note))
     if options.activates:
         asyncio.run(restoring.activate(loaded, secrets, _actor()))

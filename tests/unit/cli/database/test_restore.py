@@ -101,6 +101,7 @@ def test_skip_covers_the_copies_of_a_job(cli, monkeypatch):
         assert cli("job", "create", name, "--every", "1m", "--", "true") == 0
     sql("UPDATE jobs SET copy_of = 1, name = 'each@web1' WHERE id = 2")
     sql("UPDATE jobs SET name = 'each@home' WHERE id = 3")  # which isn't a copy
+    sql("UPDATE definitions SET definition = replace(definition, 'other', 'each@home')")
     assert cli("backup", "copy.db") == 0
     advance_clock(monkeypatch, minutes=10)
 
@@ -256,3 +257,25 @@ def test_what_root_writes_for_the_node_belongs_to_the_node(cli, command, written
     assert cli(*command.split()) == 0, cli.err
 
     assert Path(written_file).stat().st_uid == OTHER_UID
+
+
+def test_the_plan_names_no_job_whose_slots_are_decided_by_now(cli, monkeypatch):
+    for name in ("done", "late"):
+        assert cli("job", "create", name, "--every", "1h", "--", "true") == 0
+    assert cli("backup", "copy.db") == 0
+    advance_clock(monkeypatch, minutes=90)
+    sql("UPDATE jobs SET next_slot_us = next_slot_us + ? WHERE name = 'done'", 3600 * US)
+
+    assert cli("restore", "copy.db", "--dry-run") == 0
+
+    assert "jobs that may catch up: `late`\n" in cli.err
+    assert "with --hold" not in cli.err
+
+
+def test_a_damaged_database_is_replaced_with_the_advice_to_hold(cli):
+    assert cli("backup", "copy.db") == 0
+    os.truncate("everbell.db", 8192)
+
+    assert cli("restore", "copy.db", "--yes") == 0, cli.err
+
+    assert "with --hold, nothing starts" in cli.err
