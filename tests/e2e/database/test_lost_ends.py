@@ -9,8 +9,11 @@ from support.servers.rqlite_cluster import RqliteCluster
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(240)]
 
 
-def lose_the_end_of_a_run(new_node, url, gate, save, go_back):
-    """Save the database during a run, let the run end, and go back; return the node's states."""
+def lose_the_end_of_a_run(new_node, url, gate, save, go_back, *, attempts):
+    """Save the database during a run, let the run end, and go back; return the node's states.
+
+    ``attempts``: how many that run has had in the end.
+    """
     node = new_node(config=STEADY_NODE + f'\n[database]\nurl = "{url}"\n')
     node.start()
     argv = ["sh", "-c", 'until test -e "$0"; do sleep 0.1; done', str(gate)]
@@ -26,7 +29,7 @@ def lose_the_end_of_a_run(new_node, url, gate, save, go_back):
     gate.touch()
     until(lambda: read() == ("succeeded", 1), 30, "its end")
     go_back(node, saved)
-    until(lambda: read() == ("succeeded", 2), 60, "its recovery")
+    until(lambda: read() == ("succeeded", attempts), 60, "its recovery")
     until(lambda: len(node.runs("&state=succeeded")) > 1, 30, "later runs")
     return [one["state"] for one in node.call("GET", "/api/v1/nodes")[1]["data"]]
 
@@ -40,6 +43,7 @@ def test_a_job_continues_after_a_failover_to_a_standby_that_was_behind(new_node,
             tmp_path / "gate",
             lambda _: server.copy_data(),
             lambda _, standby: server.fail_over(standby),
+            attempts=2,
         )
     finally:
         server.close()
@@ -54,6 +58,7 @@ def test_a_job_continues_after_a_restore_and_no_node_counts_as_crashed(new_node,
             tmp_path / "gate",
             lambda node: node.cli("backup", "saved.db"),
             lambda node, _: node.cli("restore", "saved.db", "--yes"),
+            attempts=1,  # a restore keeps the result
         )
     finally:
         cluster.close()
