@@ -24,7 +24,7 @@ from everbell.bootstrap.finishing import finishing_pids
 from everbell.config.schema import Settings
 from everbell.system import awake_s
 from everbell.telemetry.signals import has_terminal
-from everbell.telemetry.systemd import ASIDE, Parent, Supervisor
+from everbell.telemetry.systemd import ASIDE, GRACES, Parent, Supervisor
 
 log = logging.getLogger(__name__)
 
@@ -187,6 +187,11 @@ class _Group:
             # Stop watching it. In a restart, we are stopping too. If someone sent SIGUSR2 to this
             # node alone, we aren't, and `run` forks a replacement.
             child.pid = 0
+            return
+
+        if report.startswith(GRACES.encode()):
+            grace, kill_grace = report.removeprefix(GRACES.encode()).split()
+            self._graces_s = (float(grace), float(kill_grace))
             return
 
         is_ready = b"READY=1" in report

@@ -54,7 +54,7 @@ class ProjectCelery(CeleryJobs):
             warnings.append(
                 f"no job sends {count(len(missing), 'enabled row')} of django-celery-beat, such as"
                 f" {examples}; disable obsolete rows, and import the others with"
-                " `python manage.py scheduled_jobs import celery-beat --keep-workers`"
+                " `python manage.py scheduled_jobs import celery-beat`"
             )
         return warnings
 

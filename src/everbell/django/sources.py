@@ -45,7 +45,7 @@ lazy from everbell.django.backend import run_with_context
 MODULES = ("schedules", "tasks")
 """The modules of an application that can declare functions."""
 TIMEOUT_MINUTES = 2
-"""Default time limit of a command, as in pgeu-system, where ``ScheduledJob`` comes from."""
+"""The default time limit in pgeu-system, where ``ScheduledJob`` comes from."""
 ATTRIBUTES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "schedule": (lambda value: isinstance(value, str | When), 'a string such as "0 3 * * *"'),
     "scheduled_interval": (lambda value: isinstance(value, timedelta), "a timedelta"),
@@ -87,6 +87,8 @@ class Source(NamedTuple):
     declare: Callable[[Project], object]
     how_to_start: str = start_advice.IN_PYTHON
     """The advice for a schedule that lacks its start."""
+    is_entry: bool = False
+    """Whether it is an entry of ``SCHEDULED_JOBS``."""
 
 
 def all_sources() -> Iterator[Source]:
@@ -165,7 +167,9 @@ def _add_command(app: str, name: str, project: Project) -> None:
 
     # An `internal` command runs in a thread of the runner, without a timeout.
     is_internal = getattr(declared, "internal", False)
-    minutes = getattr(declared, "timeout", TIMEOUT_MINUTES)
+    # A class without our `schedule` may be written for pgeu-system, and rely on its limit.
+    default_minutes = None if getattr(declared, "schedule", None) else TIMEOUT_MINUTES
+    minutes = getattr(declared, "timeout", default_minutes)
     followers = _job_names(declared, "trigger_next_jobs")
     project.add(
         calls.run_command,
@@ -357,7 +361,7 @@ def _settings() -> Iterator[Source]:
     for name, options in conf.read_dict("SCHEDULED_JOBS").items():
         job = options.get("name", name) if isinstance(options, dict) else name
         add = functools.partial(_add_setting, name, options)
-        yield Source(f"SCHEDULED_JOBS[{name!r}]", job, add, start_advice.IN_SETTINGS)
+        yield Source(f"SCHEDULED_JOBS[{name!r}]", job, add, start_advice.IN_SETTINGS, is_entry=True)
 
 
 def _add_setting(name: str, options: Any, project: Project) -> None:
@@ -384,10 +388,8 @@ def _add_setting(name: str, options: Any, project: Project) -> None:
         hint = 'give its options as on the command line: "args": ["--days", "7"]'
         raise ValidationError("a command takes no `kwargs`", hint=hint)
     command_object = load_command_class(apps_by_command[command], command)
-    timeout = TIMEOUT_MINUTES * 60
     options = {
         "mode": "subprocess",
-        "timeout": timeout,
         "description": _description(command_object.help),
         **options,
     }

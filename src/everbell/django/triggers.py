@@ -14,7 +14,7 @@ FIRST = 101
 def trigger_immediate_job_run(command: str, delay: timedelta | None = None) -> None:
     """Run a job now, or after ``delay``, if the current transaction is committed.
 
-    There is no new run if the job is disabled, or if a requested run is still waiting.
+    The request waits while the job is disabled or isn't stored. Waiting requests share one run.
     """
     request_run(command, timezone.now() + (delay or timedelta()))
 

@@ -54,7 +54,8 @@ def peers_among(nodes: Iterable[Node], program: str, project: str) -> list[Peer]
         if node.is_agent:
             continue
         # The state decides, not the lease: after an outage, every lease has expired.
-        is_alive = node.state in LIVING
+        # A node that only finishes its runs after a restart must not keep removed jobs enabled.
+        is_alive = node.state in LIVING and not node.is_finishing
         for label in node.labels:
             if label.startswith(prefix):
                 names, _, definitions = label.removeprefix(prefix).partition("/")

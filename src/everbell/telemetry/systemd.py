@@ -17,6 +17,8 @@ STOP_EXTRA_S = 30.0
 ASIDE = "ASIDE=1"
 """A node sends this to its parent in a restart, when it has *stepped aside*: it has freed its port,
 and lives on only to finish its runs."""
+GRACES = "GRACES="
+"""Begins a node's report of its ``shutdown_grace`` and ``kill_grace``, as in ``GRACES=30 10``."""
 
 
 class Supervisor:
@@ -82,6 +84,10 @@ class Parent(Supervisor):
         self._connection = connection
         self.watchdog_s = watchdog_s
         self.is_detached = threading.Event()
+
+    def report_graces(self, grace_s: float, kill_grace_s: float) -> None:
+        """Report how long a shutdown may take, to a parent that hasn't read the settings."""
+        self.notify(f"{GRACES}{grace_s} {kill_grace_s}")
 
     def detach(self) -> None:
         """Report that this node has stepped aside: it continues when the parent exits."""

@@ -218,20 +218,20 @@ SECOND_THOUGHTS = """
         while not keyed_run("bill", "later").get().finished_us:
             time.sleep(0.05)
 
-    def request_and_change(using="default"):
-        cancelled = keyed_run("bill", "a", using=using)
-        moved = keyed_run("bill", "b", using=using)
-        kept = keyed_run("bill", "c", using=using)
+    def request_and_change():
+        cancelled = keyed_run("bill", "a")
+        moved = keyed_run("bill", "b")
+        kept = keyed_run("bill", "c")
         cancelled.run_at(timedelta(), customer="cancelled")
         moved.run_at(timedelta(), customer="moved")
         kept.run_at(timedelta(), customer="kept")
-        transaction.on_commit(wait_for_a_later_run, using=using)
-        with transaction.atomic(using):
+        transaction.on_commit(wait_for_a_later_run)
+        with transaction.atomic():
             cancelled.cancel()
         moved.run_at(timedelta(days=1), customer="moved")
-        with transaction.atomic(using):
+        with transaction.atomic():
             kept.cancel()
-            transaction.set_rollback(True, using)
+            transaction.set_rollback(True)
 """
 
 
@@ -248,11 +248,36 @@ def test_a_request_never_runs_if_its_transaction_cancels_or_moves_it(shop):
     assert customers_after(shop, "with transaction.atomic(): request_and_change()") == {"kept"}
 
 
-def test_nor_does_it_run_if_the_transaction_is_in_a_second_database(on_sqlite):
+def test_a_change_in_a_transaction_of_a_second_database_is_refused(on_sqlite):
     on_sqlite.configure(f"DATABASES['other'] = {sqlite('db.two')}")
-    code = "with transaction.atomic('other'): request_and_change('other')"
+    code = "with transaction.atomic('other'): schedules('bill', using='other').remove('bob')"
 
-    assert customers_after(on_sqlite, code) == {"kept"}
+    assert "DATABASE_ROUTERS" in on_sqlite.run(code, code=1)
+
+
+ROUTED_TO_OTHER = """
+DATABASES["other"] = {**DATABASES["default"], "NAME": "other.db"}
+
+class Router:
+    def db_for_write(self, model, **_):
+        return "other"
+
+DATABASE_ROUTERS = [Router()]
+"""
+
+
+def test_with_the_advised_router_a_change_survives_the_second_databases_commit(on_sqlite):
+    on_sqlite.configure(ROUTED_TO_OTHER)
+    on_sqlite.manage("migrate --database other")
+    code = """
+    with transaction.atomic("other"):
+        transaction.on_commit(lambda: os._exit(0), using="other")
+        schedules("bill", using="other").remove("bob")
+    """
+
+    on_sqlite.run(code)
+
+    assert on_sqlite.customers_of_a_runner() == {"ann"}
 
 
 def test_a_request_with_a_key_waits_for_the_runner_that_stores_its_job(tmp_path):
@@ -483,47 +508,16 @@ def test_a_second_project_is_refused_until_it_has_the_advised_setting(on_sqlite,
     assert on_sqlite.customers_of_a_runner() == {"ann", "bob"}
 
 
-def test_a_renamed_database_still_deploys(on_sqlite, second):
-    (on_sqlite.home / "db.one").rename(on_sqlite.home / "db.two")
-
-    second.manage("migrate")
-
-    assert second.customers_of_a_runner() == {"ann", "bob"}
-
-
-def test_a_renamed_database_still_deploys_after_a_flush(on_sqlite, second):
-    (on_sqlite.home / "db.one").rename(on_sqlite.home / "db.two")
-    second.manage("migrate")
-
-    second.manage("flush --no-input")
-
-    assert second.customers_of_a_runner() == {"ann", "bob"}
-
-
-def test_a_staging_copy_deploys_and_disables_no_job(on_sqlite, second):
-    on_sqlite.configure('SCHEDULED_JOBS = {"only-here": {"command": "check"}}')
-    on_sqlite.manage("migrate")
+def test_a_staging_copy_starts_no_runner(on_sqlite, second):
     shutil.copy(on_sqlite.home / "db.one", on_sqlite.home / "db.two")
 
-    assert "retired" not in second.manage("migrate")
+    assert "another Django project" in second.manage("scheduled_jobs_runner", code=1)
 
 
-def test_a_recreated_database_is_the_same_project_and_so_are_its_copies(on_sqlite, second):
-    (on_sqlite.home / "db.one").unlink()
+def test_a_renamed_database_keeps_its_jobs_with_the_advised_name(on_sqlite, second):
+    (on_sqlite.home / "db.one").rename(on_sqlite.home / "db.two")
+    assert 'use the name "default"' in second.manage("migrate", code=1)
 
-    on_sqlite.manage("migrate")
-    shutil.copy(on_sqlite.home / "db.one", on_sqlite.home / "db.two")
+    second.configure('EVERBELL = {"project": "default"}')
 
-    second.manage("migrate")
-
-
-def test_a_guest_from_before_the_ids_still_deploys(tmp_path):
-    """It may be a staging copy, to which the upgrade gives an id of its own."""
-    first = Project(tmp_path, sqlite("db.one"))
-    guest = Project(tmp_path, sqlite("db.two"), "second_settings")
-    first.manage("migrate everbell 0002")
-    guest.manage("migrate everbell 0002")
-
-    first.manage("migrate")
-
-    assert '"project": "NAME"' in guest.manage("migrate")
+    assert second.customers_of_a_runner() == {"ann", "bob"}

@@ -269,7 +269,7 @@ HOSTS = {
     "uvicorn": "uvicorn --port {port} --factory hosted_app:asgi",
     "gunicorn": "gunicorn --bind 127.0.0.1:{port} hosted_app:wsgi()",
     "granian": "granian --host 127.0.0.1 --port {port} --interface asgi --factory hosted_app:asgi",
-    "waitress": "waitress --listen 127.0.0.1:{port} --call hosted_app:for_waitress",
+    "waitress": "waitress --listen 127.0.0.1:{port} --call hosted_app:wsgi",
     "aiohttp": "aiohttp.web --hostname 127.0.0.1 --port {port} hosted_app:for_aiohttp",
 }
 HOSTS_WITH_DASHBOARD = [host for host, command in HOSTS.items() if command.endswith(":asgi")]

@@ -60,9 +60,7 @@ def test_the_unit_waits_for_readiness_and_watches() -> None:
     assert service["Restart"] == "always"
 
 
-@pytest.mark.parametrize(
-    "name", ["everbell.service", "everbell-tmp.service", "everbell-django.service"]
-)
+@pytest.mark.parametrize("name", sorted(unit.name for unit in DEPLOY.glob("*.service")))
 @pytest.mark.requires("systemd-analyze")
 def test_systemd_finds_nothing_wrong_with_the_unit(name: str, tmp_path: Path) -> None:
     # It looks for the program too, which is not where an installation has it.

@@ -572,6 +572,98 @@ def test_a_stop_gives_all_nodes_the_whole_grace(machine, node, gate):
     assert outcome(new_endless) == ("failed", "its node shut down before the run ended")
 
 
+# --- Django's runner ------------------------------------------------------------------------------
+
+SHOP = "/srv/shop"
+SHOP_FILES = {
+    "manage.py": """
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    execute_from_command_line()
+""",
+    "shop/settings.py": """
+SECRET_KEY = "for-tests-only"
+INSTALLED_APPS = ["shop", "everbell.django"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "/srv/shop/data/db"}}
+SCHEDULED_JOBS = {
+    name: {"command": "wait_for", "args": [name], "schedule": "@every 1s", "overlap": "skip"}
+    for name in open("/srv/shop/jobs").read().split()
+}
+""",
+    "shop/management/commands/wait_for.py": """
+import os, time
+from pathlib import Path
+from django.core.management import BaseCommand
+
+class Command(BaseCommand):
+    def add_arguments(self, parser):
+        parser.add_argument("name")
+
+    def handle(self, name, **_):
+        Path("/tmp", name).write_text("ended")
+        with open(f"data/{name}.log", "a", buffering=1) as log:
+            print("begun", file=log)
+            while not os.path.exists(f"data/{name}"):
+                time.sleep(0.1)
+            print(Path("/tmp", name).read_text(), file=log)
+""",
+    "shop/__init__.py": "",
+}
+
+
+class Shop:
+    """A Django project whose runner has the units of `deploy`. Only `data` is writable for it."""
+
+    def __init__(self, machine):
+        self.machine = machine
+        self.data = machine.root / "srv/shop/data"
+        for name, text in SHOP_FILES.items():
+            machine.file(f"{SHOP}/{name}", text)
+        machine.file(f"{SHOP}/jobs", "")
+        machine.file(f"{SHOP}/.venv/bin/python", f'#!/bin/sh\n{PYTHON} "$@"\n', 0o755)
+        machine.run("useradd", "--system", "--user-group", "shop")
+        machine.run("install", "-d", "-o", "shop", f"{SHOP}/data")
+        for suffix in ("", "-tmp"):
+            unit = (CHECKOUT / f"deploy/everbell-django{suffix}.service").read_text()
+            machine.file(f"/etc/systemd/system/shop-jobs{suffix}.service", unit)
+        machine.run("systemctl", "daemon-reload")
+        migrate = ".venv/bin/python manage.py migrate --settings shop.settings"
+        shell_as(machine, "shop", f"cd {SHOP} && {migrate}")
+
+    def deploy(self, job):
+        """Restart the runner with only this job, which waits for a file, and wait for its run."""
+        self.machine.file(f"{SHOP}/jobs", job)
+        self.machine.run("systemctl", "restart", "shop-jobs")
+        until(partial(self.log, job), 60, f"{job} has begun")
+
+    def log(self, job):
+        path = self.data / f"{job}.log"
+        return path.read_text().split() if path.exists() else []
+
+
+def test_a_restart_of_djangos_runner_lets_jobs_finish_until_a_stop(machine, node):
+    shop = Shop(machine)
+    quick_stop = "[Service]\nEnvironment=EVERBELL_EXECUTION_SHUTDOWN_GRACE=0.1\n"
+    machine.file("/etc/systemd/system/shop-jobs.service.d/test.conf", quick_stop)
+    machine.run("systemctl", "daemon-reload")
+    try:
+        for job in ("mails", "endless", "newest"):
+            shop.deploy(job)
+
+        # The first runner's job has outlived two restarts, with its file in /tmp.
+        (shop.data / "mails").touch()
+        until(lambda: "ended" in shop.log("mails"), 30, "the first job ends")
+        assert shop.log("mails")[:2] == ["begun", "ended"]
+    finally:
+        machine.run("systemctl", "stop", "shop-jobs")
+
+    # The stop has also reached the second runner, which was still finishing its job.
+    state = machine.run("systemctl", "show", "--property=Result", "--value", "shop-jobs")
+    assert state.strip() == "success"
+    until(lambda: not machine.run("pgrep", "-u", "shop", check=False), 20, "no process is left")
+
+
 # --- upgrades -------------------------------------------------------------------------------------
 
 

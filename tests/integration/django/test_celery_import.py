@@ -117,7 +117,7 @@ def test_a_missing_table_of_celery_beat_is_named(celery):
 
 
 def test_a_dry_run_says_what_would_happen_to_each_row(seven_rows):
-    printed = import_from("celery-beat", "--dry-run")
+    printed = import_from("celery-beat", "--dry-run", "--no-keep-workers")
 
     assert printed.splitlines() == [
         "would be added: sums",
@@ -152,7 +152,7 @@ def test_only_the_first_real_import_adds_jobs(seven_rows):
 
 
 def test_a_job_gets_the_schedule_state_and_queue_of_its_row(seven_rows):
-    import_from("celery-beat", "--keep-workers")
+    import_from("celery-beat")
 
     assert job("sums").schedule == "30 7 * * *"
     assert job("sums").enabled is True
@@ -206,7 +206,7 @@ def test_an_expiry_is_not_noted_as_lost_without_workers(beat, expiry):
     beat.add(name="brief", interval=beat.five_minutes, **expiry)
     import_from("celery-beat", "--keep-workers")
 
-    assert "its expires" not in import_from("celery-beat")
+    assert "its expires" not in import_from("celery-beat", "--no-keep-workers")
 
 
 def test_a_one_off_row_that_has_run_gives_a_disabled_job(beat):
@@ -227,15 +227,23 @@ def test_a_job_that_changes_from_sending_to_calling_its_task_allows_overlaps(bea
     beat.add(name="sums", crontab=beat.at_0730)
     import_from("celery-beat", "--keep-workers")
 
-    import_from("celery-beat")
+    import_from("celery-beat", "--no-keep-workers")
 
     assert job("sums").overlap == "allow"
+
+
+@pytest.mark.parametrize("first_option", ["--keep-workers", "--no-keep-workers"])
+def test_an_import_without_an_option_keeps_the_earlier_choice(beat, first_option):
+    beat.add(name="sums", crontab=beat.at_0730)
+    import_from("celery-beat", first_option)
+
+    assert "unchanged: 1" in import_from("celery-beat")
 
 
 def test_the_cleanup_of_celery_is_imported_only_with_workers(beat):
     beat.add(name="celery.backend_cleanup", task="celery.backend_cleanup", crontab=beat.at_0730)
 
-    without_workers = import_from("celery-beat")
+    without_workers = import_from("celery-beat", "--no-keep-workers")
     with_workers = import_from("celery-beat", "--keep-workers")
 
     assert "note: celery.backend_cleanup: not imported, because" in without_workers

@@ -197,7 +197,7 @@ def test_a_solar_row_is_sent_when_celery_says_that_it_is_due(beat, celery, monke
 
 def test_a_thread_calls_the_named_application_with_typed_arguments(beat, celery):
     beat.add("typed", args=dumps(TYPED_ARGS))
-    import_rows()
+    import_rows("--no-keep-workers")
     other = Celery("other", broker="memory://")
 
     with (

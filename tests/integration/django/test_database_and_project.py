@@ -15,7 +15,7 @@ from django.core.management import CommandError, call_command
 from django.test import override_settings
 
 from everbell.config.secrets import Secrets, create_secrets
-from everbell.domain.errors import DatabaseMissing, StoreUnavailable
+from everbell.domain.errors import ConfigError, DatabaseMissing, StoreUnavailable
 from support.shop import shop_in
 
 JOB = {"command": "clearsessions", "schedule": "@daily"}
@@ -112,32 +112,16 @@ def switch_to(request, monkeypatch):
     return lambda project: use_database(monkeypatch, vendor, **DATABASE_SETTINGS[vendor][project])
 
 
-def test_the_second_project_disables_no_job_and_is_advised_to_name_itself(switch_to, caplog):
-    from everbell.django.registry import ProjectJobs
-
+def test_the_second_project_is_refused_and_changes_no_job(switch_to):
     switch_to("shop")
     deploy("orders")
-    assert '"project"' not in caplog.text
 
     switch_to("blog")
-    disabled = deploy("posts")
-    would_disable = asyncio.run(ProjectJobs().compare()).retired
-
-    assert disabled == ()
-    assert would_disable == ()
-    assert '"project": "NAME"' in caplog.text
-
-
-def test_the_first_project_disables_only_its_own_removed_jobs(switch_to):
-    switch_to("shop")
-    deploy("orders", "removed")
-    switch_to("blog")
-    deploy("posts")
+    with pytest.raises(ConfigError, match="another Django project"):
+        deploy("posts")
 
     switch_to("shop")
-    disabled = deploy("orders")
-
-    assert disabled == ("removed",)
+    assert deploy() == ("orders",)
 
 
 def test_a_second_project_that_names_itself_default_takes_over_all_jobs(switch_to):
@@ -145,7 +129,6 @@ def test_a_second_project_that_names_itself_default_takes_over_all_jobs(switch_t
     switch_to("shop")
     deploy("orders")
     switch_to("blog")
-    deploy("posts")
 
     with override_settings(EVERBELL={"project": "default"}):
         disabled = deploy("posts")

@@ -2,8 +2,10 @@
 
 import asyncio
 import importlib
+import os
 import re
 import sys
+from unittest.mock import patch
 
 import pytest
 from django.core.management import call_command
@@ -158,18 +160,39 @@ def test_a_broken_command_with_an_inherited_job_is_reported_and_stays(client, wr
     assert client.jobs.get("tidy").enabled
 
 
-@pytest.mark.usefixtures("write_command")
-def test_the_warning_of_a_broken_module_says_that_no_job_is_retired(client, tmp_path):
-    from everbell.django.registry import ProjectJobs
-
+def break_a_module(tmp_path):
     (tmp_path / "extras/tasks.py").write_text("import not_installed")
     importlib.invalidate_caches()
-    with override_settings(SCHEDULED_JOBS={"removed": {"command": "check"}}):
+
+
+@pytest.mark.usefixtures("write_command")
+@pytest.mark.parametrize("entry", [{"command": "check"}, {"function": "os.getpid"}], ids=str)
+def test_a_job_that_left_the_settings_stops_despite_a_broken_module(client, tmp_path, entry):
+    break_a_module(tmp_path)
+    with override_settings(SCHEDULED_JOBS={"removed": entry}):
         deploy()
+
+    deploy()
+
+    assert not client.jobs.get("removed").enabled
+
+
+@pytest.mark.usefixtures("write_command")
+def test_a_job_that_a_broken_module_may_declare_stays(client, tmp_path):
+    from everbell.django.declared import DECLARED, Declared
+    from everbell.django.registry import ProjectJobs
+
+    # The job was an entry of the settings before it got a decorator.
+    with override_settings(SCHEDULED_JOBS={"moved": {"function": "os.getpid"}}):
+        deploy()
+    decorated = Declared(os.getpid, None, {"name": "moved"})
+    with patch("everbell.django.sources.DECLARED", [*DECLARED, decorated]):
+        deploy()
+    break_a_module(tmp_path)
 
     deploy()
 
     [problem] = ProjectJobs().problems
     assert problem.source == "extras.tasks"
-    assert "'not_installed'; no job is retired until this is fixed" in problem.message
-    assert client.jobs.get("removed").enabled
+    assert "'not_installed'; until this is fixed, a job keeps running" in problem.message
+    assert client.jobs.get("moved").enabled

@@ -567,20 +567,29 @@ def count_runs(name):
         return len([*client.runs.list(job=name)])
 
 
-def test_an_unknown_job_is_reported_and_forgotten(caplog):
+def test_a_request_for_an_unknown_job_is_reported_and_waits(caplog):
     request_job("reprot")
 
-    until(lambda: not requests(job="reprot"), 10, "the request is deleted")
-    assert "reprot was requested, but can't start" in caplog.text
+    until(lambda: "reprot was requested, but can't start" in caplog.text, 10, "the report")
+    assert requests(job="reprot").exists()
+    requests(job="reprot").delete()
 
 
-def test_code_of_the_project_does_not_start_a_disabled_job():
+def test_requests_for_a_disabled_job_wait_as_one_until_it_is_enabled(monkeypatch):
+    monkeypatch.setattr("everbell.django.outbox.REFUSED_US", 100_000)
     with connect() as client:
         client.jobs.disable("count_async")
 
-    request_job_and_wait("count_async", times=1)
-
+    with transaction.atomic():
+        for _ in range(3):
+            request_job("count_async")
+    until(lambda: requests(job="count_async").count() == 1, 10, "one request is left")
     assert count_runs("count_async") == 0
+
+    with connect() as client:
+        client.jobs.enable("count_async")
+    until(lambda: not requests(job="count_async"), 10, "the request is passed on")
+    assert count_runs("count_async") == 1
 
 
 def test_a_request_for_a_quarantined_job_waits_until_the_job_can_run(monkeypatch, caplog):

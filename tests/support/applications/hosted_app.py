@@ -5,8 +5,6 @@
 """
 
 import logging.config
-import signal
-import sys
 import time
 from pathlib import Path
 
@@ -62,11 +60,6 @@ def wsgi():
     configure_logging()
     jobs.start_background()
     return web
-
-
-def for_waitress():
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # as the table of servers advises
-    return wsgi()
 
 
 def for_aiohttp(argv):

@@ -78,6 +78,16 @@ def test_a_command_keeps_the_meaning_of_its_scheduled_job():
     assert orders.description == "Send the orders"  # the command's help
 
 
+def test_a_command_in_the_settings_has_no_time_limit():
+    jobs = declared(tidy={"command": "clearsessions", "schedule": "@daily"})
+
+    assert definition(jobs, "tidy").timeout_s is None
+
+
+def test_a_command_that_is_not_written_for_pgeu_system_has_no_time_limit(declared_with):
+    assert definition(declared_with(schedule="@daily"), "send_orders").timeout_s is None
+
+
 def test_an_internal_command_runs_in_a_thread_without_a_timeout():
     report = definition(declared(), "report")
 

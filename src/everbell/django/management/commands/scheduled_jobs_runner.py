@@ -11,6 +11,7 @@ from django.conf import settings
 from django.core.management.base import BaseCommand
 from django.utils import autoreload
 
+from everbell.bootstrap.supervised_program import supervision
 from everbell.django.apps import command_error
 from everbell.django.registry import project_jobs
 from everbell.django.sources import MODULES
@@ -21,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 class Command(BaseCommand):
-    """Runs until SIGTERM or Ctrl-C."""
+    """Runs until SIGTERM or Ctrl-C, or until its runs have ended after SIGUSR2."""
 
     help = "Run the scheduled jobs. Several runners share the work."
 
@@ -33,8 +34,8 @@ class Command(BaseCommand):
             if not logging.getLogger().handlers:  # the project's LOGGING has none
                 set_up(loaded.settings.log, loaded.directory)
                 logging.getLogger("django").propagate = not settings.DEBUG  # it has a handler
-            # systemd waits for a message from this process, but the reloader starts another one.
-            if not settings.DEBUG or "NOTIFY_SOCKET" in os.environ:
+            # A supervisor waits for a message from this process, but the reloader starts another.
+            if not settings.DEBUG or supervision() or "NOTIFY_SOCKET" in os.environ:
                 _log_problems()
                 jobs.read_celery()
                 sys.exit(jobs.run())
