@@ -53,7 +53,7 @@ async def delete_job(call: Call) -> Response:
 async def undelete_job(call: Call) -> Response:
     """Bring back a deleted job as a new, disabled job.
 
-    Use its name or its former id.
+    Use its name or its former id. A retired job keeps its id and its runs.
     """
     job = await undelete.undelete(call.services, call.actor, call.key, call.typed("project"))
     return await job_answer(call, job)
@@ -68,7 +68,7 @@ async def undelete_job(call: Call) -> Response:
     many=True,
 )
 async def list_deleted_jobs(call: Call) -> Response:
-    """List the deleted jobs whose definitions are kept, newest first."""
+    """List the retired jobs, and the deleted jobs whose definitions are kept, newest first."""
     paging = Paging(call, int, int)
     kept_jobs = await undelete.list_all(call.services, call.actor, call.typed("project"))
     projects = await by_ids(call.services, {kept.project_id for kept in kept_jobs})
@@ -81,6 +81,7 @@ async def list_deleted_jobs(call: Call) -> Response:
             project=projects[kept.project_id].name if kept.project_id in projects else "",
             deleted_at=iso(kept.deleted_us),
             expires_at=iso(kept.deleted_us + KEPT_US),
+            retired=kept.is_retired,
         )
 
     return await paging.answer_part(kept_jobs, lambda kept: (-kept.deleted_us, -kept.job_id), show)

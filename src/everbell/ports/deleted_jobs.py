@@ -6,10 +6,10 @@ from everbell.domain.jobs.deleted import DeletedJob, KeptJob
 
 
 class DeletedJobStore(Protocol):
-    """A project has at most one deleted job for each name. Deleting the project deletes them."""
+    """The kept definitions of deleted jobs. Deleting their project deletes them."""
 
     async def keep_deleted_job(self, deleted: DeletedJob, most: int) -> None:
-        """Store a record in place of one with its id or name. Raises NotFoundError (project).
+        """Store a record in place of one with its id. Raises NotFoundError (project).
 
         Only the newest ``most`` records of its project stay.
         """

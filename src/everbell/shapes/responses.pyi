@@ -393,6 +393,7 @@ class JobJson(TypedDict, closed=True):
     ping_url: NotRequired[str]
     start_url: NotRequired[str]
     copy_of: NotRequired[int]
+    retired_until: NotRequired[str]
     schedule_words: NotRequired[str | None]
     last: NotRequired[RunJson | None]
     usual_s: NotRequired[float | None]
@@ -465,6 +466,7 @@ class KeptJobJson(TypedDict, closed=True):
     project: str
     deleted_at: str
     expires_at: str
+    retired: NotRequired[bool]
 
 class LedgerRowJson(TypedDict, closed=True):
     job_id: int
@@ -881,6 +883,8 @@ class StepJson(TypedDict, closed=True):
     work: NotRequired[list[FieldJson]]
     policies: NotRequired[PoliciesJson]
     directory: NotRequired[str]
+    waiting_runs: NotRequired[int]
+    failed_runs: NotRequired[int]
 
 class StretchJson(TypedDict, closed=True):
     mark: str

@@ -33,6 +33,11 @@ ALERT_IDS = (
 )
 NOTIFIES = f"jobs.id IN {ALERT_IDS}"
 """Whether a job is an alert."""
+IS_RETIRED = "(retired_version <> 0 AND retired_version = jobs.version)"
+"""Whether a job has left its file. The first test allows the index ``jobs_retired``."""
+IS_NOT_RETIRED = f"{IS_RETIRED} IS NOT TRUE"
+"""The opposite, even for older tables, whose missing columns are read as NULL."""
+RETIRED_IDS = f"SELECT id FROM jobs WHERE {IS_RETIRED}"
 IN_SCOPE = (
     "(scope = 'all' OR (scope = 'project' AND target_id = jobs.project_id)"
     " OR (scope = 'job' AND target_id IN (jobs.id, jobs.copy_of)))"
@@ -156,7 +161,10 @@ MAY_TAKE = (
 IGNORES_STOP = f"(attempt > 1 OR (cause = 'manual' AND NOT {IS_LATER} AND NOT {IS_REPLACEMENT}))"
 """Whether the run starts although its job is disabled or parked. Further attempts do, and so do
 manual runs, unless they were requested for a chosen time."""
-TAKEABLE = f"{MAY_TAKE} AND quarantined = '' AND ({IGNORES_STOP} OR (enabled AND parked = ''))"
+TAKEABLE = (
+    f"{MAY_TAKE} AND quarantined = ''"
+    f" AND ((enabled AND parked = '') OR ({IGNORES_STOP} AND {IS_NOT_RETIRED}))"
+)
 """Whether a node may claim the run, if limits allow."""
 IS_TEST = f"({{job}}.line = {ALERTS} AND cause = 'manual' AND parent = '' AND input IS NULL)"
 """Whether the run is the test message of an alert, which doesn't wait for its other messages.

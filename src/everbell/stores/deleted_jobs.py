@@ -15,11 +15,7 @@ _COLUMNS = "job_id, uuid, project_id, name, deleted_us, key_id, sealed, is_confi
 async def keep_deleted_job(sql: Sql, deleted: DeletedJob, most: int) -> None:
     """See DeletedJobStore.keep_deleted_job."""
     await require_project(sql, deleted.project_id)
-    delete = t"""
-        DELETE FROM deleted_jobs WHERE job_id = {deleted.job_id}
-        OR (project_id = {deleted.project_id} AND name = {deleted.name})
-    """
-    await sql.execute(delete)
+    await erase_deleted_job(sql, deleted.job_id)
     await sql.execute(t"INSERT INTO deleted_jobs ({_COLUMNS:sql}) VALUES ({astuple(deleted):each})")
     delete_oldest = t"""
         DELETE FROM deleted_jobs

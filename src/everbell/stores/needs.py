@@ -146,6 +146,6 @@ def needing(job_rows: Iterable[Any], name: str | None, limit: int) -> list[Job]:
     jobs = []
     for job in map(rows.job, job_rows):
         names = needed_names(job.definition)
-        if names and (name is None or name in names):
+        if names and (name is None or name in names) and not job.is_retired:
             jobs.append(job)
     return jobs[:limit]

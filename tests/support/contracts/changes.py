@@ -228,6 +228,33 @@ class ChangesContract:
         await store.change_job(replace(job, enabled=True), 3, NOW)
         assert len(await store.take_queued("n1", NOW, 10)) == 1
 
+    @pytest.mark.parametrize("trigger", ["manual", "chain"])
+    async def test_a_run_of_a_retired_job_waits_for_its_return(self, store: Store, trigger) -> None:
+        job = await add_job(store)
+        key = RunKey(NOW, job.id, "1-abcdef01")
+        run = NewRun(key=key, project_id=job.project_id, version=1, trigger=trigger, due_us=NOW)
+        await store.enqueue(run, NOW)
+
+        await store.change_job(replace(job, enabled=False, is_retired=True), 1, NOW)
+        assert await store.take_queued("n1", NOW, 10) == []
+        assert await store.take_queued("n1", NOW, 10, [key]) == []
+
+        await store.change_job(job, 2, NOW)
+        assert [run.key for run in await store.take_queued("n1", NOW, 10)] == [key]
+
+    async def test_a_retired_job_is_found_but_needs_no_attention(self, store: Store) -> None:
+        job = await add_job(store)
+        stopped = replace(job, enabled=False, failures=3, parked="3 failed runs")
+
+        retired = await store.change_job(
+            replace(stopped, is_retired=True, was_enabled=True), 1, NOW
+        )
+
+        assert retired.was_enabled
+        assert await store.list_jobs(JobFilter(retired=True), Page()) == ([retired], 1)
+        for where in (JobFilter(retired=False), JobFilter(failing=True), JobFilter(parked=True)):
+            assert await store.list_jobs(where, Page()) == ([], 0)
+
     async def test_a_delayed_follower_counts_as_queued_once_it_is_due(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW)
         follower = NewRun(

@@ -26,17 +26,20 @@ def deleted_job(job_id: int, name: str, *, project_id: int = 1, at_us: int = NOW
 class DeletedJobsContract:
     """The methods of ``DeletedJobStore``."""
 
-    async def test_a_deleted_job_replaces_its_namesake_until_erased(self, store: Store) -> None:
+    async def test_deleted_namesakes_are_kept_until_erased(self, store: Store) -> None:
         await store.add_project(project())
         await store.keep_deleted_job(deleted_job(1, "a"), MOST)
         await store.keep_deleted_job(deleted_job(2, "a"), MOST)
-        assert await store.find_deleted_jobs("a", None) == [deleted_job(2, "a")]
+        assert await store.find_deleted_jobs("a", None) == [
+            deleted_job(1, "a"),
+            deleted_job(2, "a"),
+        ]
         assert await store.find_deleted_jobs(2, 1) == [deleted_job(2, "a")]
         assert await store.find_deleted_jobs("uuid-2", 1) == [deleted_job(2, "a")]
         assert await store.find_deleted_jobs(2, 2) == []
         assert await store.find_deleted_jobs(10**30, None) == []
         await store.erase_deleted_job(2)
-        assert await store.find_deleted_jobs("a", None) == []
+        assert await store.find_deleted_jobs("a", None) == [deleted_job(1, "a")]
 
     async def test_each_project_keeps_its_newest_deleted_jobs(self, store: Store) -> None:
         await store.add_project(project())

@@ -25,6 +25,8 @@ def problems(facts: Facts, now_us: int) -> list[Problem]:
 
     A disabled job only needs attention for work that it still owes, or if no person disabled it.
     """
+    if facts.job.is_retired:
+        return []
     stall = min(find_stalls(facts, now_us), key=_stall_priority, default=None)
     failure = find_failure(facts) if facts.job.enabled else None
     if stall is not None and failure is not None:

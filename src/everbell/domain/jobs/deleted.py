@@ -17,10 +17,12 @@ class KeptJob(Record, frozen=True, kw_only=True):
     project_id: int
     name: str
     deleted_us: int
+    is_retired: bool = False
+    """Whether the job has only left its file, and so still has its runs."""
 
 
 class DeletedJob(Record, frozen=True, kw_only=True):
-    """The last deleted job of a name. ``sealed`` is its definition, encrypted with ``key_id``."""
+    """A deleted job. ``sealed`` is its definition, encrypted with ``key_id``."""
 
     job_id: int
     uuid: str

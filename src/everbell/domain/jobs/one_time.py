@@ -64,6 +64,11 @@ def _is_over(job: Job, now_us: int, skipped: Collection[int] = ()) -> bool:
     return slot_us is not None and (slot_us <= now_us or is_decided or slot_us in skipped)
 
 
+def passed_slot_us(job: Job, now_us: int) -> int | None:
+    """Return the slot of a job with ``repeat`` False, if that is over."""
+    return _only_slot(job) if not job.definition.repeat and _is_over(job, now_us) else None
+
+
 def has_its_run(job: Job, new: Definition, now_us: int) -> bool:
     """Return whether a changed one-time job is finished, or will get its run from ``keep_run``."""
     if not has_same_run(job.definition, new):

@@ -3,7 +3,7 @@
 from everbell.domain.runs.states import FAILED
 
 AWAITING_PING = "waiting for a ping"
-_STOPPED = frozenset({"quarantined", "parked", "disabled"})
+_STOPPED = frozenset({"quarantined", "parked", "disabled", "retired"})
 
 
 def state_words(state: str, failures: int) -> str:

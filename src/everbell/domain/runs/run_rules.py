@@ -42,7 +42,12 @@ def may_start(run: Run, job: Job, holds: Iterable[Hold]) -> bool:
     """Return whether a run may start, whether it waits in the queue or on a node."""
     is_open = job.enabled and not job.parked
     is_held = bool(holding(run, job, holds))
-    return (is_open or ignores_stop(run)) and not job.quarantined and not is_held
+    return (is_open or passes_stop(run, job)) and not job.quarantined and not is_held
+
+
+def passes_stop(run: Run, job: Job) -> bool:
+    """Return whether a run starts even if its job plans no slots."""
+    return ignores_stop(run) and not job.quarantined and not job.is_retired
 
 
 def holding(run: Run, job: Job, holds: Iterable[Hold]) -> list[Hold]:

@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 from everbell.domain.job import Job
-from everbell.domain.ledger.why import is_retired
+from everbell.domain.ledger.why import has_no_code
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import slot_in_key
@@ -154,7 +154,8 @@ def _slot_retry(job: Job, run: Run) -> SlotRetry | None:
 
 def can_repeat(job: Job) -> bool:
     """Return whether any command repeats a job's work. An external job only waits for a ping."""
-    return does_work(job.definition) and not job.quarantined and not is_retired(job)
+    is_stopped = job.quarantined or job.is_retired or has_no_code(job)
+    return does_work(job.definition) and not is_stopped
 
 
 def _is_inside_range(slot_us: int, run: Run) -> bool:

@@ -105,7 +105,7 @@ def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
     definition = job.definition
     runs_nothing = definition.on_each or not does_work(definition)
     applies: dict[Obstacle, bool] = {
-        "cannot_run": bool(job.quarantined) or runs_nothing,
+        "cannot_run": bool(job.quarantined) or job.is_retired or runs_nothing,
         "old_input": has_old_input,
         "at_most_once": definition.delivery == "at_most_once" and run.started_us is not None,
         "never_ran": was_dropped(run, definition),

@@ -1067,7 +1067,7 @@ $$;
 -- Whether the state of its job lets a run start. The caller checks global holds and limits.
 CREATE OR REPLACE FUNCTION may_start(p_job jobs, p_run runs) RETURNS boolean
 LANGUAGE sql STABLE AS $$
-    SELECT p_job.quarantined = ''
+    SELECT p_job.quarantined = '' AND p_job.retired_version <> p_job.version
     AND (
         p_job.held = 0
         -- A retry after a failure passes a hold. Each crash also counts as an attempt.

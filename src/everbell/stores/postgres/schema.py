@@ -39,7 +39,10 @@ OLDEST_SERVER = 14
 """The oldest major version of PostgreSQL that is supported."""
 PREVIOUS_SCHEMA = 65
 """The schema version of the previous release. No live node can be using an older one."""
-_OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for", "interruptions")
+_OPTIONAL_COLUMNS = (
+    *("cpu_ms", "memory_bytes", "waited_for", "interruptions"),  # of runs
+    *("retired_version", "was_enabled"),  # of jobs
+)
 _MIGRATION_LOCK = 0x45564231
 """The key of the advisory lock that lets only one node migrate: "EVB1" in ASCII."""
 _LIVE_NODES = conditions.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1000000"
@@ -192,13 +195,14 @@ async def check_schema(con: Any, where: str) -> int:
     return await _version(con, where)
 
 
-async def missing_run_columns(con: Any) -> tuple[str, ...]:
-    """Return the columns of runs that older tables lack, and that a reader can do without."""
+async def missing_columns(con: Any) -> tuple[str, ...]:
+    """Return the columns that older tables lack, and that a reader can do without."""
     stored = await con.fetch(
-        "SELECT attname::text FROM pg_attribute WHERE attrelid = to_regclass('everbell.runs')"
+        "SELECT attname::text FROM pg_attribute"
+        " WHERE attrelid IN (to_regclass('everbell.runs'), to_regclass('everbell.jobs'))"
     )
     names = {name for (name,) in stored}
-    return tuple(name for name in _OPTIONAL_RUN_COLUMNS if name not in names)
+    return tuple(name for name in _OPTIONAL_COLUMNS if name not in names)
 
 
 async def _not_allowed(con: Any, what: str, where: str) -> StoreUnavailable:

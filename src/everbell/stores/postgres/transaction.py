@@ -109,7 +109,7 @@ class PostgresSql:
 class OlderSql(PostgresSql):
     """Reads the tables of an earlier release for a command that doesn't upgrade them.
 
-    The ``missing`` columns of runs are replaced by NULL in the text of each query.
+    The ``missing`` columns are replaced by NULL in the text of each query.
     """
 
     def __init__(self, con: Any, timeout_s: float | None, missing: tuple[str, ...]) -> None:

@@ -31,6 +31,7 @@ from everbell.domain.work.undone import FailedCount, FailedWork
 from everbell.ports.store import Finish, Verdict
 from everbell.ports.work import WorkFilter, WorkPosition
 from everbell.stores import rows
+from everbell.stores.conditions import RETIRED_IDS
 from everbell.stores.dialect import Dialect
 from everbell.stores.locks import lock_definitions
 from everbell.stores.sql import Sql
@@ -177,11 +178,13 @@ def _is_owned(where: WorkFilter) -> str:
     conditions = []
     if where.job_ids is not None:
         conditions.append(f"w.job_id IN ({rows.id_list(where.job_ids)})")
+    else:
+        conditions.append(f"w.job_id NOT IN ({RETIRED_IDS})")
     if where.project_ids is not None:
         # With jobs, `+ 0` makes the database use their index, which is the narrower one.
         project = "w.project_id + 0" if where.job_ids else "w.project_id"
         conditions.append(f"{project} IN ({rows.id_list(where.project_ids)})")
-    return " AND ".join(conditions) or "true"
+    return " AND ".join(conditions)
 
 
 def _expired(where: WorkFilter) -> str:

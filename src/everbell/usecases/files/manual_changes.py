@@ -48,7 +48,8 @@ def _changes(file_jobs: Sequence[FileJob], stored: StoredJobs) -> Iterator[Manua
         job = stored.named.get(file_job.key) or stored.named.get(earlier_key)
         if job is None:
             continue
-        if not job.enabled and "enabled" not in file_job.set_fields:
+        returns_enabled = job.is_retired and job.was_enabled
+        if not (job.enabled or returns_enabled) and "enabled" not in file_job.set_fields:
             yield ManualChange("disabled", project.name, name, job)
         if job.definition.override is not None and "override" not in file_job.set_fields:
             yield ManualChange("overridden", project.name, name, job)

@@ -11,7 +11,7 @@ from everbell.ports.store import DefinitionStore, JobFilter
 
 async def names_with_passwords(store: DefinitionStore) -> dict[int, str]:
     """Return the names of those jobs by id. Raises StoreError."""
-    where = JobFilter(without_copies=True)
+    where = JobFilter(without_copies=True, retired=False)
     return {job.id: job.name async for job in all_jobs(store, where) if _reveals_password(job)}
 
 

@@ -95,16 +95,6 @@ async def deleted_by(services: Services, actor: Actor, deleted: DeletedJob) -> s
     return deletions[0].who if deletions else ""
 
 
-async def is_superseded(services: Services, deleted: DeletedJob) -> bool:
-    """Return whether another job of the same name and project was deleted after this kept one.
-
-    That deletion normally replaces or erases the kept definition. But a deletion by release 1.5
-    left the older one in the database, and ``undelete`` must not bring that back.
-    """
-    deletions = await _deletions(services, deleted.name, deleted.project_id)
-    return any(deletion.at_us > deleted.deleted_us for deletion in deletions)
-
-
 async def _how_to_bring_back(services: Services, key: int | str, deletion: Deletion) -> str:
     for deleted in await kept_definitions.find(services, as_key(key), deletion.project_id):
         if deleted.deleted_us == deletion.at_us:

@@ -15,7 +15,8 @@ PAGE = Page(limit=100, max_bytes=PAGE_BYTES, most_counted=101)
 async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJobsOut:
     """Delete a page of the finished jobs after ``where.after``. Raises ForbiddenError.
 
-    A job stays if the actor may not delete it, or if another job starts or needs it.
+    A job stays if the actor may not delete it, if it has an owner, or if another job starts or
+    needs it.
     """
     actor.require("write")
     store = services.store
@@ -33,6 +34,8 @@ async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJ
                 requested = RunFilter(job_id=job.id, states=("queued", *ACTIVE), future=None)
                 if job.id in linked:
                     why = f"job {linked[job.id].id} starts or needs it"
+                elif job.definition.owner:  # it would be created again, and run again
+                    why = f"it belongs to {job.definition.owner!r:.80}; remove it there"
                 elif not await store.list_runs(requested, 1):
                     await jobs.remove(services, actor, job.id, job.version, cleanups=cleanups)
                     deleted += 1

@@ -8,6 +8,7 @@ from everbell import compat
 from everbell.core.last_runs import LastRuns, last_runs_of
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.jobs.edits import with_first_day_as_start
 from everbell.domain.jobs.status import JobStatus, start_us
 from everbell.domain.projects.project import Project
@@ -90,6 +91,7 @@ def _job(job: Job, owner: Project | None, last_runs: LastRuns) -> JobOut:
         last_run=iso(start_us(last)) if last else None,
         last_status=last.state if last else None,
         copy_of=job.copy_of or msgspec.UNSET,
+        retired_until=iso(job.updated_us + KEPT_US) if job.is_retired else msgspec.UNSET,
         last_skipped=iso(skipped.key.slot_us) if skipped else None,
         **compat.shown_fields(job.definition, iso(job.created_us)),
     )

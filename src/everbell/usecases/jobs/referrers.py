@@ -36,7 +36,7 @@ async def _referring(store: Store, project_ids: tuple[int, ...] | None) -> list[
     A job that runs on each machine has a copy for each machine. Copies are left out, because they
     only mirror their original.
     """
-    where = JobFilter(project_ids=project_ids, without_copies=True)
+    where = JobFilter(project_ids=project_ids, without_copies=True, retired=False)
     parts = (replace(where, with_followers=True), replace(where, notifies=True))
     jobs_by_id = {job.id: job for part in parts async for job in all_jobs(store, part)}
     for project_id in (None,) if project_ids is None else project_ids:
@@ -157,13 +157,13 @@ async def broken_references(store: Store) -> list[tuple[Job, str]]:
         if job.enabled
     ][:CHECKED_MAX]
     existing = await jobs_by_name(store, [(job.project_id, name) for job, name in named])
-    # The few other references may be ids or uuids.
-    return [
-        (job, name)
-        for job, name in named
-        if (job.project_id, name) not in existing
-        and await find_job(store, job.project_id, name) is None
-    ]
+    broken = []
+    for job, name in named:
+        # The few other references may be ids or uuids.
+        target = existing.get((job.project_id, name)) or await find_job(store, job.project_id, name)
+        if target is None or target.is_retired:
+            broken.append((job, name))
+    return broken
 
 
 def rename_note(job: Job) -> str:

@@ -23,6 +23,7 @@ from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, VersionMismatch, as_key, missing
 from everbell.usecases.ids import uuid7
 from everbell.usecases.projects.project_keys import credentials_of
+lazy from everbell.usecases.jobs import retired
 
 _ABOUT_DEFAULT = "Jobs that name no project"
 TRIES = 5
@@ -126,6 +127,7 @@ async def delete(
 ) -> None:
     """Delete a project without jobs. Its keys and agents end, which only an administrator may do.
 
+    Its retired jobs are deleted with it.
     Raises NotFoundError, ForbiddenError, ConflictError, VersionMismatch.
     """
     actor.require("write")
@@ -136,6 +138,8 @@ async def delete(
     if credentials and not actor.has("admin"):
         message = f"project {project.name!r} has keys, agents or people, which would end with it"
         raise ForbiddenError(message, hint="ask an administrator to delete it")
+    if expected_us in {None, project.updated_us}:
+        await retired.delete_with_project(services, actor, project.id)
     store = audited_store(
         services, actor, "project.delete", project, target=project.id, project_id=project.id
     )

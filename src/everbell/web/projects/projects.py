@@ -85,7 +85,7 @@ async def delete_project(visit: Visit) -> Response:
         sheet = Sheet(title, text, "", visit.url("projects"), offers=[offer])
         return await ask(visit, sheet, delete)
 
-    text = "Its secrets and limits are deleted with it."
+    text = "Its secrets, limits and retired jobs are deleted with it."
     # Only an administrator sees keys, and can delete a project that has some.
     if visit.actor.has("admin"):
         credentials = await credentials_of(visit.services, project)

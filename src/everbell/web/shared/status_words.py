@@ -6,6 +6,7 @@
 from typing import NamedTuple
 
 from everbell.domain.job import Job
+from everbell.domain.jobs.deleted import KEPT_US
 from everbell.domain.jobs.status import JobStatus
 from everbell.domain.jobs.status_words import state_words
 from everbell.domain.jobs.tags import tag_facts
@@ -52,6 +53,9 @@ def next_words(times: Times, job: Job, status: JobStatus) -> Next:
         return Next(text=parked_text(status.job), is_wrong=True)
     if start.obstacle == "disabled":
         return Next(text="Disabled")
+    if start.obstacle == "retired":
+        deletion = times.clock(job.updated_us + KEPT_US)
+        return Next(text=f"Retired: it has left its file, and will be deleted {deletion}")
     if start.obstacle == "stalled":
         return Next(text="Stalled", is_wrong=True, overdue_us=start.at_us)
     if start.hold is not None:

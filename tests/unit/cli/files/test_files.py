@@ -434,7 +434,7 @@ def test_apply_without_a_terminal_removes_nothing_without_confirmation(bare_cli,
     assert bare_cli("apply", "-f", "jobs.toml") == 0
     (here / "none.toml").write_text('owner = "shop"\njobs = []\n')
     assert bare_cli("apply", "-f", "none.toml") == 2
-    removal = "Remove 2 jobs with all runs?"
+    removal = "Stop 2 jobs now, and delete with all runs in 7 days?"
     assert bare_cli.err.splitlines() == [
         "- default/nightly",
         "- default/hourly",

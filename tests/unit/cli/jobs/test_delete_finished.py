@@ -1,7 +1,9 @@
 """Which jobs `job delete-finished` deletes."""
 
+import json
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -24,3 +26,15 @@ def test_an_option_spares_the_finished_jobs_that_do_not_match(cli, option):
 
     assert cli("job", "get", "other") == 0
     assert cli("job", "get", "welcome") == 5
+
+
+def test_a_finished_job_of_a_file_is_not_created_again(cli):
+    action = {"kind": "command", "argv": ["true"]}
+    job = {"name": "welcome", "schedule": "@daily", "repeat": False, "action": action}
+    Path("jobs.json").write_text(json.dumps({"owner": "shop", "jobs": [job]}))
+    assert cli("apply", "-f", "jobs.json") == 0
+    finish_all_jobs()
+
+    cli("job", "delete-finished", "--yes")
+
+    assert cli("apply", "-f", "jobs.json", "--plan") == 0

@@ -117,6 +117,7 @@ def _standings(sql: apsw.Cursor, job_ids: set[int], matches_labels: Template) ->
     query = t"""
         SELECT id, CASE
             WHEN quarantined <> '' OR NOT {matches_labels} THEN 'closed'
+            WHEN {conditions.IS_RETIRED:sql} THEN 'closed'
             -- A retry may continue under a hold, and after a stop.
             WHEN {has_retry:sql} THEN 'open'
             WHEN NOT ({conditions.MAY_START:sql}) THEN 'closed'

@@ -111,7 +111,7 @@ async def _jobs_whose_slots_may_count(
 
     The database does the filtering, so other jobs aren't loaded and don't count towards JOBS_MAX.
     """
-    remaining = JobFilter(project_ids=project_ids)
+    remaining = JobFilter(project_ids=project_ids, retired=False)
     # We don't need the total number of jobs; `most_counted=1` keeps the store from counting them.
     page = Page(limit=PAGE, max_bytes=PAGE_BYTES, most_counted=1)
     while True:

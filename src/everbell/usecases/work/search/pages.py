@@ -79,7 +79,9 @@ async def _read_jobs(
     """
     limit = 1 if start.slot_us else JOBS_MAX  # a job with many slots continues alone
     if scope.job_ids is None:
-        where = JobFilter(project_ids=scope.project_ids, after=max(start.job_id - 1, 0))
+        where = JobFilter(
+            project_ids=scope.project_ids, after=max(start.job_id - 1, 0), retired=False
+        )
         page = Page(limit=limit, max_bytes=PAGE_BYTES, most_counted=limit + 1)
         jobs, total = await store.list_jobs(where, page)
     else:

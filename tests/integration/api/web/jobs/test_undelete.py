@@ -57,23 +57,28 @@ async def test_a_function_comes_back_outside_its_program(world):
     assert (await undeleting(world)).data["action"]["function"] == "shop:report"
 
 
-async def test_a_plain_deletion_keeps_nothing_of_that_name(world):
-    await world.job()
-    await delete(world)
-    await world.job()
-    await world.local.request("DELETE", "/jobs/nightly")
-    assert await world.store.find_deleted_jobs("nightly", None) == []
+async def delete_two_namesakes(world):
+    for description in ("first", "second"):
+        await world.job(description=description)
+        await delete(world)
+        world.clock.us += 1
 
 
-async def test_an_older_namesake_does_not_return_after_a_deletion_by_an_older_node(world):
-    await world.job()
-    await delete(world)
-    [older] = await world.store.find_deleted_jobs(1, None)
-    world.clock.us += 1
-    await world.job()
-    await world.local.request("DELETE", "/jobs/nightly")
-    await world.store.keep_deleted_job(older, 1)
-    assert (await undeleting(world)).status == 404
+@pytest.mark.parametrize(("key", "description"), [("nightly", "second"), (1, "first")])
+async def test_each_of_two_deleted_namesakes_can_come_back(world, key, description):
+    await delete_two_namesakes(world)
+
+    response = await world.local.post(f"/jobs/{key}/undelete")
+
+    assert response.data["description"] == description
+
+
+async def test_erasing_a_name_erases_all_of_its_definitions(world):
+    await delete_two_namesakes(world)
+
+    await world.local.request("DELETE", "/jobs/nightly?keep=false")
+
+    assert (await world.local.get("/deleted-jobs")).data == []
 
 
 async def test_a_taken_name_is_refused(world):
@@ -102,10 +107,16 @@ async def test_the_purge_of_old_data_leaves_a_definition_until_it_expires(world)
     assert (await undeleting(world)).data["name"] == "nightly"
 
 
-async def test_a_one_time_job_is_not_kept(world):
-    await world.job(repeat=False)
+@pytest.mark.parametrize(("days", "runs"), [(0, True), (2, False)], ids=["before", "after"])
+async def test_a_one_time_job_only_runs_if_it_was_deleted_before_its_time(world, days, runs):
+    await world.job(schedule="@daily", repeat=False)
+    world.clock.us += days * 86_400_000_000
     await delete(world)
-    assert (await undeleting(world)).status == 404
+
+    assert (await undeleting(world)).status == 200
+    enabled = await jobs.set_enabled(world.services, LOCAL, "nightly", True)
+
+    assert (enabled.next_slot_us is not None) == runs
 
 
 async def test_a_changed_key_is_named(world):
