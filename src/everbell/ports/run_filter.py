@@ -44,7 +44,8 @@ class RunFilter(Record, frozen=True):
     running_at_us: int | None = None
     """Only runs with an attempt that ran during the minute that begins then."""
     waiting: bool = False
-    """Only runs that wait, in the queue or on a node. Set it with ``only_waiting``."""
+    """Only runs that wait, in the queue or on a node. Set it with ``only_waiting``. The runs
+    of a retired job only match if the filter names that job."""
     with_permit: bool = False
     """Only runs that count against concurrency limits, because they are active or wait for a retry.
     Set it with ``only_with_permit``."""

@@ -45,6 +45,7 @@ _PLAIN_COLUMNS = sorted((field.column, field.path) for field in JOB_FIELDS if fi
 DETAILS: list[Column] = [
     *COLUMNS[:-1],
     ("STATUS", "last_status"),
+    ("RETIRED UNTIL", "retired_until"),
     ("PARKED", "parked"),
     ("QUARANTINED", "quarantined"),
     ("OVERRIDE", "override"),

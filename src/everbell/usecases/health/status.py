@@ -62,7 +62,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     store = services.store
     project_ids = actor.project_ids
     now_us = services.clock.now_us()
-    held = await holds.list_all(services, actor)
+    held = await holds.without_retired_jobs(services, actor)
     plans = await planned_holds.list_all(services, actor)
 
     # The lists are cut, so `totals` has the whole length of each, by its name. The two functions

@@ -75,6 +75,17 @@ def test_a_retired_job_is_only_listed_with_the_deleted_jobs(removed):
     ]
 
 
+def test_the_status_says_nothing_about_a_retired_job(cli):
+    deploy(cli, "remind")
+    assert cli("job", "run", "remind") == 0
+    assert cli("hold", "job", "remind") == 0
+
+    deploy(cli)
+    cli("status", "--json")
+
+    assert "remind" not in cli.out
+
+
 def test_the_same_file_again_changes_nothing(removed):
     assert removed("apply", "-f", "jobs.json", "--plan") == 0
 
