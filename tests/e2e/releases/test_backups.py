@@ -186,11 +186,21 @@ def restore_and_check_what_runs(node, source, *, last_job_id, last_token):
 
 
 @pytest.mark.parametrize("database", deep_except(["sqlite"], among=["sqlite", "rqlite"]))
-def test_the_job_that_made_a_backup_is_neither_repeated_nor_caught_up(url, node):
+def test_the_job_that_made_a_backup_is_neither_repeated_nor_caught_up(
+    url, node, request, monkeypatch
+):
     # The command is hidden in a script, so only the note in the backup can identify the job.
     (node.directory / "back-up.sh").write_text(" ".join(backup_command(url)))
     last_job_id, last_token = let_a_job_make_a_backup(node, "sh back-up.sh")
     stop_and_clear_the_log(node)
+
+    # The database is lost. Otherwise, the restore would keep the results of all three runs.
+    if url:
+        new_cluster = request.getfixturevalue("rqlite_cluster")
+        new_cluster.empty()
+        monkeypatch.setenv("EVERBELL_DATABASE_URL", new_cluster.url)
+    else:
+        (node.directory / "everbell.db").unlink()
 
     restore_and_check_what_runs(node, "copy", last_job_id=last_job_id, last_token=last_token)
 
