@@ -151,7 +151,7 @@ def test_the_mail_about_a_timeout_says_where_the_limit_is_set(shop):
     with connect() as client:
         client.jobs.change("clear-sessions", {"timeout": 0.01})
         run("clear-sessions")
-        client.jobs.change("clear-sessions", {"timeout": 120})
+        client.jobs.change("clear-sessions", {"timeout": None})
 
     text = unwrapped(mail(shop, "clear-sessions failed"))
     assert 'raise "timeout" in SCHEDULED_JOBS, in seconds' in text
