@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from everbell.domain.errors import UserError
 from everbell.domain.machines.machines import ALONE
 
 ETC = Path("/etc")
@@ -24,6 +25,14 @@ def host_of(run_on: str) -> str:
     different owners, even if they had the same path.
     """
     return re.sub(r"[^\w.-]", "-", run_on.removeprefix("host="))
+
+
+def sandbox_refusal(*, is_agent: bool) -> UserError:
+    """Return the error for new jobs that would run in the sandbox of Everbell's systemd service."""
+    message = "the service's sandbox keeps jobs from sudo, mail, /etc and other users' files"
+    command = f"everbell service install{' --agent' if is_agent else ''} --no-sandbox"
+    hint = f"as root, `{command}` gives jobs the rights that they have under cron and systemd"
+    return UserError(f"nothing is imported, because {message}", hint=hint)
 
 
 def binding(nodes: Sequence[Mapping[str, Any]], host: str, *, is_shared: bool) -> dict[str, str]:

@@ -24,12 +24,14 @@ from everbell.bootstrap.system_programs import run_program
 from everbell.compat.crontab import files
 from everbell.compat.crontab.model import Source
 from everbell.compat.crontab.parse import parse_crontab
+from everbell.compat.systemd import syntax
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError
 from everbell.domain.record import Record
 from everbell.domain.times import DAY_US, US
 from everbell.importing import record
+from everbell.importing.live_timers import Timer
 from everbell.importing.record import Original
 from everbell.importing.systemctl import systemctl
 
@@ -84,6 +86,29 @@ def timer_settled_us(timer: Original) -> int | None:
     if elapsed_us is not None and values.get("Persistent") == "yes":
         return elapsed_us
     return max(active_since_us, elapsed_us or 0)
+
+
+def stamped_us(timer: Timer) -> int | None:
+    """Return when a persistent timer last elapsed, even if it is stopped; None = unknown."""
+    if not syntax.is_true(timer.units.load(timer.name).last("Persistent")):
+        return None
+    account = timer.units.account
+    folder = f"{account.pw_dir.lstrip('/')}/.local/share" if account else "var/lib"
+    stamp = record.ROOT / folder / "systemd/timers" / f"stamp-{timer.name}"
+    try:
+        return stamp.stat().st_mtime_ns // 1000
+    except OSError:
+        return None
+
+
+def last_start_us(timer: Timer, service: str) -> int | None:
+    """Return when this machine's systemd last started a timer's service; None = unknown."""
+    user = timer.units.user if timer.units.account else ""
+    try:
+        text = systemctl(user, "show", "--value", "-pInactiveExitTimestamp", service)
+    except ConfigError:
+        return None
+    return _instant_us(text)
 
 
 def _instant_us(text: str) -> int | None:

@@ -91,7 +91,12 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
 
     ``mails_users``: without MAILTO, this cron mails a command's output to its user.
     """
-    unmailed = [job["name"] for job in jobs if "MAILTO" not in job["action"].get("env", {})]
+    unmailed = [
+        job["name"]
+        for job in jobs
+        if "MAILTO" not in job["action"].get("env", {})
+        and not tag_facts(job.get("tags", ())).has_mailto
+    ]
     if unmailed and mails_users:
         yield _note(
             "mail",

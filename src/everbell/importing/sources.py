@@ -123,6 +123,11 @@ class Sources:
             message = f"this machine has no crontab or enabled timer {unknown[0]!r:.200}"
             raise UsageError(message, hint="--dry-run without it lists them")
 
+    def is_included(self, timer: Timer) -> bool:
+        """Return whether --include names one of the timers to import."""
+        file = _unit_file(timer, self.links[timer])
+        return not self._include.isdisjoint(_spellings(timer.name, str(file)))
+
     def _unwanted(self, file: Path, name: str, packages: dict[Path, str]) -> Stays | None:
         """Return why a file or timer stays if it is excluded or from a package; otherwise None."""
         names = _spellings(name, str(file))

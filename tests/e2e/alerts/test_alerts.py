@@ -114,7 +114,7 @@ def test_mail_about_an_imported_line_has_no_password(
 ) -> None:
     server.start()
     node.cli("alert", "create", "ops", "--to", "ops@example.com")
-    (tmp_path / "tab").write_text("@yearly false --password=S3CRETa1 shop\n")
+    (tmp_path / "tab").write_text("MAILTO=\n@yearly false --password=S3CRETa1 shop\n")
     node.cli("import", "crontab", str(tmp_path / "tab"))
 
     node.cli("job", "run", "2", "--wait", check=False)

@@ -234,8 +234,9 @@ def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(machine, node):
     machine.run("chown", "nobody", "/srv/private")
     machine.file("/srv/tab", "# reader\n0 0 1 1 * cat /srv/private\n")
 
-    # In the sandbox, root's job can't read another user's file. The import suggests the way out.
-    assert "--no-sandbox" in as_root(machine, "import crontab /srv/tab")
+    # In the sandbox, root's job can't read another user's file. So the import is refused.
+    assert "--no-sandbox" in as_root(machine, "import crontab /srv/tab || true")
+    as_root(machine, "job create reader --cron @yearly --user root -- cat /srv/private")
     assert "Permission denied" in as_root(machine, "job run reader --wait || true")
 
     try:
@@ -243,7 +244,7 @@ def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(machine, node):
         assert "will restart it" in as_root(machine, "service install --no-sandbox -y")
         assert "only for its owner" in as_root(machine, "job run reader --wait")
 
-        # A later installation keeps that choice, and the import no longer suggests it.
+        # A later installation keeps that choice, and the import is no longer refused.
         assert "nothing to change" in as_root(machine, "service install")
         assert "--no-sandbox" not in as_root(machine, "import crontab /srv/tab")
     finally:

@@ -90,7 +90,7 @@ async def test_all_jobs_are_read_only_once_after_a_rollback(store, sqlite_file, 
 
 
 def test_an_import_replaces_its_unreadable_job_instead_of_adding_another(tmp_path):
-    (tmp_path / "lines").write_text("0 3 * * * echo hi\n")
+    (tmp_path / "lines").write_text("MAILTO=\n0 3 * * * echo hi\n")
     assert everbell(tmp_path, os.environ, "init", ".").returncode == 0
     assert everbell(tmp_path, os.environ, "import", "crontab", "lines").returncode == 0
     database = next(tmp_path.glob("*.db"))

@@ -35,8 +35,10 @@ from everbell.domain.jobs.tags import MOVED_TAG, tag_facts
 from everbell.domain.machines.machines import commands_user
 lazy from everbell.compat.crontab.live import OWN_CRONTAB
 lazy from everbell.compat.crontab.reimport import follow_renames, renames_of
+lazy from everbell.executors.notify.mail import has_sendmail
 lazy from everbell.importing import originals, record
 lazy from everbell.shapes.job_forms import JobIn
+lazy from everbell.usecases.alerts.coverage import mails_through_this_machine
 lazy from everbell.usecases.files.exports import without_defaults
 lazy from everbell.usecases.importing.crontab_jobs import (
     Fitted,
@@ -148,6 +150,14 @@ def defaults_on(host: str, nodes: Sequence[NodeJson]) -> Defaults:
     if host not in ({node["host"] for node in servers} or {state().host()}):
         return Defaults(run_on="", user="")
     return Defaults(f"host={host}", commands_user(importing.user_labels_on(host, servers)))
+
+
+def can_mail_users_on(host: str, nodes: Sequence[NodeJson]) -> bool:
+    """Return whether an alert reaches the users of this machine. Agents send no messages."""
+    has_node = bool(defaults_on(host, nodes).run_on)
+    settings = state().load(notes=False).settings
+    can_mail = bool(settings.notifications.smtp.host) or has_sendmail()
+    return has_node and can_mail and mails_through_this_machine(settings)
 
 
 def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool) -> bool:

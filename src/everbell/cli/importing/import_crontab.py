@@ -205,8 +205,11 @@ def crontab(
         has_delivery=delivery is not None,
         reserved=crontab_steps.jobs_of_commented_lines(stored, owner),
         without_zone=without_zone,
+        can_mail_users=not is_elsewhere and crontab_steps.can_mail_users_on(host, nodes),
     )
 
+    names = {job["name"] for job in stored}
+    importing.refuse_sandbox(fitted.bodies, names, host, nodes, is_here=not is_elsewhere)
     is_doubled = not is_elsewhere and crontab_steps.check_live_lines(
         fitted, file, allowed=beside_original, dry_run=dry_run
     )

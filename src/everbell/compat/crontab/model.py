@@ -86,6 +86,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     jitter_s: float = 0.0
     command_at: int = 0
     has_cron_tz: bool = False
+    mails_only_failures: bool = False
+    """The line has the flag ``-n``."""
     text: str = ""
     """The whole line, as the crontab has it."""
     former_name: str = ""

@@ -381,6 +381,8 @@ class _Reader:
         self._add_size(len(line) + self._variables.size)
         env = self._variables.share()
         comment = description(self._comments)
+        word_before = line[:command_at].rsplit(maxsplit=1)[-1]
+        is_flag = _FLAGS.fullmatch(f"{word_before} ") is not None
         entry = Entry(
             line=number,
             name=self._names.take(self.source.prefix, command, comment),
@@ -394,6 +396,7 @@ class _Reader:
             description=comment,
             jitter_s=self._jitter_s,
             command_at=command_at,
+            mails_only_failures=is_flag and "n" in word_before,
             has_cron_tz=self._has_cron_tz,
             text=line,
         )
@@ -446,7 +449,7 @@ class _Reader:
             self.report(
                 "note",
                 "bsd_flags",
-                f"{flags[0].strip()} is ignored: the output is stored "
+                f"{flags[0].strip()} is left out of the command: the output is stored "
                 "with the run, and a job never runs twice at the same time",
                 line=number,
             )

@@ -7,11 +7,8 @@ that merely isn't allowed to see the path would be skipped forever, and never fa
 
 import os
 import pwd
-import re
-import stat
 import subprocess
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 ANALYZE = ["systemd-analyze", "condition"]
@@ -57,7 +54,6 @@ done
 [ "$met" ] || unmet=$unmet$either
 unmet=${unmet#, }; printf '%s not met\\n' "${unmet:-a condition}" >&2; exit 1
 """
-_PATH_TEST = re.compile(r"Condition(?:Path|File|Directory)(\w+)=\|?!?(.*)")
 
 
 def check_of(settings: Sequence[str], path: str) -> dict[str, Any]:
@@ -74,19 +70,11 @@ def tested_by(check: Mapping[str, Any]) -> list[str]:
     return argv[4:] if argv[3:4] == [_NAME] else []
 
 
-def untestable(
-    check: Mapping[str, Any], account: pwd.struct_passwd | None, *, is_sandboxed: bool
-) -> str:
+def untestable(check: Mapping[str, Any], account: pwd.struct_passwd | None) -> str:
     """Try a check on this machine; return why it will fail, or "".
 
-    ``account`` is the user whose timer it is; None = a timer of the system. ``is_sandboxed``: the
-    job will run in the sandbox of Everbell's systemd service, which this trial doesn't have.
+    ``account`` is the user whose timer it is; None = a timer of the system.
     """
-    if is_sandboxed:
-        for condition in filter(None, map(_PATH_TEST.match, tested_by(check))):
-            if _is_hidden_by_sandbox(condition, account):
-                return f"can't test {condition[0]}: the service's sandbox hides that path"
-
     ids: dict[str, Any] = {}
     if account and os.geteuid() == 0:
         groups = os.getgrouplist(account.pw_name, account.pw_gid)
@@ -99,32 +87,3 @@ def untestable(
     if done.returncode in {0, 1}:
         return ""
     return str(done.stderr.strip()[-300:]) or "can't test its conditions"
-
-
-def _is_hidden_by_sandbox(condition: re.Match[str], account: pwd.struct_passwd | None) -> bool:
-    """Return whether the trial may see a condition's path, but the sandboxed job won't.
-
-    The sandbox has a private /tmp. There, root also lacks the capabilities that override file
-    permissions, which matters for the system's timers (``account`` is None).
-    """
-    test, target = condition.groups()
-    path = Path(target)
-    if test == "NotEmpty":
-        path /= "*"  # the test looks inside, so the path itself counts as a parent
-    is_private = any(map(path.is_relative_to, ("/tmp", "/var/tmp")))  # noqa: S108
-    return is_private or (account is None and any(map(_keeps_root_out, path.parents)))
-
-
-def _keeps_root_out(path: Path) -> bool:
-    """Return whether root needs its capabilities to enter a directory."""
-    try:
-        status = path.stat()
-    except OSError:
-        return False
-    if status.st_uid == 0:
-        bit = stat.S_IXUSR
-    elif status.st_gid == 0:
-        bit = stat.S_IXGRP
-    else:
-        bit = stat.S_IXOTH
-    return path.is_dir() and not status.st_mode & bit

@@ -26,6 +26,26 @@ _CONSEQUENCES = {
 }
 """What happens without a setting, by the beginning of its name. A job usually still works without
 the settings that aren't listed."""
+_PROTECTIONS = (
+    # What must be true before a run.
+    *("Assert", "Requisite", "RequiresMountsFor"),
+    # The sandbox.
+    *("Private", "Protect", "Restrict", "SystemCall", "IPAddress", "SocketBind", "Device"),
+    *("ReadOnly", "Inaccessible", "NoExec", "BindPaths", "BindReadOnly", "TemporaryFileSystem"),
+    *("RootDirectory", "RootImage", "NetworkNamespace", "JoinsNamespace", "AppArmor", "SELinux"),
+    *("NoNewPrivileges", "CapabilityBoundingSet", "LockPersonality", "MemoryDeny", "DynamicUser"),
+    # Limits.
+    *("Limit", "CPUQuota", "AllowedCPUs", "MemoryHigh", "TasksMax", "IORead", "IOWrite", "Slice"),
+)
+"""The beginnings of the settings without which a job can do harm, such as filling the system's disk
+with a backup while its own disk isn't mounted."""
+_SWITCHED_OFF = {"", "no", "false", "off", "infinity"}
+
+
+def lost_protections(unit: Unit) -> list[str]:
+    """Return the names of the protective settings that the import hasn't used."""
+    keys = [key for key in unit.unread() if key.startswith(_PROTECTIONS)]
+    return [key for key in keys if unit.peek(key).lower() not in _SWITCHED_OFF]
 
 
 def left_out(unit: Unit) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The five tags that change what Everbell does with a job, and the only code that reads them. Pure.
+"""The tags that change what Everbell does with a job, and the only code that reads them. Pure.
 
 Rules ask ``tag_facts``. Other code uses a tag's name only to set it, show it or list its jobs.
 """
@@ -21,6 +21,13 @@ Importing the crontab again must not remove the job, although its line seems to 
 """
 GONE_TAG = "container-gone"
 """The tag of a job that was disabled because its container or label is gone."""
+LINE_REMOVED_TAG = "line-removed"
+"""The tag of a job that was disabled because its crontab line is gone."""
+KEPT_TAG = "kept-without-line"
+"""The tag of a job that is meant to run without a crontab line."""
+_OWN_KINDS = frozenset(
+    {AT_BOOT, MAILTO_PREFIX, OUTPUT_TAG, MOVED_TAG, GONE_TAG, LINE_REMOVED_TAG, KEPT_TAG}
+)
 
 
 class TagFacts(NamedTuple):
@@ -31,6 +38,8 @@ class TagFacts(NamedTuple):
     mails_output: bool
     is_moved: bool
     is_container_gone: bool
+    is_line_removed: bool
+    is_kept_without_line: bool
 
 
 def tag_facts(tags: Collection[str]) -> TagFacts:
@@ -41,6 +50,8 @@ def tag_facts(tags: Collection[str]) -> TagFacts:
         mails_output=OUTPUT_TAG in tags,
         is_moved=MOVED_TAG in tags,
         is_container_gone=GONE_TAG in tags,
+        is_line_removed=LINE_REMOVED_TAG in tags,
+        is_kept_without_line=KEPT_TAG in tags,
     )
 
 
@@ -52,6 +63,29 @@ def kind_of_tag(tag: str) -> str:
 def without_tag(tags: Iterable[str], kind: str) -> list[str]:
     """Return the tags in their order, except those of one ``kind_of_tag``."""
     return [tag for tag in tags if kind_of_tag(tag) != kind]
+
+
+def edited_tags(stored: Iterable[str], given: Collection[str]) -> list[str]:
+    """Return the tags of a job after an edit that sets the ``given`` ones.
+
+    Everbell's own tags stay, because their loss would change what the job does. Only ``!TAG``
+    removes one.
+    """
+    removed = {tag[1:] for tag in given if tag.startswith("!") and _is_own(tag[1:])}
+    wanted = [tag for tag in given if not (tag.startswith("!") and tag[1:] in removed)]
+    kept = [tag for tag in stored if _is_own(tag) and tag not in wanted]
+    return [tag for tag in (*wanted, *kept) if tag not in removed]
+
+
+def removing(stored: Iterable[str], removed: Collection[str]) -> list[str]:
+    """Return the ``tags`` of an edit that removes some of the stored ones; see ``edited_tags``."""
+    return [
+        f"!{tag}" if tag in removed else tag for tag in stored if tag not in removed or _is_own(tag)
+    ]
+
+
+def _is_own(tag: str) -> bool:
+    return kind_of_tag(tag) in _OWN_KINDS
 
 
 def runs_at_boot(definition: Definition) -> bool:

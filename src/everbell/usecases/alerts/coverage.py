@@ -48,6 +48,13 @@ class Gap(NamedTuple):
     hint: str
 
 
+def mails_through_this_machine(settings: Settings) -> bool:
+    """Return whether a node gives its mail, if any, to the mail system of its own machine."""
+    # A node inside a Django project has this label, and sends mail through Django's own settings.
+    has_django_mail = any(label.startswith("app=django") for label in settings.node.labels)
+    return settings.notifications.smtp.host in _THIS_MACHINE and not has_django_mail
+
+
 async def covered(services: Services, actor: Actor, alert: Job) -> int:
     """Return how many jobs an alert covers, up to ``COUNTED``. Raises ForbiddenError."""
     actor.require("read")
@@ -226,9 +233,7 @@ async def _new_alert_hint(store: Store, project_id: int) -> str:
 
 def _only_local_mail(alerts: Iterable[Job], settings: Settings) -> Gap | None:
     notifications = settings.notifications
-    # A node inside a Django project has this label, and sends mail through Django's own settings.
-    has_django_mail = any(label.startswith("app=django") for label in settings.node.labels)
-    if notifications.smtp.host not in _THIS_MACHINE or has_django_mail:
+    if not mails_through_this_machine(settings):
         return None
     if notifications.heartbeat_url:
         return None  # an outside monitor notices when this machine falls silent

@@ -387,8 +387,9 @@ async def test_a_crontab_that_was_edited_after_its_preview_is_shown_again_first(
 
     result = await admin.press(CREATE_BOTH)
     assert "Created 2 jobs" in result.text
-    *_, newest_job = await api_data(world, "/jobs")
+    *_, newest_job, alert = await api_data(world, "/jobs")
     assert newest_job["action"]["argv"][-1] == "/bin/poll"
+    assert alert["name"] in newest_job["tags"]
 
 
 async def test_a_crontab_that_is_pasted_again_changes_only_what_differs(world, admin):
@@ -407,7 +408,7 @@ async def test_a_crontab_that_is_pasted_again_changes_only_what_differs(world, a
 
 
 async def test_a_second_paste_renames_a_job_that_was_named_after_a_password(world, admin):
-    line = "@daily mysqldump -pS3CRETa1 shop\n"
+    line = "MAILTO=\n@daily mysqldump -pS3CRETa1 shop\n"
     await preview_crontab(admin, line)
     await admin.press("Create 1 job")
     [job], _ = await world.store.list_jobs(JobFilter(), Page(limit=10))

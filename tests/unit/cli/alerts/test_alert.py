@@ -89,7 +89,7 @@ def test_an_edit_changes_only_the_given_rules(bare_cli, alerts):
 def test_an_import_says_that_the_mail_of_cron_ends(cli, tmp_path):
     (tmp_path / "mine").write_text("MAILTO=ops@example.com\n0 2 * * * true\n")
     assert cli("import", "crontab", "mine") == 0
-    assert "MAILTO has no effect for ops@example.com" in cli.err
+    assert "no output is mailed to ops@example.com" in cli.err
     assert "then import again" in cli.err
 
 

@@ -303,9 +303,54 @@ def test_mailto_becomes_an_alert_that_follows_the_file(cli):
     assert alert["tags"] == [tag]
     assert "output" in alert["on"]
 
-    # Without MAILTO, the next import removes the tag.
-    jobs, _ = import_crontab(cli, "@daily one\n@daily two\n")
+    # With an empty MAILTO, the next import removes the tag.
+    jobs, _ = import_crontab(cli, "MAILTO=\n@daily one\n@daily two\n")
     assert jobs["one"]["tags"] == []
+
+
+def alert_of(cli, job):
+    [tag] = job["tags"]
+    assert cli("job", "get", tag, "--json") == 0
+    return json.loads(cli.out)["data"]["action"]
+
+
+@pytest.mark.parametrize(("flag", "events"), [("", {"output", "failure"}), ("-n", {"failure"})])
+def test_without_mailto_the_user_of_a_line_gets_its_mail(cli, flag, events):
+    Path("sendmail").touch(0o755)
+
+    jobs, _ = import_crontab(cli, f"@daily daemon {flag} one\n", "--system")
+
+    alert = alert_of(cli, jobs["one"])
+    assert alert["to"] == ["daemon@localhost"]
+    assert set(alert["on"]) == events
+
+
+def test_a_user_gets_no_mail_through_the_server_of_another_machine(cli, monkeypatch):
+    Path("sendmail").touch(0o755)
+    monkeypatch.setenv("EVERBELL_NOTIFICATIONS_SMTP_HOST", "mail.invalid")
+
+    jobs, _ = import_crontab(cli, "@daily one\n")
+
+    assert jobs["one"]["tags"] == []
+
+
+def test_a_second_import_starts_no_mail_for_a_job_that_has_run_without(cli):
+    import_crontab(cli, "@daily one\n")
+    Path("sendmail").touch(0o755)
+
+    jobs, _ = import_crontab(cli, "@daily one\n@daily two\n")
+
+    assert jobs["one"]["tags"] == []
+    assert alert_of(cli, jobs["two"])
+
+
+def test_a_second_import_keeps_the_mail_to_a_user(cli):
+    Path("sendmail").touch(0o755)
+    import_crontab(cli, "@daily one\n")
+
+    jobs, _ = import_crontab(cli, "@hourly one\n")
+
+    assert alert_of(cli, jobs["one"])
 
 
 def send_through_sendmail(monkeypatch, script):

@@ -135,19 +135,20 @@ def test_a_kept_job_is_not_disabled_later(cli):
     assert running(cli) == ["copy", "dump"]
 
 
-def test_a_crontab_whose_imported_lines_were_removed_loses_no_job(cli):
+def test_a_crontab_whose_imported_lines_were_removed_can_keep_their_jobs(cli):
     run_import(cli, "0 1 * * * dump all shop\n")
-    run_import(cli, COPY, "--yes")
+    run_import(cli, COPY, "--keep")
 
     run_import(cli, f"{COPY}0 1 * * * dump all blog\n", "--yes")
 
     assert running(cli) == ["copy", "dump-all-blog", "dump-all-shop"]
 
 
-def test_no_job_is_disabled_while_a_line_cannot_be_read(cli):
+def test_a_line_that_can_be_read_again_enables_its_job(cli):
     run_import(cli, DUMP + COPY)
-
     run_import(cli, f"{DUMP}61 2 * * * copy\n", "--skip-bad", "--yes")
+
+    run_import(cli, DUMP + COPY)
 
     assert running(cli) == ["copy", "dump"]
 
@@ -340,3 +341,57 @@ def test_the_hint_for_root_moves_the_line(cli, cron_root, monkeypatch):
 
     assert "shop-dump" in running(cli)
     assert file.read_text().startswith(MARK)
+
+
+# --- rewritten and unreadable lines ---------------------------------------------------------------
+
+
+def test_rewriting_all_lines_disables_the_old_jobs(cli):
+    run_import(cli, DUMP)
+
+    run_import(cli, COPY, "--yes")
+
+    assert running(cli) == ["copy"]
+
+
+def test_an_unreadable_line_keeps_no_old_job_running(cli):
+    run_import(cli, DUMP + COPY)
+
+    run_import(cli, f"{COPY}0 4 * * report\n", "--skip-bad", "--yes")
+
+    assert running(cli) == ["copy"]
+
+
+# --- the sandbox of the service -------------------------------------------------------------------
+
+
+def test_no_line_gets_a_job_in_the_sandbox(cli, monkeypatch):
+    monkeypatch.setattr("everbell.cli.importing.importing.is_sandboxed", lambda _: True)
+
+    assert "--no-sandbox" in run_import(cli, DUMP, code=EXIT_USAGE)
+
+    assert running(cli) == []
+
+
+def test_a_stored_job_is_updated_in_the_sandbox(cli, monkeypatch):
+    run_import(cli, DUMP)
+    monkeypatch.setattr("everbell.cli.importing.importing.is_sandboxed", lambda _: True)
+
+    run_import(cli, "0 5 * * * dump\n")
+
+    assert jobs(cli)["dump"]["schedule"] == "0 5 * * *"
+
+
+# --- the tags of an import ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("option", "tags"),
+    [("--tag=nightly", ["nightly", "@reboot"]), ("--remove-tag=@reboot", [])],
+)
+def test_only_naming_a_tag_of_an_import_removes_it(cli, option, tags):
+    run_import(cli, "@reboot dump\n")
+
+    assert cli("job", "edit", "dump", option) == 0, cli.err
+
+    assert jobs(cli)["dump"]["tags"] == tags

@@ -31,6 +31,7 @@ class FakeSystemd:
         self.active = set()
         self.facts = ""  # what `systemctl show` says about a stopped timer, until a reload
         self.cron_log = ""
+        self.last_start = ""  # of any service
 
     def __call__(self, program, *words, **_):
         if program == "journalctl":
@@ -39,6 +40,8 @@ class FakeSystemd:
             self.active.discard(words[-1])
         if "daemon-reload" in words:
             self.facts = ""
+        if "-pInactiveExitTimestamp" in words:
+            return self.last_start
         if "-pActiveState" in words:
             return "active" if words[-1] in self.active else "inactive"
         return self.facts if any("LastTriggerUSec" in word for word in words) else ""
@@ -388,20 +391,99 @@ def test_an_interrupted_move_runs_a_delayed_slot_once(
     assert starts_of_slot(machine) == 1
 
 
-@pytest.mark.parametrize(("logged", "starts"), [("echo 5%", 0), ("echo other", 1), ("", 0)])
+@pytest.mark.parametrize(("logged", "starts"), [("echo 5%", 0), ("echo other", 1)])
 def test_a_job_runs_a_delayed_slot_if_the_log_of_cron_lacks_it(
     machine, systemd, slot, job_delay, monkeypatch, logged, starts
 ):
     machine.install("cronie")
     line = f"{slot:%M %H} * * * root echo 5\\%\n"
     machine.write("etc/cron.d/shop", f"CRON_TZ=UTC\nRANDOM_DELAY=120\n{line}")
-    if logged:
-        systemd.cron_log = f"{slot.timestamp() + 60:.6f} web1 CROND[7]: (root) CMD ({logged})\n"
+    systemd.cron_log = f"{slot.timestamp() + 60:.6f} web1 CROND[7]: (root) CMD ({logged})\n"
 
-    output = machine(*MOVE)
+    machine(*MOVE)
 
     assert starts_of_slot(machine) == starts
-    assert ("it is unknown" in output) == (not logged)
+
+
+def test_a_move_waits_for_a_delayed_slot_if_cron_has_no_log(machine, systemd, slot):
+    machine.install("cronie")
+    line = f"{slot:%M %H} * * * root echo shop\n"
+    machine.write("etc/cron.d/shop", f"CRON_TZ=UTC\nRANDOM_DELAY=120\n{line}")
+    files = machine.files()
+
+    assert machine.cli(*MOVE) != 0
+
+    assert "move after" in machine.cli.err
+    assert machine.files() == files
+    assert machine.jobs() == {}
+
+
+def test_a_line_that_is_always_in_its_delay_moves_without_a_log(machine, systemd):
+    machine.install("cronie")
+    machine.write("etc/cron.d/shop", "RANDOM_DELAY=120\n0 * * * * root echo shop\n")
+
+    machine(*MOVE)
+
+    assert len(enabled_jobs(machine)) == 1
+
+
+def import_stopped_timer(machine, slot, settings):
+    machine.timer("dump", f"OnCalendar={slot:%H:%M} UTC\n{settings}").unlink()
+    machine("import", "systemd", "dump.timer", "--enable")
+
+
+@pytest.mark.parametrize(("elapsed_minutes", "starts"), [(5, 0), (-1400, 1)])
+def test_an_imported_timer_runs_a_delayed_slot_unless_its_stamp_is_later(
+    machine, slot, job_delay, elapsed_minutes, starts
+):
+    stamp = machine.write("var/lib/systemd/timers/stamp-dump.timer", "")
+    elapsed_s = (slot + elapsed_minutes * MINUTE).timestamp()
+    os.utime(stamp, (elapsed_s, elapsed_s))
+
+    import_stopped_timer(machine, slot, "RandomizedDelaySec=2h\nPersistent=true")
+
+    assert starts_of_slot(machine) == starts
+
+
+def test_an_imported_timer_without_a_stamp_repeats_no_delayed_slot(machine, slot, job_delay):
+    import_stopped_timer(machine, slot, "RandomizedDelaySec=2h")
+
+    assert starts_of_slot(machine) == 0
+
+
+def test_a_moved_interval_counts_from_the_last_run_of_its_timer(machine, systemd, slot):
+    last_start = slot - timedelta(days=5)
+    systemd.last_start = f"{last_start:%a %Y-%m-%d %H:%M:%S} UTC"
+    machine.timer("dump", "OnUnitActiveSec=1w")
+
+    machine(*MOVE)
+
+    next_run = datetime.fromisoformat(machine.jobs()["dump"]["next_run"])
+    assert next_run == last_start + timedelta(weeks=1)
+
+
+@pytest.mark.parametrize(("options", "moved"), [((), []), (("--include", "dump"), ["dump"])])
+def test_a_timer_with_a_protection_moves_only_if_it_is_named(machine, options, moved):
+    link = machine.timer("dump")
+    service = "[Unit]\nRequiresMountsFor=/mnt\n[Service]\nExecStart=/bin/true\n"
+    machine.write("etc/systemd/system/dump.service", service)
+
+    machine(*MOVE, *options)
+
+    assert enabled_jobs(machine) == moved
+    assert link.is_symlink() == (not moved)
+
+
+@pytest.mark.parametrize("words", [MOVE, ("import", "systemd", "dump", "--beside-original")])
+def test_no_timer_gets_a_job_in_the_sandbox(machine, monkeypatch, words):
+    monkeypatch.setattr("everbell.cli.importing.importing.is_sandboxed", lambda _: True)
+    link = machine.timer("dump")
+
+    assert machine.cli(*words) != 0
+
+    assert "--no-sandbox" in machine.cli.err
+    assert link.is_symlink()
+    assert machine.jobs() == {}
 
 
 @pytest.mark.parametrize(

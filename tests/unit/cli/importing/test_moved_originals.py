@@ -339,7 +339,7 @@ ODD_LINES = {
     "sunday": "0 0 * * mon-sun echo sunday",
     "flag": "@daily -n echo flag",
     "zone": "CRON_TZ=Pacific/Chatham\n@daily echo zone\nCRON_TZ=''",
-    "delay": "RANDOM_DELAY=600\n@daily echo delay",
+    "delay": "RANDOM_DELAY=600\n@hourly echo delay",
 }
 """Lines whose meaning depends on the cron, by the word that they print."""
 

@@ -100,11 +100,11 @@ def test_tags_can_be_added_and_removed_without_losing_others(cli, boot_job):
 
 def test_tags_can_not_be_replaced_and_added_at_once(cli, boot_job):
     assert cli("job", "edit", "j", "--tag", "a", "--add-tag", "b") == EXIT_USAGE
-    assert "--tag replaces all tags" in cli.err
+    assert "--tag replaces your tags" in cli.err
 
 
-def test_replacing_the_reboot_tag_warns(cli, boot_job):
-    assert cli("job", "edit", "j", "--tag", "prod") == EXIT_OK
+def test_removing_the_reboot_tag_warns(cli, boot_job):
+    assert cli("job", "edit", "j", "--remove-tag", "@reboot") == EXIT_OK
     assert "no longer runs when its machine starts" in cli.err
 
 

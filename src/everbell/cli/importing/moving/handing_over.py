@@ -7,10 +7,13 @@ from typing import TYPE_CHECKING
 from everbell.cli.api import Api
 from everbell.cli.messages import note, plain
 from everbell.client.errors import Conflict, Forbidden, Invalid
+from everbell.domain.errors import ConflictError
 from everbell.domain.schedule import parse_schedule
-from everbell.domain.times import DAY_US, US, time_text
+from everbell.domain.times import DAY_US, HOUR_US, US, time_text
+from everbell.importing.batches import MovePlan
 from everbell.importing.delayed_slots import Stop, is_owed_by_cron
 from everbell.importing.record import Original
+from everbell.system import SystemClock
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import JobJson
@@ -18,6 +21,32 @@ if TYPE_CHECKING:
 
 OLDEST_US = 7 * DAY_US
 """A persistent timer can owe a slot from before a boot. Its job catches up for this long."""
+
+
+def refuse_unknown_slots(plan: MovePlan) -> None:
+    """Raise ConflictError if cronie may still be delaying a line, and its log doesn't tell.
+
+    A line that is due again within an hour of its delay's end is moved anyway. Such lines can
+    leave no time at all for a move.
+    """
+    now_us = SystemClock().now_us()
+    bodies = {body["name"]: body for body in plan.bodies}
+    lines = [(source, job) for source in plan.originals if source.path for job in source.jobs]
+    for crontab, job in lines:
+        body = bodies[job.name]
+        if job.keeps_state or not (body.get("jitter") and body["schedule"]):
+            continue
+        delay_us = int(body["jitter"] * US)
+        schedule = parse_schedule(body["schedule"], body["timezone"])
+        slot_us = schedule.next_us(now_us - delay_us)
+        if slot_us is None or slot_us > now_us or crontab.cron != "cronie":
+            continue
+        end_us = slot_us + delay_us
+        following_us = schedule.next_us(slot_us)
+        is_frequent = following_us is not None and following_us <= end_us + HOUR_US
+        if not is_frequent and is_owed_by_cron(crontab, job.line, slot_us) is None:
+            message = f"cron may still be delaying `{job.name}`, and its log doesn't tell"
+            raise ConflictError(plain(message), hint=f"move after {time_text(end_us)}")
 
 
 def hand_over(api: Api, job: JobJson, original: Original, line: str, stop: Stop) -> None:

@@ -108,6 +108,7 @@ class Planner:
         # If this machine was renamed after a move, treat its jobs as if their owners had the new
         # name.
         stored = importing.jobs_by_name(api, project)
+        self._stored_names = set(stored)
         self._ids = {job["id"] for job in stored.values()}
         self._renamed = under_new_host(stored, host, self.nodes)
         stored |= self._renamed
@@ -127,9 +128,10 @@ class Planner:
                 self._add_tables(owner, tables, choices)
 
     def result(self) -> MovePlan:
-        """Return the finished plan."""
+        """Return the finished plan. Raises UserError if its jobs would run in a sandbox."""
         # A job may refer to one that another batch renames.
         bodies = [body for batch in self.batches for body in batch.bodies]
+        importing.refuse_sandbox(bodies, self._stored_names, self._host, self.nodes)
         new_names = renames_of(bodies)
         for body in bodies:
             follow_renames(body, new_names)
@@ -229,6 +231,9 @@ class Planner:
             # A user could write `${secret.NAME}` into a timer, and so read one of our secrets.
             if not why:
                 why = sources.takes_secret(timer.units.user, timers[timer].bodies)
+            is_chosen = name in self._jobs or self._inventory.is_included(timer)
+            if not (why or is_chosen) and timers[timer].unprotected:
+                why = f"{timers[timer].unprotected}; --include NAME imports it anyway"
             if why:
                 self._inventory.stays[label] = why
                 continue
@@ -244,6 +249,7 @@ class Planner:
                 user=timer_jobs.user_of(timer),
                 links={str(link): str(link.readlink()) for link in self._inventory.links[timer]},
             )
+            import_systemd.continue_interval(timer, timers[timer], bodies, self._jobs, is_here=True)
             self.timers.append(timer)
             batch.bodies.extend(bodies)
             batch.origins.extend([original.name] * len(bodies))
@@ -311,6 +317,7 @@ class Planner:
             is_here=True,
             recorded_names=recorded_names,
             reserved=reserved,
+            can_mail_users=crontab_steps.can_mail_users_on(self._host, self.nodes),
         )
         self.remarks += fitted.remarks
         self.alerts |= {alert["name"]: alert for alert in fitted.alerts}

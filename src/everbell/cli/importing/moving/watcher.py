@@ -21,7 +21,7 @@ from everbell.cli.messages import note, plain, say
 from everbell.cli.server import service_host, service_unit
 from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.compat.crontab.names import digest
-from everbell.config.service import SANDBOX
+from everbell.config.service import has_sandbox
 from everbell.domain.machines.machines import USER_LABEL
 from everbell.importing import record
 
@@ -53,7 +53,7 @@ def obstacle(runner: NodeJson | None) -> str:
     if not can_be_root:
         return f"the {'agent' if is_agent else 'node'} can't run commands as root"
 
-    if unit.is_file() and SANDBOX.encode() in unit.read_bytes():
+    if has_sandbox(unit):
         agent_flag = " --agent" if is_agent else ""
         command = f"everbell service install{agent_flag} --no-sandbox"
         return f"the service's sandbox hides the users' crontabs (`{command}` removes it)"

@@ -140,4 +140,4 @@ async def test_a_crontab_is_imported_into_the_chosen_project(world, admin, ids):
 
     await admin.press("Create 1 job")
 
-    assert await projects_of_jobs(world) == ["mine"]
+    assert set(await projects_of_jobs(world)) == {"mine"}  # the job, and the alert for its mail
