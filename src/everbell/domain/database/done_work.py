@@ -19,13 +19,11 @@ from everbell.domain.jobs.edits import reschedules
 from everbell.domain.record import Record
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_replacement
-from everbell.domain.runs.states import ACTIVE, FINAL, States
+from everbell.domain.runs.states import FINAL, STARTED_UNMARKED
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import MAX_US
 from everbell.domain.schedule.pairing import paired, shared_rhythm
 
-_STARTED_STATES: States = (*ACTIVE, "succeeded", "lost")
-"""These can lack a start: a short run is never marked as running, and a mark has no program."""
 _PAIRED_PERIODS = 4
 _PAIRED_SLOTS_MAX = 1000
 
@@ -144,7 +142,7 @@ def _next_run(schedule: Schedule, latest: Job, since_us: int) -> tuple[int | Non
 
 def has_started(run: Run) -> bool:
     """Return whether a run may have done some of its work."""
-    return run.started_us is not None or run.attempt > 1 or run.state in _STARTED_STATES
+    return run.started_us is not None or run.attempt > 1 or run.state in STARTED_UNMARKED
 
 
 def is_kept(latest: Run, own: Run | None, job: Continuation) -> bool:

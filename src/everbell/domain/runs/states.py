@@ -76,6 +76,8 @@ NO_RESULT: States = (*CALLED_OFF, "missed")
 BEGUN: States = ("running", *RESULTS, "cancelled")
 """The states that a run can have after its start was stored, unless it found nothing to do."""
 MAY_HAVE_BEGUN: States = ("claimed", *BEGUN)
+STARTED_UNMARKED: States = (*ACTIVE, "succeeded", "lost")
+"""These count as started without a time: a short run is never marked, and a mark has no program."""
 CUT_SHORT: States = ("running", "timed_out", "cancelled", "lost")
 """The run's program hasn't exited by itself."""
 UNTOUCHED: States = ("queued", "cancelled")

@@ -34,7 +34,7 @@ OBSTACLES: dict[Obstacle, str] = {
     "stopped": "the job is disabled or parked",
     "old_input": "the input may be from a user who lacks the rights that the job needs now",
     "never_ran": "a hold, an outage or another run kept the job from running",
-    "cannot_run": "the job is retired or quarantined, runs on each machine, or runs nothing any more",
+    "cannot_run": "the job is retired or quarantined, runs on each machine, or runs nothing",
     "unmet_need": "the slot needs a run that this can't repeat, such as a cancelled one",
     "overlap_replace": "the overlap policy `replace` would cancel the retries; set `queue` for now",
 }

@@ -22,7 +22,6 @@ _WITHOUT_RUN: dict[NeedState, tuple[Mark, str]] = {
     "no_run": ("missed", "No run for this time"),
     "no_schedule": ("missed", "Has no schedule"),
     "disabled": ("held", "Disabled"),
-    "retired": ("held", "Retired"),
     "no_job": ("unaccounted", "No such job"),
 }
 

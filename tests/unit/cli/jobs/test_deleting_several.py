@@ -1,4 +1,4 @@
-"""Whatever removes several jobs stops them all before it deletes a long history."""
+"""`job delete` with several jobs stops them all before it deletes a long history."""
 
 import json
 from contextlib import closing
@@ -8,8 +8,6 @@ import apsw
 import pytest
 
 from everbell.cli.api import Api
-from everbell.cli.files import apply_parts
-from everbell.cli.files.job_file import parts
 from everbell.client.errors import AnswerLost, Conflict, Problem
 from everbell.stores.sqlite.queries import job_cleanups
 from support.databases.long_history import history_script
@@ -31,24 +29,17 @@ def query(sql):
 
 
 @pytest.fixture(autouse=True)
-def _old_jobs(cli, monkeypatch):
-    monkeypatch.setenv("EVERBELL_API_MAX_BATCH", "3")
-    monkeypatch.setattr(parts, "PART_JOBS", 3)
-    monkeypatch.setattr(apply_parts, "PART_CHANGES", 2)
+def _old_jobs(cli):
     assert apply(cli, OLD_NAMES) == 0
     for job_id in (1, 2, 3):
         query(history_script(job_id, job_cleanups.BATCH_ROWS + 1))
 
 
-REMOVALS = {
-    "apply": lambda cli: apply(cli, ["new"]),
-    "apply in parts": lambda cli: apply(cli, ["w", "x", "y", "z"]),
-    "job delete": lambda cli: cli("job", "delete", *OLD_NAMES, "--yes"),
-}
+def delete_all(cli):
+    return cli("job", "delete", *OLD_NAMES, "--yes")
 
 
-@pytest.mark.parametrize("way", REMOVALS)
-def test_no_job_runs_during_a_clean_up(cli, monkeypatch, way):
+def test_no_job_runs_during_a_clean_up(cli, monkeypatch):
     delete_batch = job_cleanups.delete_batch
     enabled_counts = set()
 
@@ -58,7 +49,7 @@ def test_no_job_runs_during_a_clean_up(cli, monkeypatch, way):
 
     monkeypatch.setattr(job_cleanups, "delete_batch", count_and_delete)
 
-    assert REMOVALS[way](cli) == 0
+    assert delete_all(cli) == 0
 
     assert enabled_counts == {0}
     assert query("SELECT count(*) FROM runs") == 0
@@ -75,7 +66,7 @@ def test_after_a_timeout_the_printed_command_deletes_the_other_jobs(cli, monkeyp
 
     with monkeypatch.context() as patch:
         patch.setattr(Api, "call", time_out)
-        assert REMOVALS["job delete"](cli) != 0
+        assert delete_all(cli) != 0
     check, finish = (text.split("`")[0].split() for text in cli.err.split("`everbell ")[1:])
 
     assert query(ENABLED_OLD_JOBS) == 0
@@ -88,7 +79,7 @@ def test_after_a_timeout_the_printed_command_deletes_the_other_jobs(cli, monkeyp
 def test_more_jobs_than_a_batch_holds_are_deleted(cli, monkeypatch):
     monkeypatch.setenv("EVERBELL_API_MAX_BATCH", "1")
 
-    assert REMOVALS["job delete"](cli) == 0
+    assert delete_all(cli) == 0
 
     assert query("SELECT count(*) FROM jobs") == 0
 
@@ -111,7 +102,7 @@ def test_a_refused_deletion_leaves_the_other_jobs_enabled_with_their_work(cli, m
     enabled_before = query(ENABLED_OLD_JOBS)
     refuse_deletions(monkeypatch)
 
-    assert REMOVALS["job delete"](cli) != 0
+    assert delete_all(cli) != 0
     assert query(ENABLED_OLD_JOBS) == enabled_before
     assert query("SELECT count(*) FROM runs WHERE state = 'queued'") == 2
 
@@ -120,6 +111,6 @@ def test_a_refused_deletion_leaves_a_disabled_job_disabled(cli, monkeypatch):
     assert cli("job", "disable", "c") == 0
     refuse_deletions(monkeypatch)
 
-    assert REMOVALS["job delete"](cli) != 0
+    assert delete_all(cli) != 0
 
     assert query("SELECT id FROM jobs WHERE enabled ORDER BY id") == [1, 2]

@@ -14,7 +14,7 @@ from everbell.domain.errors import UserError
 
 def jobs_in_subfolders(given: Sequence[str], owner: str) -> dict[str, Path]:
     """Return the files in visible subfolders that may define an owner's jobs, by job name."""
-    paths_by_name = {}
+    paths_by_name: dict[str, Path] = {}
     for path in _files_in_subfolders(given):
         try:
             body = read_job_file(str(path)).body
