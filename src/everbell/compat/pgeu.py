@@ -11,7 +11,7 @@ from typing import Any
 
 from everbell.compat.names import JobField, Setting
 from everbell.domain.errors import ConfigError
-from everbell.domain.jobs.tags import OUTPUT_TAG, removing, without_tag
+from everbell.domain.jobs.tags import OUTPUT_TAG, without_tag
 
 
 def _addresses(value: Any) -> Any:
@@ -83,9 +83,7 @@ def changes(job: Mapping[str, Any], row: Mapping[str, Any]) -> dict[str, Any]:
     wanted = {
         "enabled": row["enabled"],
         "override": override(row),
-        "tags": [*tags, OUTPUT_TAG]
-        if row["notifyonsuccess"]
-        else removing(job["tags"], [OUTPUT_TAG]),
+        "tags": [*tags, OUTPUT_TAG] if row["notifyonsuccess"] else tags,
     }
     current = {"enabled": job["enabled"], "override": job["override"], "tags": list(job["tags"])}
     return {name: value for name, value in wanted.items() if value != current[name]}

@@ -40,7 +40,7 @@ from everbell.domain.database.stored import placeholder
 from everbell.domain.errors import ScheduleError
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.policies import Dst
-from everbell.domain.jobs.tags import OUTPUT_TAG, removing, tag_facts, without_tag
+from everbell.domain.jobs.tags import OUTPUT_TAG, tag_facts, without_tag
 from everbell.domain.schedule.base import aware, to_us
 from everbell.domain.schedule.explain import mark_slots
 from everbell.domain.schedule.own_bounds import split_bounds
@@ -224,9 +224,10 @@ class JobForm(forms.ModelForm):
         if "enabled" in self.changed_data:
             patch["enabled"] = self.cleaned_data["enabled"]
         if "notify_on_success" in self.changed_data:
-            patch["tags"] = removing(record.tags, [OUTPUT_TAG])
+            tags = without_tag(record.tags, OUTPUT_TAG)
             if self.cleaned_data["notify_on_success"]:
-                patch["tags"] = [*without_tag(record.tags, OUTPUT_TAG), OUTPUT_TAG]
+                tags.append(OUTPUT_TAG)
+            patch["tags"] = tags
         if patch:
             self.client.jobs.change(record, patch, if_match=record.etag)
 

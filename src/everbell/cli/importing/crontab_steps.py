@@ -33,12 +33,11 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.jobs.tags import MOVED_TAG, tag_facts
 from everbell.domain.machines.machines import commands_user
+lazy from everbell.bootstrap.local_mail import can_mail_local_users
 lazy from everbell.compat.crontab.live import OWN_CRONTAB
 lazy from everbell.compat.crontab.reimport import follow_renames, renames_of
-lazy from everbell.executors.notify.mail import has_sendmail
 lazy from everbell.importing import originals, record
 lazy from everbell.shapes.job_forms import JobIn
-lazy from everbell.usecases.alerts.coverage import mails_through_this_machine
 lazy from everbell.usecases.files.exports import without_defaults
 lazy from everbell.usecases.importing.crontab_jobs import (
     Fitted,
@@ -155,9 +154,7 @@ def defaults_on(host: str, nodes: Sequence[NodeJson]) -> Defaults:
 def can_mail_users_on(host: str, nodes: Sequence[NodeJson]) -> bool:
     """Return whether an alert reaches the users of this machine. Agents send no messages."""
     has_node = bool(defaults_on(host, nodes).run_on)
-    settings = state().load(notes=False).settings
-    can_mail = bool(settings.notifications.smtp.host) or has_sendmail()
-    return has_node and can_mail and mails_through_this_machine(settings)
+    return has_node and can_mail_local_users(state().load(notes=False).settings)
 
 
 def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool) -> bool:

@@ -1,4 +1,7 @@
-"""Warns when an edit ends the effect of a tag. Pure."""
+"""Warns when an edit removes a tag that makes Everbell do something. Pure.
+
+A file or a request gives all tags, so a user can easily drop one such as ``mail-output``.
+"""
 
 from collections.abc import Iterable, Iterator
 from shlex import quote
@@ -7,30 +10,59 @@ from everbell.domain.alerts.alerts import reports
 from everbell.domain.hint_codes import joined_text, restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import NotifyAction
-from everbell.domain.jobs.tags import AT_BOOT, kind_of_tag, runs_at_boot
+from everbell.domain.jobs.tags import (
+    AT_BOOT,
+    GONE_TAG,
+    MAILTO_PREFIX,
+    MOVED_TAG,
+    OUTPUT_TAG,
+    kind_of_tag,
+    runs_at_boot,
+    tag_facts,
+)
+
+LOSSES = {
+    AT_BOOT: "no longer runs when its machine starts",
+    MAILTO_PREFIX: "no longer mails its output and failures, as its MAILTO says",
+    OUTPUT_TAG: "no longer mails its output",
+    MOVED_TAG: joined_text(
+        "can be removed by ",
+        restated("`import crontab --prune`", "the next import of its crontab"),
+        ", although cron no longer runs it",
+    ),
+    GONE_TAG: "stays disabled when its container returns",
+}
+"""What a job does without a tag. Each address of MAILTO has its own tag with that prefix."""
 
 
 def removed_tags(old: Job, new: Job) -> list[str]:
-    """Return the tags that a change removes."""
-    # The alert for a crontab's new MAILTO takes over from that of the old one.
-    remaining = set(map(kind_of_tag, new.definition.tags))
-    return [tag for tag in old.definition.tags if kind_of_tag(tag) not in remaining]
+    """Return the tags that a change removes, unless one with the same meaning replaces them."""
+    ignored = set(map(kind_of_tag, new.definition.tags))
+    # Everbell removes two tags itself, which needs no warning. GONE_TAG goes when a container
+    # returns, and its job is enabled. MOVED_TAG goes when a job is handed back to cron, and
+    # disabled.
+    if new.enabled:
+        ignored.add(GONE_TAG)
+    elif old.enabled:
+        ignored.add(MOVED_TAG)
+    return [tag for tag in old.definition.tags if kind_of_tag(tag) not in ignored]
 
 
 def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[str]:
-    """Yield a warning if the job no longer runs at boot, and for each alert that loses it."""
-    name = f"job `{new.name:.80}`"
-    if runs_at_boot(old.definition) and not runs_at_boot(new.definition):
-        why = f"that takes the tag `{AT_BOOT}`, on a job without a schedule"
-        yield f"{name} no longer runs when its machine starts: {why}"
+    """Yield a warning for each tag whose effect ends; alerts can select jobs by any tag."""
     losses: dict[str, str] = {}
     for alert in alerts:
         action = alert.definition.action
         if isinstance(action, NotifyAction) and reports(alert, old) and not reports(alert, new):
             text = f"is no longer reported by the alert `{alert.name:.80}`"
             losses |= dict.fromkeys(action.tags, text)
+    losses |= LOSSES
+    if not runs_at_boot(old.definition):
+        del losses[AT_BOOT]
+    elif tag_facts(new.definition.tags).at_boot and not runs_at_boot(new.definition):
+        yield f"job `{new.name:.80}` {LOSSES[AT_BOOT]}: `{AT_BOOT}` is for jobs without a schedule"
     for tag in removed_tags(old, new):
-        if loss := losses.get(tag):
+        if loss := losses.get(kind_of_tag(tag)):
             undo = f"everbell job edit {new.id} --add-tag {quote(tag)}"
             hint = restated(f"; to restore it: `{undo}`", "; you can add the tag again")
-            yield joined_text(f"without the tag `{tag}`, {name} ", loss, hint)
+            yield joined_text(f"without the tag `{tag}`, job `{new.name:.80}` ", loss, hint)

@@ -448,13 +448,7 @@ JOB_FIELDS = (
         "tags",
         "list",
         Option("--tag", "Tag for filtering jobs."),
-        Input(
-            "tags",
-            "Tags",
-            Fold.TAGS,
-            line=1,
-            hint="To remove one of Everbell's own, put ! in front.",
-        ),
+        Input("tags", "Tags", Fold.TAGS, line=1),
     ),
     JobField(
         "overlap",

@@ -65,26 +65,8 @@ def without_tag(tags: Iterable[str], kind: str) -> list[str]:
     return [tag for tag in tags if kind_of_tag(tag) != kind]
 
 
-def edited_tags(stored: Iterable[str], given: Collection[str]) -> list[str]:
-    """Return the tags of a job after an edit that sets the ``given`` ones.
-
-    Everbell's own tags stay, because their loss would change what the job does. Only ``!TAG``
-    removes one.
-    """
-    removed = {tag[1:] for tag in given if tag.startswith("!") and _is_own(tag[1:])}
-    wanted = [tag for tag in given if not (tag.startswith("!") and tag[1:] in removed)]
-    kept = [tag for tag in stored if _is_own(tag) and tag not in wanted]
-    return [tag for tag in (*wanted, *kept) if tag not in removed]
-
-
-def removing(stored: Iterable[str], removed: Collection[str]) -> list[str]:
-    """Return the ``tags`` of an edit that removes some of the stored ones; see ``edited_tags``."""
-    return [
-        f"!{tag}" if tag in removed else tag for tag in stored if tag not in removed or _is_own(tag)
-    ]
-
-
-def _is_own(tag: str) -> bool:
+def is_own_tag(tag: str) -> bool:
+    """Return whether a tag is one of those that have an effect."""
     return kind_of_tag(tag) in _OWN_KINDS
 
 

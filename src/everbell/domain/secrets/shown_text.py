@@ -1,6 +1,8 @@
 """Hides the passwords in the parts of an action that a plan shows, as CI logs keep them. Pure."""
 
 import re
+import shlex
+from typing import Any
 
 from everbell.domain.fields import MASK
 from everbell.domain.rights.masking import masked_values
@@ -18,6 +20,40 @@ _QUOTED_VALUE = re.compile(_NAME + r"""["']? ?[:=] ?["'](?!\$)(?P<value>[^"']{1,
 _BARE_VALUE = re.compile(_NAME + r"""=(?!\$)(?P<value>[^\s"'&;]{1,512})""")
 """As in ``DBPASS=x``."""
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+_POSSIBLE_TOKEN = re.compile(r"[A-Za-z0-9+_-]{16,}")
+_TOKEN_PIECE = re.compile(r"[A-Za-z0-9+]{8,}")
+_READABLE_PIECE = re.compile(r"[a-z]*+(?:[A-Z][a-z]{2,}+)*+[0-9]*+[a-z]*+|[A-Z]++[0-9]*+")
+"""As in ``backup2027daily``, ``SendMonthlyInvoices`` and ``PRODUCTION2``."""
+_PRIVATE_PARTS = frozenset({"action", "check", "data"})
+
+
+def shown_field(field: str, value: Any) -> Any:
+    """Return the value of a job's field, such as ``action.url``, as every form of a plan has it."""
+    path = field.split(".")
+    return _shown_part(path[-1], value) if path[0] in _PRIVATE_PARTS else value
+
+
+def _shown_part(name: str, value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _shown_part(str(key), inner) for key, inner in value.items()}
+    if isinstance(value, list | tuple):
+        if name in {"argv", "args"} and all(isinstance(word, str) for word in value):
+            return _shown_words(list(value))
+        return [_shown_part(name, member) for member in value]
+    if not isinstance(value, str):
+        return value
+    is_reference = value.startswith("$")
+    return MASK if value and _names_a_secret(name) and not is_reference else shown_text(value)
+
+
+def _shown_words(words: list[str]) -> list[str]:
+    """Return a command without passwords. The word before one may tell, as in ``-a SECRET``."""
+    text = shlex.join(words)
+    shown = shown_text(text)
+    try:
+        return words if shown == text else shlex.split(shown)
+    except ValueError:  # a quote was hidden too
+        return [shown]
 
 
 def shown_variable(name: str, value: str) -> str:
@@ -49,7 +85,14 @@ def shown_text(text: str) -> str:
 def _shown_line(line: str) -> str:
     shown = without_passwords(line)
     shown = _QUOTED_VALUE.sub(_hide_secret_value, shown)
-    return _BARE_VALUE.sub(_hide_secret_value, shown)
+    shown = _BARE_VALUE.sub(_hide_secret_value, shown)
+    return _POSSIBLE_TOKEN.sub(_hide_token, shown)
+
+
+def _hide_token(word: re.Match[str]) -> str:
+    """Hide a random word. Nothing else marks a token in a URL's path, or in a bare argument."""
+    is_readable = all(map(_READABLE_PIECE.fullmatch, _TOKEN_PIECE.findall(word[0])))
+    return word[0] if is_readable and not _UUID.search(word[0]) else MASK
 
 
 def _hide_secret_value(assignment: re.Match[str]) -> str:

@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from everbell.domain.job import Job
 from everbell.domain.jobs.declared import declaring_program
-from everbell.domain.jobs.tags import OUTPUT_TAG, removing, tag_facts, without_tag
+from everbell.domain.jobs.tags import OUTPUT_TAG, tag_facts, without_tag
 from everbell.shapes.merge_patch import Body
 from everbell.web.shared import edits
 from everbell.web.shared.sheets import Field, Offer, Sheet, ask_for_edits
@@ -27,9 +27,8 @@ async def edit(visit: Visit, job: Job) -> Response:
         if "enabled" in edited:
             patch["enabled"] = not visit.text("enabled")
         if "mails_output" in edited:
-            patch["tags"] = removing(definition.tags, [OUTPUT_TAG])
-            if visit.text("mails_output"):
-                patch["tags"] = [*without_tag(definition.tags, OUTPUT_TAG), OUTPUT_TAG]
+            tags = without_tag(definition.tags, OUTPUT_TAG)
+            patch["tags"] = [*tags, OUTPUT_TAG] if visit.text("mails_output") else tags
         await edits.save_patch(visit, job, patch)
         return visit.done(f"Saved {job.name}", "jobs", job.id)
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
+from everbell.domain.advice.lost_tags import LOSSES
 from everbell.domain.ledger.decision import UnclaimedSlot
 from everbell.shapes.job import as_body, to_draft
 from everbell.shapes.job_forms import JobIn
@@ -255,20 +256,8 @@ async def add_machine(world):
     await world.store.heartbeat(making.node(lease=2**60, format=99, labels=("host=host",)))
 
 
-@pytest.mark.parametrize(
-    "tag", ["@reboot", "cron-mailto-ops-1", "mail-output", "moved-to-everbell", "line-removed"]
-)
-@pytest.mark.parametrize("is_named", [False, True])
-async def test_an_edit_removes_one_of_everbells_tags_only_if_it_names_it(world, tag, is_named):
-    await world.job(name="j", schedule=None, tags=[tag, "plain"], enabled=False)
-
-    response = await patch(world, tags=["prod", f"!{tag}"] if is_named else ["prod"])
-
-    assert response.json()["data"]["tags"] == (["prod"] if is_named else ["prod", tag])
-
-
-async def test_removing_the_tag_that_an_alert_selects_warns(world):
-    tag = "watched"
+@pytest.mark.parametrize("tag", [*LOSSES, "watched"])
+async def test_removing_a_tag_with_an_effect_warns(world, tag):
     world.services.checks["notify"] = lambda _: None
     alert = {"kind": "notify", "to": ["ops@example.com"], "tags": ["watched"]}
     await world.job(name="ops", schedule=None, action=alert)

@@ -43,7 +43,7 @@ def test_a_new_job_shows_its_action_without_passwords(cli):
 
     apply(cli, "--plan", action=action)
 
-    assert "+argv: backup --password ***" in cli.out
+    assert "+argv: backup --password '***'" in cli.out
     assert '"PGHOST": "db1"' in cli.out
     assert "hunter2" not in cli.out
 
@@ -199,3 +199,27 @@ def test_a_plan_hides_a_value_whose_name_suggests_a_password(cli, line):
 
     assert "connect" in cli.out
     assert "hunter" not in cli.out
+
+
+TOKEN = "x8Kq2LmP-0aZr7Tb_Yw3NcV"
+WITH_TOKEN = {
+    "option": {"action": {"kind": "command", "argv": ["mysqldump", f"-p{TOKEN}"]}},
+    "argument": {"action": {"kind": "command", "argv": ["notify", TOKEN]}},
+    "path": {"action": {"kind": "http", "url": f"https://example.com/hooks/{TOKEN}/run"}},
+    "query": {"action": {"kind": "http", "url": f"https://example.com/?token={TOKEN}"}},
+    "data": {"action": {"kind": "http", "url": "https://example.com"}, "data": {"to": [TOKEN]}},
+}
+
+
+@pytest.mark.parametrize("options", [["--plan"], ["--plan", "--json"], ["--json"]], ids=" ".join)
+@pytest.mark.parametrize("place", WITH_TOKEN)
+def test_no_form_of_a_plan_has_a_token(cli, place, options):
+    harmless = {"name": "hook", "action": {"kind": "command", "argv": ["true"]}}
+    Path("hook.json").write_text(json.dumps([harmless]))
+    assert cli("apply", "-f", "hook.json") == 0
+    Path("hook.json").write_text(json.dumps([harmless | WITH_TOKEN[place]]))
+
+    cli("apply", "-f", "hook.json", *options)
+
+    assert "***" in cli.out
+    assert TOKEN[:8] not in cli.out + cli.err

@@ -103,6 +103,11 @@ def test_tags_can_not_be_replaced_and_added_at_once(cli, boot_job):
     assert "--tag replaces your tags" in cli.err
 
 
+def test_replacing_the_tags_keeps_the_run_at_boot(cli, boot_job):
+    assert cli("job", "edit", "j", "--tag", "prod", "--json") == EXIT_OK
+    assert json.loads(cli.out)["data"]["tags"] == ["prod", "@reboot"]
+
+
 def test_removing_the_reboot_tag_warns(cli, boot_job):
     assert cli("job", "edit", "j", "--remove-tag", "@reboot") == EXIT_OK
     assert "no longer runs when its machine starts" in cli.err

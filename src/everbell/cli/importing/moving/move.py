@@ -26,7 +26,7 @@ from everbell.cli.messages import plain, say
 from everbell.cli.output import count
 from everbell.client.errors import NotFound
 from everbell.domain.cluster.node import FINISHING_ROLE, LIVING
-from everbell.domain.jobs.tags import MOVED_TAG, removing
+from everbell.domain.jobs.tags import MOVED_TAG, without_tag
 from everbell.importing import delayed_slots, originals, record
 from everbell.importing.delayed_slots import Stop
 from everbell.importing.record import MovedJob, Original, context_of, work_of
@@ -218,5 +218,5 @@ def give_back(api: Api, job: JobJson) -> None:
 
     Later imports then treat it like any other job.
     """
-    tags = removing(job["tags"], [MOVED_TAG])
+    tags = without_tag(job["tags"], MOVED_TAG)
     api.call("jobs_change", job["uuid"], body={"enabled": False, "tags": tags})
