@@ -4,8 +4,10 @@ import contextlib
 import faulthandler
 import logging
 import logging.handlers
+import os
 import re
 import signal
+import stat
 import sys
 from io import TextIOWrapper
 from pathlib import Path
@@ -18,6 +20,7 @@ from everbell.core.proc_status import lists_signal
 from everbell.domain.errors import ConfigError
 from everbell.domain.run import Run
 from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
+from everbell.telemetry.pipe_log import PipeLog
 
 ROTATE_BYTES = 10_000_000
 ROTATE_FILES = 5
@@ -37,14 +40,14 @@ def get_logger(name: str) -> logging.Logger:
 
 
 def set_up(log: Log, directory: str | Path = ".", *, stream: TextIO | None = None) -> None:
-    """Route all logging to stderr (each record flushed) and to a rotating file if one is set.
+    """Route all logging to stderr, and to a rotating file if one is set.
 
     Text goes to terminals, JSON elsewhere, unless the format is fixed. Raises ConfigError if the
     file can't be opened. May be called again; the last call wins.
     """
     target = stream if stream is not None else sys.stderr
     is_text = log.format == "text" or (log.format == "auto" and target.isatty())
-    handlers: list[logging.Handler] = [logging.StreamHandler(target)]
+    handlers: list[logging.Handler] = [_stream_handler(target)]
     handlers[0].setFormatter(_formatter(text=is_text, colors=is_text and target.isatty()))
     if log.file:
         try:
@@ -116,6 +119,15 @@ def stop_rotating() -> None:
     for handler in logging.getLogger().handlers:
         if isinstance(handler, LogFile):
             handler.maxBytes = 0
+
+
+def _stream_handler(stream: TextIO) -> logging.Handler:
+    with contextlib.suppress(AttributeError, OSError, ValueError):  # it has no descriptor
+        descriptor = stream.fileno()
+        mode = os.fstat(descriptor).st_mode
+        if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) or stream.isatty():
+            return PipeLog(descriptor, stream.encoding)
+    return logging.StreamHandler(stream)
 
 
 def _file_handler(path: Path, *, text: bool) -> logging.Handler:
