@@ -16,6 +16,7 @@ from everbell.domain.runs.states import FINAL
 from everbell.domain.storable import storable_text
 from everbell.ports.done_work import TableRows
 from everbell.stores import restoring, rows
+from everbell.stores.conditions import IS_RETIRED
 from everbell.stores.sql import Sql
 from everbell.stores.statements import joined
 from everbell.stores.work.fragments import GIVEN, KEY_COLUMNS, has_key, keys_json
@@ -164,7 +165,8 @@ async def continue_jobs(sql: Sql, continuations: Sequence[Continuation]) -> None
     await _insert(sql, "job_versions", versions)
     values = rows.json_list((job.job_id, job.version, job.cursor_us) for job in continuations)
     update = t"""
-        UPDATE jobs SET version = g.new_version, next_slot_us = g.next_slot
+        UPDATE jobs SET version = g.new_version, next_slot_us = g.next_slot,
+            retired_version = CASE WHEN {IS_RETIRED:sql} THEN g.new_version ELSE 0 END
         FROM {sql.dialect.given("job new_version next_slot", values)} WHERE id = g.job
     """
     await sql.execute(update)

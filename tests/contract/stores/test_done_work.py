@@ -215,6 +215,17 @@ async def test_a_deleted_job_skips_only_what_was_due_before_its_deletion(databas
     }
 
 
+async def test_a_job_that_has_returned_since_is_retired_again(databases):
+    job = await databases.daily_job(2)
+    retired = replace(job, enabled=False, next_slot_us=None, is_retired=True, was_enabled=True)
+    await databases.before(lambda store: store.change_job(retired, 1, at(0)))
+    await databases.replaced.change_job(job, 2, at(1))
+
+    await databases.restore(at(3))
+
+    assert (await databases.restored.get_job(job.id)).is_retired
+
+
 async def test_a_newer_backup_keeps_its_own_progress(databases):
     job = await databases.daily_job(2)
     await run_slot(databases.restored, job, at(2, 1))

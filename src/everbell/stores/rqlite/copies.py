@@ -12,6 +12,7 @@ import apsw
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt
 from everbell.domain.times import US
 from everbell.stores import rows
+from everbell.stores.conditions import IS_RETIRED
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES
 from everbell.stores.rqlite.statements import Result
@@ -38,6 +39,10 @@ _LONGER_LEASES = """
     UPDATE nodes SET lease_until_us = lease_until_us + ? WHERE state NOT IN ('dead', 'left')
 """
 # Copies the current version of each job to a number that is higher by `:step`.
+_RAISE_VERSIONS = f"""
+    UPDATE jobs SET version = version + :step,
+        retired_version = CASE WHEN {IS_RETIRED} THEN version + :step ELSE 0 END
+"""
 _NEW_VERSIONS = """
     INSERT INTO job_versions (job_id, version, since_us, enabled, definition)
     SELECT job_id, v.version + :step, since_us, v.enabled, definition
@@ -144,7 +149,7 @@ def _prepare_upload(source: Path, counters: _Counters, nodes: Result) -> bytes:
     with editing(source) as db:
         # Give the jobs and the assignment of shards numbers that no running node has seen.
         db.execute(_NEW_VERSIONS, {"step": counters.job_version})
-        db.execute("UPDATE jobs SET version = version + ?", (counters.job_version,))
+        db.execute(_RAISE_VERSIONS, {"step": counters.job_version})
         new_epoch = counters.epoch + 1
         db.execute("UPDATE assignment SET epoch = ?, nodes = '[]', owners = '[]'", (new_epoch,))
 
