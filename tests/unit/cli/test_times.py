@@ -30,7 +30,8 @@ def create(cli, *options):
         ("1h30m", "@every 1h30m"),
         ("5 minutes", "@every 5m"),
         ("5sec", "@every 5s"),
-        ("1d", "@every 24h"),
+        ("24 hours", "@every 24h"),
+        ("1.5d", "@every 36h"),
         ("90", "@every 1m30s"),
     ],
 )

@@ -73,18 +73,6 @@ def test_hints_say_what_works(cli, words, hint):
     assert hint in cli.err, cli.err
 
 
-def test_an_edit_says_what_will_undo_it(cli):
-    job = {"name": "filed", "action": {"kind": "command", "argv": ["true"]}}
-    Path("jobs.json").write_text(json.dumps({"jobs": [job]}))
-    assert cli("apply", "-f", "jobs.json", "--owner", "containers:a", "--yes") == 0
-    for words, is_undone in (
-        (["backup", "--timeout", "5m"], False),
-        (["filed", "--timeout", "5m"], True),
-    ):
-        assert cli("job", "edit", *words) == 0
-        assert ("undo your change" in cli.err) == is_undone
-
-
 def test_the_check_of_the_settings_says_that_no_node_starts(cli):
     labels = ["--set", "containers.labels=true", "--set", "containers.socket=/run/none.sock"]
     assert cli("config", "check", *labels) == 0

@@ -1,17 +1,18 @@
 """Turns the options of ``job create`` and ``job edit`` into the fields of a request."""
 
 import re
+import shlex
 from typing import Any, get_args
 
 from everbell.cli.jobs.job_action import action_body
 from everbell.cli.jobs.one_time_notes import daily_schedule
-from everbell.cli.messages import say
 from everbell.cli.values import DURATION, job_end_in, read_data, time_in
 from everbell.domain.errors import UsageError
 from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.jobs.policies import ThenOn
-from everbell.domain.times import counts_from_now, duration_text, parse_duration
+from everbell.domain.times import counts_from_now
 lazy from everbell.domain.command_checks.without_shell import without_shell_warning
+lazy from everbell.domain.schedule.durations import interval_schedule
 lazy from everbell.domain.schedule.parse import zone_of_start
 lazy from everbell.domain.shell.words import split_words
 
@@ -79,7 +80,9 @@ def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
     except ValueError:
         raise UsageError("--check has a quote that isn't closed") from None
     if warning := without_shell_warning(command):
-        say(f"warning: the check {warning}; write it as sh -c '...'")
+        in_shell = shlex.quote(shlex.join(["sh", "-c", command]))
+        hint = f"write `--check {in_shell}`, or put quotes around a word that is meant as it is"
+        raise UsageError(f"the check {warning}", hint=hint)
     return {"kind": "command", "argv": argv}
 
 
@@ -128,7 +131,7 @@ def _schedule_text(options: dict[str, Any], names: tuple[str, ...]) -> str | Non
     # Convert what the schedule parser may not understand, such as "15 minutes" or "noon".
     if kind == "every" and not value.startswith("@") and not _GO_DURATION.fullmatch(value):
         try:
-            value = duration_text(parse_duration(value), days=False)
+            return interval_schedule(value)
         except ValueError as error:
             hint = f"for days and times of day, use --schedule {daily_schedule('')}"
             raise UsageError(f"--every: `{value}` {error}", hint=hint) from None

@@ -3,10 +3,9 @@
 from collections.abc import Iterator
 
 from everbell.domain.hint_codes import joined_text, restated
-from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.jobs.date_variables import SLOT_VARIABLE, program_texts
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.run_values import filled_names, names_in
+from everbell.domain.jobs.run_values import filled_names
 from everbell.domain.work.each_slot import each_slot_counts, has_chosen_latest
 
 
@@ -18,13 +17,6 @@ def template_notes(old: Definition | None, new: Definition) -> list[str]:
 
 
 def _remarks(job: Definition) -> Iterator[str]:
-    for action in (job.action, job.check):
-        if isinstance(action, HttpAction) and not action.template and (names := names_in(action)):
-            option = restated("`--template`", "“References in the URL, headers and body”")
-            switch = option if action is job.action else "`check.template` in a file"
-            yield joined_text(
-                f"sends ${{run.{min(names)}}} as plain text; to fill it in, set ", switch
-            )
     if job.jitter_s and job.date_variables:
         yield f"has jitter, which can change {' and '.join(job.date_variables)}"
     elif job.jitter_s and filled_names(job) - {"work_id"}:

@@ -12,7 +12,7 @@ runs on each machine has the slots of its copies, instead of none. Without ``pin
 schedule as written, and not the single runs that earlier edits kept at their old times.
 """
 
-from datetime import MAXYEAR, datetime, timedelta
+from datetime import datetime
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
@@ -26,10 +26,9 @@ from everbell.domain.jobs.carry_over import kept_first_day
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.edits import counts_from_creation
-from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.own_start import is_from_run_time
 from everbell.domain.jobs.policies import Misfire
-from everbell.domain.jobs.typed_schedule import bare_schedule, has_anchor_of_start
+from everbell.domain.jobs.typed_schedule import bare_schedule
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.base import MAX_US, aware, to_us
 from everbell.domain.schedule.intervals import EverySchedule
@@ -50,7 +49,7 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
     """
     text = new.override or split_bounds(new.schedule).times
     if not text:
-        return _unwatched_notes(old, new)
+        return []
     notes = []
     if old is not None and _is_change_overridden(old, new):
         note = (
@@ -70,7 +69,6 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
         )
         notes += [joined_text(f"{subject}: ", warning) for warning in warnings]
     if not is_from_run_time(new):  # a program may set thousands, each with its own start
-        notes += _elapsed_days_notes(old, new)
         notes += _changed_starting_notes(old, new)
     zone = _fixed_zone(new)
     if zone and (old is None or zone != _fixed_zone(old)):
@@ -80,23 +78,6 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
             f" the local clock all year, replace {zone} with `{place}`"
         )
     return notes
-
-
-def _elapsed_days_notes(old: Definition | None, new: Definition) -> list[str]:
-    """Return a note if ``every 24 hours starting 2027-03-26 09:00`` won't stay at 09:00."""
-    is_same = old is not None and (old.schedule, old.timezone) == (new.schedule, new.timezone)
-    first_run = None if is_same else _first_run_of_interval(new) or _run_at_start(new)
-    if first_run is None:
-        return []
-    months = (first_run + timedelta(days=30 * month) for month in range(13))
-    if first_run.year >= MAXYEAR - 1 or len({at.utcoffset() for at in months}) == 1:
-        return []
-    phrase = _as_days_at_a_time(replace(new, start_us=to_us(first_run)))
-    if not phrase:
-        return []
-    problem = f"job `{new.name:.80}` counts days of 24 hours, so it moves when clocks change"
-    advice = f"use the schedule `{phrase}`, with `--start-at {first_run.date()}`"
-    return [with_options(f"{problem}; for the same local time all year, {advice}")]
 
 
 def _changed_starting_notes(old: Definition | None, new: Definition) -> list[str]:
@@ -134,31 +115,6 @@ def _first_run_of_interval(job: Definition) -> datetime | None:
         return None
     zone = ZoneInfo(core.tz)
     return aware(bounds.start_us(zone), zone)
-
-
-def _run_at_start(job: Definition) -> datetime | None:
-    """Return the local time of an interval's start; None = the job has no run then."""
-    core = bare_schedule(job) if has_anchor_of_start(job) and not job.override else None
-    if core is None or job.start_us is None or job.start_us >= MAX_US:
-        return None
-    return aware(job.start_us, ZoneInfo(core.tz))
-
-
-def _unwatched_notes(old: Definition | None, new: Definition) -> list[str]:
-    """Return a note if an external job has no schedule, unless ``old`` was the same.
-
-    In other monitors, a grace of an hour means "alert me after an hour without a ping". A job that
-    only records its pings is valid too, so later edits don't repeat the note.
-    """
-    if not _is_unwatched(new) or (old is not None and _is_unwatched(old)):
-        return []
-    problem = f"job `{new.name:.80}` has no schedule, so no alert comes if its pings stop"
-    reason = "`grace` counts from the time of a run, not from the last ping"
-    return [f"{problem}: {reason}; give it a schedule, unless another job or a person starts it"]
-
-
-def _is_unwatched(job: Definition) -> bool:
-    return kind_of(job.action).runs_elsewhere and not job.active_schedule
 
 
 def _is_change_overridden(old: Definition, new: Definition) -> bool:

@@ -12,10 +12,7 @@ imported and stored jobs:
 - ``traps``: ``&>`` in a text for ``sh``
 - ``traps``: a ``#!`` line for an interpreter that isn't allowed
 - ``secrets``: a secret in the text that a shell executes
-
-This warns of a new or changed job:
-
-- ``without_shell``: shell syntax in a command that no shell reads
+- ``without_shell``: shell syntax in ``--check`` or a container's label, which no shell reads
 
 These refuse a run:
 

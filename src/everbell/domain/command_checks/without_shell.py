@@ -1,4 +1,4 @@
-"""Warns of shell syntax in a command that no shell reads. Pure."""
+"""Finds shell syntax in a command that no shell reads. Pure."""
 
 from itertools import filterfalse
 

@@ -2,28 +2,30 @@
 
 Read literally, ``the 31st of every month`` skips five months, and an interval has no run at its
 start. Stored jobs keep that reading, so we change what is stored for a new text, and never how it
-is read. The same input always gives the same result, so a file that is applied again changes
-nothing. ``unclear_texts`` refuses the texts that have two meanings.
+is read. A file that is applied again gives the same result, and so changes nothing.
+``unclear_texts`` refuses the texts that have two meanings.
 """
 
 import re
-from datetime import UTC, datetime, time
+from datetime import UTC, datetime, time, timedelta
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
+from everbell.domain.jobs.actions import ExternalAction
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.schedule import Schedule
-from everbell.domain.schedule.base import MAX_US, midnight_us
+from everbell.domain.schedule.base import MAX_US, aware, midnight_us
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.own_bounds import read_bound, split_bounds
 from everbell.domain.schedule.phrases import counts_from_start
 from everbell.domain.schedule.typed_start import with_iso_start
 from everbell.domain.schedule.words import clock_words
 from everbell.domain.schedule.working_days import DAYS_MAX
-from everbell.domain.times import DAY_US
+from everbell.domain.times import DAY_US, US
 
 _EACH_MONTH = re.compile(r"\b(?:(?:the|every|each)\s++month|monthly)\b", re.IGNORECASE)
 # A date from 29 to 31, with what must not surround it: a range, a count, a time or "or last day".
@@ -33,12 +35,17 @@ _LATE_DATE = re.compile(
     re.IGNORECASE,
 )
 _WHOLE_DAYS = re.compile(
-    r"(?P<zone>(?:CRON_)?TZ=\S++\s++)?every\s++(?:[0-9]{1,3}\s++)?(?:day|week)s?", re.IGNORECASE
+    r"(?P<zone>(?:CRON_)?TZ=\S++\s++)?every(?:\s++(?:[0-9]{1,3}\s++)?(?:day|week)s?){1,2}",
+    re.IGNORECASE,
 )
+_CLOCK = re.compile(r"[0-9]{2}:[0-9]{2}(?::[0-9]{2})?")
 
 
-def as_typed(new: Definition, stored: Definition | None) -> Definition:
-    """Return a job whose new schedule and start mean what they say. Invalid ones are kept."""
+def as_typed(new: Definition, stored: Definition | None, created_us: int) -> Definition:
+    """Return a job whose new schedule and start mean what they say. Invalid ones are kept.
+
+    ``created_us`` is the job's time of creation, from which an interval counts by default.
+    """
     stored_texts = () if stored is None else (stored.schedule, stored.override)
     if new.override and new.override not in stored_texts:
         new = replace(new, override=_in_each_month(new.override))
@@ -46,7 +53,7 @@ def as_typed(new: Definition, stored: Definition | None) -> Definition:
         return new
     if new.schedule not in stored_texts and with_iso_start(new.schedule) not in stored_texts:
         new = replace(new, schedule=_in_each_month(new.schedule))
-        new = _at_local_time(new, stored)
+        new = _at_local_time(new, stored, created_us)
     new = _on_date_of_start(new, stored)
     return _with_run_at_start(new, stored)
 
@@ -77,33 +84,95 @@ def _in_each_month(text: str) -> str:
     return ";".join(parts)
 
 
-def _at_local_time(job: Definition, stored: Definition | None) -> Definition:
-    """Turn ``every day starting 2027-03-26 09:00`` into days, which stay at 09:00 all year.
+def _at_local_time(job: Definition, stored: Definition | None, created_us: int) -> Definition:
+    """Turn an interval such as ``every 2 days`` into days at a time, which it keeps all year.
 
-    A start with an offset, and an interval in hours, ask for elapsed time.
+    An interval in hours asks for elapsed time.
     """
     bounds = split_bounds(job.schedule)
     match = _WHOLE_DAYS.fullmatch(bounds.times.strip())
-    if match is None or not bounds.starting or bounds.until or job.anchor_us is not None:
+    core = bare_schedule(replace(job, override=None)) if match and not bounds.until else None
+    if match is None or not isinstance(core, EverySchedule):
         return job
-    core = bare_schedule(replace(job, override=None))
-    if not isinstance(core, EverySchedule):
+    count = core.interval_us // DAY_US
+    if count > DAYS_MAX:
         return job
-    bound = read_bound(bounds.starting)
-    first = bound if isinstance(bound, datetime) else datetime.combine(bound, time.min)
-    days = core.interval_us // DAY_US
-    if first.tzinfo or first.microsecond or days > DAYS_MAX:
-        return job
+    days = _Days(count, match["zone"] or "", ZoneInfo(core.tz))
 
-    zone = match["zone"] or ""
-    clock = clock_words(first.hour * 3600 + first.minute * 60 + first.second)
-    if days > 1:
-        return replace(job, schedule=f"{zone}every {days} days at {clock} starting {first.date()}")
+    if bounds.starting:
+        return _from_starting(job, stored, days)
+    if not job.repeat:
+        return job
+    if job.anchor_us is not None:
+        return _from_anchor(job, job.anchor_us, days)
+    if job.start_us is not None:
+        return _from_start(job, job.start_us, days)
+    if isinstance(job.action, ExternalAction):
+        return job  # nothing says when its pings come, so it only counts periods
+    if stored is not None and days.is_counted_by(stored.schedule):
+        return replace(job, schedule=stored.schedule)  # its file is applied again
+    return replace(job, schedule=days.text_from(aware(created_us, days.zone)))
+
+
+class _Days(NamedTuple):
+    """An interval in whole days. ``prefix`` is the ``CRON_TZ=`` of its text, or ""."""
+
+    number: int
+    prefix: str
+    zone: ZoneInfo
+
+    @property
+    def _opening(self) -> str:
+        days = "day" if self.number == 1 else f"{self.number} days"
+        return f"{self.prefix}every {days} at "
+
+    def text_at(self, at: datetime) -> str:
+        """Return the schedule at a local time of day. It counts from the job's start."""
+        return self._opening + clock_words(at.hour * 3600 + at.minute * 60 + at.second)
+
+    def text_from(self, first: datetime) -> str:
+        """Return the schedule that counts from a local date and time."""
+        text = self.text_at(first)
+        return text if self.number == 1 else f"{text} starting {first.date()}"
+
+    def is_counted_by(self, text: str | None) -> bool:
+        """Return whether a schedule is a result of ``text_from``."""
+        bounds = split_bounds(text)
+        is_at_a_time = _CLOCK.fullmatch(bounds.times.removeprefix(self._opening)) is not None
+        return is_at_a_time and bool(bounds.starting) == (self.number > 1)
+
+
+def _from_starting(job: Definition, stored: Definition | None, days: _Days) -> Definition:
+    bound = read_bound(split_bounds(job.schedule).starting)
+    first = bound if isinstance(bound, datetime) else datetime.combine(bound, time.min)
+    # A `starting` with an offset asks for elapsed time.
+    if first.tzinfo or first.microsecond or job.anchor_us is not None:
+        return job
+    job = replace(job, schedule=days.text_from(first))
+    if days.number > 1:
+        return job
     # The stored start may come from an earlier `starting`, which the new one replaces.
     is_start_given = stored is None or job.start_us != stored.start_us
     given_us = job.start_us if is_start_given else None
-    start_us = max(midnight_us(first.date(), ZoneInfo(core.tz)), given_us or 0)
-    return replace(job, schedule=f"{zone}every day at {clock}", start_us=start_us)
+    return replace(job, start_us=max(midnight_us(first.date(), days.zone), given_us or 0))
+
+
+def _from_anchor(job: Definition, anchor_us: int, days: _Days) -> Definition:
+    if not 365 * DAY_US < anchor_us < MAX_US - 2 * DAYS_MAX * DAY_US:
+        return job  # `starting` can't name a date in 1970, or after 9999
+    first = aware(anchor_us, days.zone) + timedelta(days=days.number)
+    job = replace(job, schedule=days.text_from(first), anchor_us=None)
+    if days.number > 1:
+        return job
+    return replace(job, start_us=max(midnight_us(first.date(), days.zone), job.start_us or 0))
+
+
+def _from_start(job: Definition, start_us: int, days: _Days) -> Definition:
+    if not 0 <= start_us < MAX_US - DAY_US:
+        return job
+    # The text has whole seconds, and its first run must not be before the start.
+    start_us -= start_us % US
+    return replace(job, schedule=days.text_at(aware(start_us, days.zone)), start_us=start_us)
 
 
 def _on_date_of_start(job: Definition, stored: Definition | None) -> Definition:

@@ -21,6 +21,8 @@ SERVICE = re.compile(rf"{_NAME}/{_NAME}\Z")
 MAX_CONTAINERS = 500
 MAX_LIST_BYTES = 262_144
 """The limits of a machine's list, which has only containers with labels of jobs."""
+LABELS_AUTHOR = "container labels"
+"""The name of the actor that stores the jobs of labels."""
 OWNER_PREFIX = "containers:"
 """With the name of a machine, the owner of the jobs that its labels have created."""
 OfeliaVersion = Literal["", "0.3", "0.4", "netresearch"]

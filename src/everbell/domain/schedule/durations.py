@@ -3,7 +3,9 @@
 import re
 from fractions import Fraction
 
+from everbell.domain.schedule.base import DAY_S
 from everbell.domain.schedule.options import Options
+from everbell.domain.times import duration_text, parse_duration
 
 # In microseconds. Both micro signs are accepted: U+00B5 and the Greek letter U+03BC.
 _UNITS: dict[str, Fraction] = {
@@ -16,9 +18,22 @@ _UNITS: dict[str, Fraction] = {
     "m": Fraction(60_000_000),
     "h": Fraction(3_600_000_000),
 }
+_DAYS_AND_WEEKS = re.compile(r"(?:[0-9]++\s*+[dw][a-z]*+\s*+)++", re.IGNORECASE)
 _TERM = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.\s]*)")
 _HINT = "write a duration such as 1h30m, 90s or 1.5h; units: h, m, s, ms, us, ns"
 _CLOCK = re.compile(r"([0-9]{1,2})(?::([0-9]{2})(?::([0-9]{2}))?)?(?:\s*(am|pm))?", re.IGNORECASE)
+
+
+def interval_schedule(duration: str) -> str:
+    """Return the schedule for a typed duration, such as ``15 minutes``. Raises ValueError.
+
+    Days and weeks stay days, so that the job keeps its local time. ``24h`` is elapsed time.
+    """
+    seconds = parse_duration(duration)
+    if seconds and _DAYS_AND_WEEKS.fullmatch(duration.strip()):
+        days = int(seconds) // DAY_S
+        return "every day" if days == 1 else f"every {days} days"
+    return f"@every {duration_text(seconds, days=False)}"
 
 
 def parse_go_duration(options: Options, text: str, at: int) -> int:

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 
 from everbell.domain.schedule.base import LINT_FROM_US, MAX_US, Schedule, aware
 from everbell.domain.schedule.words import duration_words
-from everbell.domain.times import US
+from everbell.domain.times import DAY_US, US
 
 
 class EverySchedule(Schedule):
@@ -44,7 +44,8 @@ class EverySchedule(Schedule):
 
     def describe(self) -> str:
         """Return the schedule in words."""
-        return f"every {duration_words(self._interval)}"
+        # "Every day" would promise a local time. But beyond a week, hours are too hard to read.
+        return f"every {duration_words(self._interval, days=self._interval > 7 * DAY_US)}"
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:  # noqa: ARG002
         """Return a warning about very short intervals."""

@@ -13,10 +13,10 @@ _UNITS = (
 _ENDINGS = {1: "st", 2: "nd", 3: "rd"}
 
 
-def duration_words(us: int) -> str:
+def duration_words(us: int, *, days: bool = True) -> str:
     """Return a duration in words: ``1 minute 30 seconds``, but ``minute`` without the 1."""
     parts = []
-    for name, size in _UNITS:
+    for name, size in _UNITS if days else _UNITS[1:]:
         count, us = divmod(us, size)
         if count:
             plural = "s" if count > 1 else ""

@@ -26,7 +26,12 @@ from everbell.domain.errors import ConflictError, LimitError, NotFoundError, Use
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import ContainerAction
 from everbell.domain.jobs.tags import GONE_TAG, tag_facts, without_tag
-from everbell.domain.machines.containers import OWNER_PREFIX, ContainerList, within_limits
+from everbell.domain.machines.containers import (
+    LABELS_AUTHOR,
+    OWNER_PREFIX,
+    ContainerList,
+    within_limits,
+)
 from everbell.domain.projects.project import Project
 from everbell.domain.rights.levels import SCOPES
 from everbell.domain.times import US
@@ -43,7 +48,7 @@ from everbell.usecases.projects import projects
 
 log = logging.getLogger(__name__)
 
-LABELS = Actor(name="container labels", scopes=SCOPES)
+LABELS = Actor(name=LABELS_AUTHOR, scopes=SCOPES)
 GONE_US = 300 * US
 """How long a container or label may be missing, as during an update, before its job is disabled."""
 FRESH_US = 600 * US
@@ -164,6 +169,7 @@ async def _update(
             continue
         try:
             _check_name(label, claims[label.name], job, owner, is_abandoned=label.name in abandoned)
+            _check_command(label, job)
             await _store(services, project, label.body | {"run_on": run_on, "owner": owner}, job)
             problems += label.notes
         except UserError as error:
@@ -249,6 +255,15 @@ def _check_name(
     if len(valid_claims) > 1:
         message = f"other labels also give the job `{label.name}`"
         raise ConflictError(message, hint="rename one of them")
+
+
+def _check_command(label: Labeled, stored: Job | None) -> None:
+    """Raise UserError if a label's command has a problem, unless its job has that command."""
+    if label.command_problem is None:
+        return
+    stored_argv = () if stored is None else getattr(stored.definition.action, "argv", ())
+    if list(stored_argv) != label.body["action"]["argv"]:
+        raise UserError(label.command_problem.text, hint=label.command_problem.hint)
 
 
 async def _store(

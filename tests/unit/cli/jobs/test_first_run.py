@@ -73,22 +73,6 @@ def test_an_edit_that_moves_an_interval_says_how_to_move_it_back(cli, edit):
     assert next_run(cli) == "2090-03-27T09:00:00Z"
 
 
-def test_days_of_24_hours_get_a_schedule_that_keeps_the_local_time(cli):
-    create(cli, "every 24 hours starting 2090-03-24 09:00", "--tz", "Europe/Berlin")
-    advised, option = quoted_after("all year", cli.err)[:2]
-
-    cli("job", "edit", "a", "--schedule", advised, *option.split())
-
-    times = [slot["at"][:16] for slot in data(cli, "job", "next", "a")]  # in UTC
-    assert times[:3] == ["2090-03-24T08:00", "2090-03-25T08:00", "2090-03-26T07:00"]
-
-
-def test_days_of_24_hours_get_no_note_without_clock_changes(cli):
-    create(cli, "every 24 hours starting 2090-03-24 09:00", "--tz", "Asia/Tokyo")
-
-    assert "days of 24 hours" not in cli.err
-
-
 @pytest.mark.parametrize(
     "period", ["monthly", "weekly", "yearly", "@monthly", "every 4 months", "every month"]
 )

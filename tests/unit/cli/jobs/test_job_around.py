@@ -51,11 +51,6 @@ def test_an_edit_changes_and_clears_them(cli):
     assert changed["limits"] == []
 
 
-def test_a_check_that_needs_a_shell_gets_a_warning(cli):
-    assert cli("job", "create", "a", "--check", "test -e $PWD", "--", "true") == 0
-    assert "warning: the check runs without a shell, so `$PWD` is passed on" in cli.err
-
-
 @pytest.mark.parametrize(
     ("options", "said"),
     [

@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-from datetime import date, timedelta
 from pathlib import Path
 
 import pytest
@@ -76,19 +75,6 @@ def test_the_advised_anchor_gives_a_run_at_the_start(cli):
     assert notes(cli, f"job edit a {quoted(note)[-1]}", "one interval after") == []
 
     assert stored(cli)["next_run"] == START
-
-
-@pytest.mark.parametrize(("interval", "days"), [("every day", 1), ("@every 168h", 7)])
-def test_the_advice_for_whole_days_runs_at_the_start_and_keeps_its_time(cli, interval, days):
-    options = f"--schedule '{interval}' --tz Europe/Berlin --start-at 2090-03-25T12:00"
-    [note] = notes(cli, f"job create a {options} -- true", "days of 24 hours")
-
-    assert notes(cli, f"job edit a --schedule '{quoted(note)[-2]}'", "days of 24 hours") == []
-
-    assert stored(cli)["next_run"] == "2090-03-25T11:00:00Z"
-    assert cli("job", "next", "a", "-o", "json") == 0
-    in_summer = date(2090, 3, 25) + timedelta(days=days)
-    assert f"{in_summer}T10:00:00Z" in cli.out
 
 
 @pytest.mark.parametrize(

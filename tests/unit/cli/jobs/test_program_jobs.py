@@ -180,36 +180,54 @@ def test_holidays_run_out_only_before_the_end(until, runs_out):
 
 @pytest.mark.parametrize("name", ["remind", "remind:1"])
 @pytest.mark.parametrize(
-    ("patch", "is_overwritten"),
-    [
-        ({"end_at": "2091-01-01"}, True),
-        ({"schedule": "@weekly"}, True),
-        ({"tags": ["mail"]}, True),
-        ({"tags": [OUTPUT_TAG]}, False),
-        ({"override": "times 09:00"}, False),
-        ({"enabled": False}, False),
-    ],
+    "patch", [{"tags": [OUTPUT_TAG]}, {"override": "times 09:00"}, {"enabled": False}]
 )
-def test_an_edit_warns_if_the_program_overwrites_it(cli, caplog, name, patch, is_overwritten):
+def test_a_script_may_make_an_edit_that_lasts(cli, name, patch):
     start_program()
     with Interfaces(cli, ()) as interfaces:
         edited = interfaces.api("PATCH", f"/jobs/{name}", patch)
-        caplog.clear()
 
         start_program()
 
-        version = interfaces.api("GET", f"/jobs/{name}").data["version"]
-    assert (version > edited.data["version"]) == is_overwritten
-    assert (WARNING in edited.body.decode()) == is_overwritten
-    assert WARNING not in caplog.text
+        assert interfaces.api("GET", f"/jobs/{name}").data["version"] == 2
+    assert WARNING not in edited.body.decode()
 
 
-def test_a_command_warns_of_the_program_once(cli):
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "remind --timeout 5m",
+        "remind --schedule @weekly",
+        "remind:1 --end-at 2091-01-01",
+    ],
+)
+def test_a_script_cannot_make_an_edit_that_the_program_overwrites(cli, edit):
     start_program()
+    name, *options = edit.split()
 
-    assert cli("job", "edit", "remind", "--timeout", "5m") == 0
+    assert cli("job", "edit", name, *options) != 0
 
     assert cli.err.count(WARNING) == 1
+    cli("job", "get", name, "--json")
+    assert json.loads(cli.out)["data"]["version"] == 1
+
+
+def test_a_script_may_rename_a_job_for_its_next_release(cli):
+    start_program()
+
+    assert cli("job", "edit", "remind", "--name", "other") == 0
+
+    assert WARNING in cli.err
+
+
+def test_a_script_may_change_a_schedule_that_the_program_may_never_set_again(cli, caplog):
+    start_program()
+
+    assert cli("job", "edit", "remind:1", "--schedule", "@weekly") == 0
+
+    assert cli.err.count(WARNING) == 1
+    start_program()
+    assert WARNING not in caplog.text
 
 
 def test_the_form_offers_only_what_a_restart_keeps(cli):
@@ -240,14 +258,6 @@ def test_tagging_asks_once_before_any_job_is_changed(cli):
         interfaces.press("Tag anyway")
 
         assert interfaces.api("GET", "/jobs/2").data["tags"] == ["new"]
-
-
-def test_a_new_name_does_not_last_either(cli):
-    start_program()
-
-    assert cli("job", "edit", "remind", "--name", "other") == 0
-
-    assert WARNING in cli.err
 
 
 @pytest.mark.parametrize(("answer", "version"), [("n\n", 1), ("y\n", 2)])

@@ -1,37 +1,9 @@
-"""Notes about jobs that would miss an alert, and hints about lists in schedules."""
+"""A note about the times of pings, and hints about lists in schedules."""
 
 import json
 import re
 
 import pytest
-
-SILENT = "no alert comes if its pings stop"
-
-
-def test_an_external_job_without_a_schedule_gets_a_note(cli):
-    cli("job", "create", "backup", "--external", "--grace", "1h")
-
-    assert SILENT in cli.err
-
-
-def test_an_external_job_that_loses_its_schedule_gets_a_note(cli, tmp_path):
-    job = {"name": "backup", "action": {"kind": "external"}}
-    (tmp_path / "before.json").write_text(json.dumps([job | {"schedule": "@daily"}]))
-    (tmp_path / "after.json").write_text(json.dumps([job]))
-    cli("apply", "-f", "before.json")
-    assert SILENT not in cli.err
-
-    cli("apply", "-f", "after.json")
-
-    assert SILENT in cli.err
-
-
-def test_another_edit_does_not_repeat_the_note(cli):
-    cli("job", "create", "backup", "--external")
-
-    assert cli("job", "edit", "backup", "--grace", "2h") == 0
-
-    assert SILENT not in cli.err
 
 
 @pytest.mark.parametrize(("grace", "has_note"), [("26h", False), ("25h", True)])

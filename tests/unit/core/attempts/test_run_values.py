@@ -293,20 +293,13 @@ async def test_a_template_that_can_not_be_filled_is_refused(small, changes, sche
     assert expected in explanation
 
 
-@pytest.mark.parametrize(
-    ("changes", "expected"),
-    [
-        ({"action": HttpAction(url=URL)}, "as plain text"),
-        ({"jitter_s": 5.0}, "has jitter"),
-    ],
-)
-def test_a_note_comes_only_with_the_change_that_causes_it(changes, expected):
+def test_a_note_comes_only_with_the_change_that_causes_it():
     old = Definition(
         name="a", action=EXPORT, schedule="@daily", overlap="queue", misfire=Misfire(policy="all")
     )
-    new = replace(old, **changes)
+    new = replace(old, jitter_s=5.0)
 
-    assert expected in template_notes(old, new)[0]
+    assert "has jitter" in template_notes(old, new)[0]
     assert template_notes(None, old) == []
     assert template_notes(new, new) == []
 
