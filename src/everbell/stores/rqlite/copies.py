@@ -38,11 +38,11 @@ UPLOAD_US = 15 * US
 _LONGER_LEASES = """
     UPDATE nodes SET lease_until_us = lease_until_us + ? WHERE state NOT IN ('dead', 'left')
 """
-# Copies the current version of each job to a number that is higher by `:step`.
 _RAISE_VERSIONS = f"""
     UPDATE jobs SET version = version + :step,
         retired_version = CASE WHEN {IS_RETIRED} THEN version + :step ELSE 0 END
 """
+# Copies the current version of each job to a number that is higher by `:step`.
 _NEW_VERSIONS = """
     INSERT INTO job_versions (job_id, version, since_us, enabled, definition)
     SELECT job_id, v.version + :step, since_us, v.enabled, definition
