@@ -17,6 +17,7 @@ import pytest
 from everbell.config.schema import Execution
 from support.callers.asgi import AsgiClient
 from support.callers.job_values import FULL_OAUTH
+from support.databases.expiring import expire_history, succeed_next_slot
 
 HOOK = {"name": "hook", "type": "webhook_url", "webhookUrl": "http://a.example/", "createdBy": "me"}
 SECOND = 1_000_000
@@ -288,6 +289,22 @@ async def test_a_one_time_job_that_is_sent_back_keeps_its_time(memory_world, cli
     # Only a different time, here a second ago, schedules the job again.
     rescheduled = (await client.put(path, {"startDate": "2026-02-02T03:39:59Z"})).data
     assert rescheduled["startDate"] == "2026-02-02T03:40:01Z"
+
+
+async def test_a_reactivated_one_time_job_stays_finished_after_its_run_has_expired(
+    memory_world, client
+):
+    job = {"callbackUrl": "http://a.example/", "startDate": "2026-02-02T03:00:00Z"}
+    job_id = await create(client, "/jobs", job)
+    slot_us = await succeed_next_slot(memory_world, int(job_id), following_slot_us=None)
+    await client.put(f"/jobs/{job_id}", {"status": "inactive"})
+    await expire_history(memory_world, slot_us + 40 * 86_400 * SECOND)
+    assert (await memory_world.local.get("/runs")).data == []
+
+    reactivated = await client.put(f"/jobs/{job_id}", job | {"status": "active"})
+
+    assert reactivated.data["status"] == "active"
+    assert (await memory_world.local.get(f"/jobs/{job_id}")).data["next_run"] is None
 
 
 @pytest.mark.parametrize("first_url", [{"callbackUrl": "http://a.example/"}, {}])
