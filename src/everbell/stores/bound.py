@@ -12,7 +12,9 @@ from everbell.stores.selection import ORDER
 from everbell.stores.sql import Sql
 
 
-async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[BoundRun]:
+async def bound_queue(
+    sql: Sql, labels: Collection[str], now_us: int, without_job_ids: Collection[int] = ()
+) -> list[BoundRun]:
     """Return the due runs whose ``run_on`` is one of these labels, in the order of the queue.
 
     Runs that have to wait for a hold or for ``max_running`` are left out, and so are first attempts
@@ -53,7 +55,7 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
                 ELSE coalesce(max_active - {executing}, {BOUND_MAX:sql})
                 END AS room_for_retries
             FROM with_queued_runs {with_job:sql}
-            WHERE run_on {labels:in text}
+            WHERE run_on {labels:in text} AND NOT (id {without_job_ids:in})
         ),
         -- Their runs that can start, numbered for each job; its retries are numbered separately.
         of_job AS (

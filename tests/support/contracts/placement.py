@@ -273,6 +273,16 @@ class PlacementContract:
             assert [run.key for run in offered] == expected
             await store.take_queued("n1", NOW, limit=1)
 
+    async def test_the_bound_queue_leaves_out_the_given_jobs(self, store):
+        left_out = await add_job(store, "left-out", run_on="host=a")
+        listed = await add_job(store, "listed", run_on="host=a")
+        for job in (left_out, listed):
+            await store.enqueue(new_run(job), NOW)
+
+        offered = await store.bound_queue(["host=a"], NOW, [left_out.id])
+
+        assert [run.key.job_id for run in offered] == [listed.id]
+
     async def test_a_long_bound_queue_hides_no_other_job_or_project(self, store):
         long = await add_job(store, "long", run_on="host=a", overlap="allow")
         other = await store.add_project(project("other"))

@@ -13,24 +13,52 @@ from everbell.domain.agents.agents import Agent, may_be_sent
 from everbell.engine.base.service import IDLE_S, Service
 from everbell.engine.job_cache.catalog import Catalog
 from everbell.ports.clock import Clock
-from everbell.ports.store import BoundRun, RunStore
+from everbell.ports.store import BOUND_MAX, BoundRun, RunStore
 
 POLL_S = 0.2
 """Polling interval while agents wait: other nodes and the command line queue runs too."""
 
 
-async def runs_for_labels(
-    store: RunStore, catalog: Catalog, labels: Collection[str], now_us: int
+async def runs_for_agents(
+    store: RunStore, catalog: Catalog, agents: Collection[Agent], now_us: int
 ) -> list[BoundRun]:
-    """Return the runs that wait for these labels, with their jobs read into the catalog."""
-    runs = await store.bound_queue(labels, now_us)
-    distinct_versions = dict.fromkeys((run.key.job_id, run.version) for run in runs)
-    await catalog.load(list(distinct_versions))
-    return runs
+    """Return the runs that wait for these agents' labels, with their jobs read into the catalog.
+
+    The store lists one page for each label and project. If the agents can take no run of a full
+    page, for example because they are too old, this reads on without the jobs of that page.
+    """
+    labels = {label for agent in agents for label in agent.labels}
+    blocked_ids: set[int] = set()
+    while True:
+        runs = await store.bound_queue(labels, now_us, sorted(blocked_ids))
+        distinct_versions = dict.fromkeys((run.key.job_id, run.version) for run in runs)
+        await catalog.load(list(distinct_versions))
+
+        pages: dict[tuple[str, int], list[BoundRun]] = defaultdict(list)
+        for run in runs:
+            pages[run.run_on, run.project_id].append(run)
+        blocked_pages = [page for page in pages.values() if _hides_runs(page, agents, catalog)]
+        if not blocked_pages:
+            return runs
+        blocked_ids.update(run.key.job_id for page in blocked_pages for run in page)
+
+
+def _hides_runs(page: Sequence[BoundRun], agents: Collection[Agent], catalog: Catalog) -> bool:
+    """Return whether a page is full, and the agents of its label and project can take nothing."""
+    if len(page) < BOUND_MAX:
+        return False
+    first = page[0]
+    own_agents = [
+        agent
+        for agent in agents
+        if first.run_on in agent.labels and agent.project_id in {None, first.project_id}
+    ]
+    can_take_one = any(is_for(agent, run, catalog) for agent in own_agents for run in page)
+    return bool(own_agents) and not can_take_one
 
 
 def is_for(agent: Agent, waiting: BoundRun, catalog: Catalog) -> bool:
-    """Return whether an agent can run one of ``runs_for_labels``."""
+    """Return whether an agent can run one of ``runs_for_agents``."""
     entry = catalog.latest(waiting.key.job_id)
     if entry is None or entry.job.quarantined:
         return False
@@ -85,8 +113,8 @@ class AgentSignals(Service):
         if self._is_idle:
             return IDLE_S
         begun_s = self.clock.monotonic()
-        labels = {label for agent, _ in self._waiting.values() for label in agent.labels}
-        queued = await runs_for_labels(self._store, self._catalog, labels, self.clock.now_us())
+        agents = [waiter.agent for waiter in self._waiting.values()]
+        queued = await runs_for_agents(self._store, self._catalog, agents, self.clock.now_us())
         if queued:
             self._wake_agents(queued)
         # Sleep twice as long as the poll took. However often this service is woken, and however
