@@ -12,6 +12,7 @@ import re
 import shlex
 from collections import Counter
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +20,7 @@ from everbell.cli.importing import import_machine
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK
 from everbell.cli.server import service_uninstall_plan, service_unit
 from everbell.cli.server.service_host import Step, StepKind
+from everbell.client.errors import Unreachable
 from everbell.importing import record
 from support.effort import EFFORT
 from support.machines.fake_machine import MOVE, SPOOL, UNITS, Killed, fake_machine
@@ -317,3 +319,34 @@ def test_an_edited_job_takes_new_variables_of_a_timer_but_not_of_a_crontab(life,
 
     assert "`shop-gamma-v1` doesn't get the changed variables" in output
     assert databases(machine) == {"delta": "new"}
+
+
+# --- the uninstall of an agent --------------------------------------------------------------------
+
+
+@pytest.fixture
+def on_agent(life, monkeypatch):
+    """Make the moved jobs those of an agent, whose service needs no steps."""
+    monkeypatch.setattr(service_uninstall_plan, "_is_of", lambda *_: True)
+    monkeypatch.setattr(service_uninstall_plan, "_stop_steps", lambda *_, **__: [])
+    monkeypatch.setattr(service_uninstall_plan, "_remove_steps", lambda *_, **__: [])
+    agent = service_unit.AGENT._replace(unit=life.machine.root / "nowhere")
+    monkeypatch.setattr(service_unit, "AGENT", agent)
+    return life
+
+
+def test_an_agent_gives_no_job_back_without_its_server(on_agent, cli):
+    code = cli("service", "uninstall", "--agent", "--yes")
+
+    assert code != EXIT_OK
+    assert "EVERBELL_API_KEY" in cli.err
+    assert on_agent.active_originals() == {}
+
+
+def test_an_agent_gives_its_jobs_back_if_its_server_is_gone(on_agent, cli, monkeypatch):
+    monkeypatch.setattr(service_uninstall_plan, "connect", Mock(side_effect=Unreachable("gone")))
+
+    code = cli("--server", "http://127.0.0.1:1", "service", "uninstall", "--agent", "--yes")
+
+    assert code == EXIT_OK, cli.err
+    assert on_agent.active_originals() == Counter(TASKS)
