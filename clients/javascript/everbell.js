@@ -25,7 +25,7 @@ export const FINAL_STATES = new Set([
 ])
 
 // Operation: [method, path, repeat]. After a lost response, a request is repeated if it only reads
-// (`again`), only sets a `state` or has an Idempotency-Key (`key`), and otherwise `never`.
+// (`again`) or has an Idempotency-Key (`key`; `state` if retries are on), and otherwise `never`.
 // Generated from everbell/client/operations.py by scripts/gen_js_types.py; change that instead.
 export const OPERATIONS = {
   projects_create: ['POST', '/projects', 'key'],
@@ -320,7 +320,8 @@ class Core {
       if (!ifMatch) throw new TypeError('ifMatch is empty: projects in lists have no etag, use get()')
       sent['if-match'] = ifMatch
     }
-    if (repeat === 'key') sent['idempotency-key'] = idempotencyKey || randomUUID()
+    const needsKey = repeat === 'key' || (repeat === 'state' && this.retries > 0)
+    if (needsKey) sent['idempotency-key'] = idempotencyKey || randomUUID()
     // Redirects are not followed, because their target would receive the key.
     const init = { method, headers: sent, redirect: 'manual' }
     if (body !== undefined) init.body = JSON.stringify(body)

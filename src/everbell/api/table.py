@@ -28,6 +28,7 @@ from everbell.api import (
 )
 from everbell.api.call import Call, Endpoint, raw_answer
 from everbell.api.openapi import document
+from everbell.api.replays import with_replays
 
 
 @Endpoint("GET /openapi.json", "openapi", None, answer=dict[str, Any])
@@ -65,7 +66,7 @@ _MODULES = (
 )
 ENDPOINTS: tuple[Endpoint, ...] = (
     *(
-        member
+        with_replays(member)
         for module in _MODULES
         for member in vars(module).values()
         if isinstance(member, Endpoint)

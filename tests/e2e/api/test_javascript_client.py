@@ -273,7 +273,8 @@ def test_the_clients_table_marks_the_operations_with_an_idempotency_key(recorded
         name for name, it in OPERATIONS.items() if "idempotency-key" in parameters_of(it, "header")
     }
 
-    marked = {name for name, (_, _, *marks) in recorded["operations"].items() if marks == ["key"]}
+    rows = recorded["operations"].items()
+    marked = {name for name, (_, _, repeat) in rows if repeat in {"key", "state"}}
 
     assert marked == described
 

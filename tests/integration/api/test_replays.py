@@ -1,8 +1,11 @@
 """A request that is repeated with its idempotency key gets the first response again."""
 
+import asyncio
+
 import pytest
 
 from everbell.api.table import ENDPOINTS
+from everbell.client.operations import OPERATIONS, Repeat
 
 KEY = {"idempotency-key": "once"}
 JOB = {"name": "new", "action": {"kind": "http", "url": "http://example.com/hook"}}
@@ -18,8 +21,9 @@ def lasting_headers(response):
     return {name: value for name, value in response.headers.items() if name not in own}
 
 
-def test_each_route_that_takes_a_key_is_tested():
-    with_key = {endpoint.route for endpoint in ENDPOINTS if "idempotency-key" in endpoint.headers}
+def test_each_route_that_creates_under_a_key_is_tested():
+    rows = OPERATIONS.values()
+    with_key = {f"{row.method} {row.path}" for row in rows if row.repeat is Repeat.WITH_KEY}
     assert with_key == BODIES.keys()
 
 
@@ -69,3 +73,74 @@ async def test_a_credential_cannot_block_the_key_of_another(world):
     await bob.post("/jobs/1/runs", {"reason": "second"}, headers=KEY)
 
     assert len((await ann.get("/runs")).data) == 2
+
+
+def test_the_server_takes_a_key_with_each_change_that_clients_repeat():
+    with_key = {endpoint.name for endpoint in ENDPOINTS if "idempotency-key" in endpoint.headers}
+    repeats = {Repeat.WITH_KEY, Repeat.SETS_STATE}
+    assert with_key == {name for name, row in OPERATIONS.items() if row.repeat in repeats}
+
+
+async def test_a_repeated_edit_keeps_a_later_change(world):
+    await world.job()
+    first = await world.local.patch("/jobs/1", {"description": "first"}, headers=KEY)
+    await world.local.patch("/jobs/1", {"description": "later"})
+
+    replay = await world.local.patch("/jobs/1", {"description": "first"}, headers=KEY)
+
+    assert (await world.local.get("/jobs/1")).data["description"] == "later"
+    assert replay.json() == first.json()
+    assert lasting_headers(replay) == lasting_headers(first)
+
+
+async def test_a_repeated_deletion_spares_the_job_that_has_taken_the_name(world):
+    await world.local.post("/jobs", JOB)
+    await world.local.delete("/jobs/new", headers=KEY)
+    await world.local.post("/jobs", JOB)
+
+    replay = await world.local.delete("/jobs/new", headers=KEY)
+
+    assert replay.status == 204
+    assert (await world.local.get("/jobs/new")).status == 200
+
+
+async def test_a_repeat_waits_for_the_first_request(world):
+    await world.local.post("/jobs", JOB)
+
+    responses = await asyncio.gather(
+        world.local.delete("/jobs/new", headers=KEY), world.local.delete("/jobs/new", headers=KEY)
+    )
+
+    assert [response.status for response in responses] == [204, 204]
+    assert sum("idempotent-replayed" in response.headers for response in responses) == 1
+
+
+async def test_a_change_that_has_failed_is_tried_again(world):
+    assert (await world.local.delete("/jobs/new", headers=KEY)).status == 404
+    await world.local.post("/jobs", JOB)
+
+    await world.local.delete("/jobs/new", headers=KEY)
+
+    assert (await world.local.get("/jobs/new")).status == 404
+
+
+async def test_the_key_of_a_change_is_refused_for_another_job(world):
+    await world.local.post("/jobs", [JOB, JOB | {"name": "other"}])
+    await world.local.delete("/jobs/new", headers=KEY)
+
+    response = await world.local.delete("/jobs/other", headers=KEY)
+
+    assert response.status == 422
+    assert (await world.local.get("/jobs/other")).status == 200
+
+
+async def test_a_repeated_request_does_not_run_the_job_that_has_taken_the_name(world):
+    await world.local.post("/jobs", JOB)
+    await world.local.post("/jobs/new/runs", {}, headers=KEY)
+    await world.local.patch("/jobs/new", {"name": "old"})
+    await world.local.post("/jobs", JOB)
+
+    for _ in range(2):
+        assert (await world.local.post("/jobs/new/runs", {}, headers=KEY)).status == 422
+
+    assert [run["job"] for run in (await world.local.get("/runs")).data] == ["old"]

@@ -4,8 +4,8 @@ Then either another client changes the state, or the server can't be reached any
 audit log and runs show whether the client did anything twice. The requests start below the clients'
 methods, so that all clients share the cases; the coverage tests tie each method to its operation.
 
-A client may repeat a request once. That is safe for `READS`, for `KEYED_CHANGES`, which have an
-idempotency key, and for `STATE_CHANGES`, which set a state. It isn't safe for `OTHER_CHANGES`.
+A client may repeat a request once. That is safe for `READS`, and for `KEYED_CHANGES` and
+`STATE_CHANGES`, which have an idempotency key. It isn't safe for `OTHER_CHANGES`.
 """
 
 import asyncio
@@ -237,7 +237,7 @@ def test_a_read_is_repeated_and_does_not_report_the_loss(
     assert outcome.effects_at_end == outcome.effects_at_loss
 
 
-@pytest.mark.parametrize("operation", KEYED_CHANGES)
+@pytest.mark.parametrize("operation", sorted({*KEYED_CHANGES, *STATE_CHANGES} - {"nodes_remove"}))
 @pytest.mark.system
 def test_a_keyed_change_is_repeated_without_a_second_effect(
     own_node: NodeProcess, caller: Caller, operation: str
@@ -248,20 +248,6 @@ def test_a_keyed_change_is_repeated_without_a_second_effect(
     expected = {"error", "NotFound", "AnswerLost"} if repeat.is_error else set()
     assert outcome.error_classes == expected
     assert outcome.effects_at_end == outcome.effects_at_loss
-
-
-@pytest.mark.parametrize("operation", [name for name in STATE_CHANGES if name != "nodes_remove"])
-@pytest.mark.system
-def test_a_change_of_state_is_repeated_and_starts_no_run(
-    own_node: NodeProcess, caller: Caller, operation: str
-) -> None:
-    outcome = lose_response(own_node, caller, operation, dies=False)
-
-    [repeat] = outcome.repeats
-    expected = {"error", "NotFound", "AnswerLost"} if repeat.is_error else set()
-    assert outcome.error_classes == expected
-    # Setting the state again may add an audit entry, so only the runs must be the same.
-    assert outcome.effects_at_end["runs"] == outcome.effects_at_loss["runs"]
 
 
 @pytest.mark.system
