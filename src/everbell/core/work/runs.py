@@ -155,6 +155,18 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
     return list(runs)
 
 
+async def with_moved_runs(store: Store, runs: list[Run]) -> list[Run]:
+    """Return ``with_replacements``, and the summaries of the moved runs that have expired."""
+    skipped = next((run.key for run in runs if run.skip_note is not None), None)
+    if skipped is None:
+        return runs
+    stored = await with_replacements(store, runs)
+    summaries = await store.read_summaries([skipped.job_id])
+    # Each summary comes with the slot whose work its run did.
+    expired = [run for run, at_us in summaries.get(skipped.job_id, ()) if at_us == skipped.slot_us]
+    return list({run.key: run for run in (*expired, *stored)}.values())
+
+
 async def _stored(store: RunStore, key: RunKey) -> Run | None:
     try:
         return await store.get_run(key)

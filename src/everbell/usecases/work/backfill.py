@@ -19,7 +19,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from everbell.core.work.runs import with_replacements
+from everbell.core.work.runs import with_moved_runs
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -238,7 +238,7 @@ def _slots(job: Job, request: BackfillRequest) -> list[int]:
 def _classify(
     slots: list[int], rows: SlotRows, repeated_us: Collection[int]
 ) -> tuple[list[_OpenSlot], int, int]:
-    """Return the slots to run, and how many of the others are done and waiting."""
+    """Return the slots to run, and how many others are done and waiting. Raises ConflictError."""
     done = 0
     waiting = 0
     open_slots: list[_OpenSlot] = []
@@ -247,8 +247,14 @@ def _classify(
         runs = rows.get(slot_us, {})
         counts_as_it_is = runs and slot_us not in repeated_us
         deciding = deciding_run(list(runs.values())) if counts_as_it_is else None
-        if deciding and (is_done(deciding) or _has_expired_replacement(deciding, runs)):
+        if deciding and is_done(deciding):
             done += 1
+        elif deciding and _has_expired_replacement(deciding, runs):
+            raise ConflictError(
+                f"the run of {time_text(slot_us)} was moved and has expired, so its result is"
+                " unknown",
+                hint="leave that slot out of the range, or include `succeeded` to run it anyway",
+            )
         elif deciding and deciding.state not in FINAL:
             waiting += 1
         else:
@@ -269,9 +275,9 @@ def _classify(
 
 
 def _has_expired_replacement(deciding: Run, runs: dict[str, Run]) -> bool:
-    """Return whether a slot was moved with ``job run-instead``, and the moved run has expired.
+    """Return whether a slot was moved with ``job run-instead``, and the moved run left no summary.
 
-    Only the skipped row is left, whose note names that run. The slot must not run a second time.
+    Only the skipped row is left, whose note names that run.
     """
     replacement = replacement_in_note(deciding)
     return replacement is not None and all(run.key != replacement for run in runs.values())
@@ -431,7 +437,7 @@ async def read_rows(services: Services, job: Job, request: BackfillRequest) -> S
         for run in page:
             if not is_of_slot(run.key):
                 continue
-            for stand_in in await with_replacements(services.store, [run]):
+            for stand_in in await with_moved_runs(services.store, [run]):
                 runs_by_slot.setdefault(run.key.slot_us, {})[stand_in.key.trigger_id] = stand_in
         if len(page) < PAGE_ROWS:
             return runs_by_slot
