@@ -201,3 +201,45 @@ def test_each_session_of_the_node_is_untraced():
             traced.add(str(path.relative_to(source)))
     # The client's requests are the application's.
     assert traced <= {"client/aio/transport.py"}
+
+
+CHILD_PROGRAM = """
+import asyncio, os
+from everbell import Everbell
+from everbell.usecases import secrets
+
+app = Everbell("shop", settings={"engine.poll": 0.1})
+
+@app.job(mode="subprocess", args=["${secret.HOOK}"])
+def charge(token):
+    import monitoring, sentry_sdk
+    try:
+        raise KeyError(f"refused {token}")
+    except KeyError:
+        sentry_sdk.capture_exception()
+
+async def store_secret():
+    setup = Everbell("shop")
+    async with setup.running():
+        await secrets.put(setup.services, setup.actor, "HOOK", os.environ["TOKEN"])
+
+async def main():
+    await store_secret()
+    async with app.running():
+        await (await charge.run_now()).wait(120)
+"""
+
+
+@pytest.mark.slow
+def test_the_events_of_a_subprocess_function_have_no_secrets(tmp_path):
+    (tmp_path / "monitoring.py").write_text(SENTRY)
+    (tmp_path / "shop.py").write_text(CHILD_PROGRAM)
+    command = [sys.executable, "-c", "import asyncio, shop; asyncio.run(shop.main())"]
+    env = {**os.environ, "TOKEN": SECRET}
+
+    ended = subprocess.run(command, cwd=tmp_path, env=env, text=True, capture_output=True)
+
+    assert ended.returncode == 0, ended.stderr
+    exported = (tmp_path / "exported").read_text()
+    assert leaks(exported) == []
+    assert "refused ***" in exported

@@ -9,6 +9,7 @@ frames. So for such a run, a substitute is reported: an exception with only a na
 """
 
 import contextlib
+import importlib
 import logging
 import traceback
 from collections.abc import Callable, Iterator
@@ -94,6 +95,15 @@ def sentry_scope(run: Run, job_name: str) -> Iterator[Any]:
         if hide is not None:
             scope.add_event_processor(lambda event, _hint: _without_secrets(event, hide))
         yield sentry
+
+
+def hide_in_all_events(hide: Callable[[str], str]) -> None:
+    """Remove secrets from each event of Sentry, for the rest of a process that has only one run.
+
+    This imports Sentry, because the function may set it up only when it runs. Raises ImportError.
+    """
+    scope = importlib.import_module("sentry_sdk.scope")
+    scope.add_global_event_processor(lambda event, _hint: _without_secrets(event, hide))
 
 
 def _without_secrets(

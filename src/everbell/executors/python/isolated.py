@@ -64,6 +64,7 @@ async def run(
             "check": python_call.function.check,
             "setup": python_call.program.child_setup,
             "hooks": hooks.names_of(python_call.program.hooks),
+            "secrets": work.secrets,
             "path": sys.path,
             "report": str(report_path),
             "result_bytes": settings.python.result_bytes,
