@@ -1,5 +1,6 @@
 """The zone of a new alert, and what `alert create` and `alert edit` say about an alert's rules."""
 
+import io
 import json
 import re
 import shlex
@@ -159,17 +160,42 @@ def without_apprise(monkeypatch):
     monkeypatch.setitem(sys.modules, "apprise", None)
 
 
-def test_a_new_chat_alert_warns_of_its_missing_library(cli, without_apprise):
-    assert cli("alert", "create", "ops", "--to", SLACK, "--json") == 0
+@pytest.fixture
+def slack_secret(cli, monkeypatch):
+    """A reference to the address, which the rules for a new alert can't see."""
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(SLACK.encode())))
+    assert cli("secret", "set", "CHAT") == 0, cli.err
+    return "${secret.CHAT}"
+
+
+@pytest.mark.parametrize("url", [SLACK, "https://discord.com/api/webhooks/1/hiddentoken"])
+def test_the_url_of_a_chat_is_refused_without_the_library(cli, without_apprise, url):
+    assert cli("alert", "create", "ops", "--to", url) == 2
+
+    assert "can't send messages to" in cli.err
+    assert "hiddentoken" not in cli.err
+
+
+def test_a_stored_chat_alert_can_be_edited_without_the_library(cli, monkeypatch):
+    assert cli("alert", "create", "ops", "--to", SLACK) == 0
+    monkeypatch.setitem(sys.modules, "apprise", None)
+
+    assert cli("job", "edit", "ops", "--description", "on call") == 0, cli.err
+
+
+def test_a_new_chat_alert_warns_of_its_missing_library(cli, slack_secret, without_apprise):
+    assert cli("alert", "create", "ops", "--to", slack_secret, "--json") == 0
 
     assert NO_LIBRARY in cli.err
     assert json.loads(cli.out)["data"]["name"] == "ops"
 
 
-def test_only_the_edit_that_adds_a_chat_warns_of_its_missing_library(cli, without_apprise):
+def test_only_the_edit_that_adds_a_chat_warns_of_its_missing_library(
+    cli, slack_secret, without_apprise
+):
     assert cli(*CREATE) == 0
     assert NO_LIBRARY not in cli.err
 
-    assert cli(*EDIT, "--to", SLACK) == 0
+    assert cli(*EDIT, "--to", slack_secret) == 0
 
     assert NO_LIBRARY in cli.err
