@@ -8,7 +8,7 @@ import pytest
 from everbell.domain.run import RunKey
 from everbell.domain.urls.pings import MAX_TEXT, decode_pings, scope_of
 
-EXTERNAL = {"kind": "external", "grace": "1h"}
+EXTERNAL = {"kind": "external"}
 
 
 async def external(world, **fields):

@@ -23,6 +23,7 @@ from everbell.django.client import connect
 from everbell.django.registry import ProjectJobs
 from support.schedules.schedule_texts import ADDED
 from support.shop import admin_forms, shop_in
+from support.shop.edits import change_as_person
 
 HOME = "/admin/everbell/job/"
 DAY_US = 86_400 * 10**6
@@ -62,11 +63,6 @@ def text(response):
 def job(name):
     with connect() as client:
         return client.jobs.get(name)
-
-
-def change_by_api(name, **fields):
-    with connect() as client:
-        client.jobs.change(name, fields)
 
 
 def page_of(name, page="change"):
@@ -117,7 +113,7 @@ def test_the_list_is_searched_filtered_and_sorted(admin, query, names):
 @pytest.fixture
 def restore_report():
     yield
-    change_by_api("report", enabled=True, override=None, start_at=None, tags=[])
+    change_as_person("report", enabled=True, override=None, start_at=None, tags=[])
 
 
 def test_an_override_replaces_the_schedule_until_it_is_cleared(admin, restore_report):
@@ -150,7 +146,7 @@ def opened_in(response):
 
 @pytest.mark.parametrize("override", ADDED)
 def test_an_edit_keeps_an_override_that_the_form_has_no_field_for(admin, restore_report, override):
-    change_by_api("report", override=override, start_at="2020-01-01T00:00:00Z")
+    change_as_person("report", override=override, start_at="2020-01-01T00:00:00Z")
     opened = opened_in(admin.get(page_of("report")))
 
     save(admin, "report", opened=opened, notify_on_success="on")
@@ -163,7 +159,7 @@ def test_an_edit_keeps_an_override_that_the_form_has_no_field_for(admin, restore
 def old_page(admin, restore_report):
     """The page of `report` from before an operator has disabled it and set an override."""
     page = admin.get(page_of("report"))
-    change_by_api("report", enabled=False, override="times 05:00")
+    change_as_person("report", enabled=False, override="times 05:00")
     return page
 
 
@@ -232,9 +228,9 @@ def test_a_nul_character_in_the_preview_is_explained(admin):
 def hidden_doubtful_schedule():
     """An override of `report` hides a schedule that gets a warning: each minute from 03:00."""
     original = job("report").schedule
-    change_by_api("report", schedule="* 3-4 * * *", override_times="05:00")
+    change_as_person("report", schedule="* 3-4 * * *", override_times="05:00")
     yield
-    change_by_api("report", schedule=original, override=None)
+    change_as_person("report", schedule=original, override=None)
 
 
 def test_the_admin_shows_the_warning_of_a_change_once(admin, hidden_doubtful_schedule):

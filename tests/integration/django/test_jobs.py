@@ -29,6 +29,7 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.secrets.secrets import unseal
 from support.processes.nodes import until
 from support.shop import shop_in
+from support.shop.edits import change_as_person
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
@@ -148,10 +149,9 @@ def test_the_mail_about_a_task_offers_to_repeat_its_run(shop):
 
 
 def test_the_mail_about_a_timeout_says_where_the_limit_is_set(shop):
-    with connect() as client:
-        client.jobs.change("clear-sessions", {"timeout": 0.01})
-        run("clear-sessions")
-        client.jobs.change("clear-sessions", {"timeout": None})
+    change_as_person("clear-sessions", timeout=0.01)
+    run("clear-sessions")
+    change_as_person("clear-sessions", timeout=None)
 
     text = unwrapped(mail(shop, "clear-sessions failed"))
     assert 'raise "timeout" in SCHEDULED_JOBS, in seconds' in text

@@ -56,7 +56,7 @@ def tomorrow(zone, hour):
 def test_times_of_a_job_are_read_in_its_zone(cli):
     made = create(cli, "--at", "tomorrow 09:00", "--tz", "Asia/Tokyo")
     assert datetime.fromisoformat(made["next_run"]) == tomorrow("Asia/Tokyo", 9)
-    made = create(cli, "--every", "1d", "--tz", "Asia/Tokyo", "--anchor-at", "2026-01-01T09:00")
+    made = create(cli, "--every", "24h", "--tz", "Asia/Tokyo", "--anchor-at", "2026-01-01T09:00")
     assert made["anchor_at"] == "2026-01-01T00:00:00Z"
     made = create(cli, "--every", "1d", "--end-at", "in 2d")
     end = datetime.fromisoformat(made["end_at"])

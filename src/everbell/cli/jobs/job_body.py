@@ -80,7 +80,9 @@ def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
     except ValueError:
         raise UsageError("--check has a quote that isn't closed") from None
     if warning := without_shell_warning(command):
-        in_shell = shlex.quote(shlex.join(["sh", "-c", command]))
+        line = shlex.join(["sh", "-c", command])
+        # Double quotes are easier to read, but a shell expands these characters within them.
+        in_shell = shlex.quote(line) if set(line) & set('"$`\\!') else f'"{line}"'
         hint = f"write `--check {in_shell}`, or put quotes around a word that is meant as it is"
         raise UsageError(f"the check {warning}", hint=hint)
     return {"kind": "command", "argv": argv}

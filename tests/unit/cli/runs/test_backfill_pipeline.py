@@ -93,7 +93,7 @@ def test_cancel_changes_nothing_without_a_yes_or_with_a_range(cli, day, words):
 
 
 def test_the_refusal_for_a_new_interval_job_names_the_option_that_gives_it_past_slots(cli):
-    assert cli("job", "create", "load", "--every", "1d", "--", "true") == 0
+    assert cli("job", "create", "load", "--every", "24h", "--", "true") == 0
     assert cli("backfill", "load", "--from", "3d ago", "--yes") != 0
     option = re.search(r"`(--[a-z-]+)`", cli.err)[1]
     start = (datetime.now(UTC) - timedelta(days=2, hours=12)).isoformat()
