@@ -31,7 +31,7 @@ class Client:
     Missing arguments come from EVERBELL_SERVER, EVERBELL_API_KEY and EVERBELL_API_SECRET.
     ``timeout`` limits each attempt, in seconds; ``retries`` is the maximum number of retries
     after a broken connection, 429 or 503. After a lost response, a request is repeated if it reads,
-    only sets a state, or has an Idempotency-Key. Other requests could start work twice or create
+    or if the client gave it an Idempotency-Key. Other requests could start work twice or create
     a second record, so they raise AnswerLost. Redirects and proxies are not
     used. ``on_note`` is a plain function that receives each warning of the server about a request
     that succeeded, such as that a new job will never run.
