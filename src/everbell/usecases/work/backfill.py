@@ -49,8 +49,8 @@ from everbell.usecases.work import backfill_checks
 from everbell.usecases.work.backfill_periods import (
     SCHEDULED_ID,
     check_periods,
+    has_sent_pieces,
     spans_of,
-    warn_of_sent_pieces,
 )
 
 SLOTS_MAX = 100_000
@@ -183,9 +183,14 @@ async def choose(
     is_mixed = await _continues_mixed(services, job, rows)
     if not is_mixed:
         change = await _last_change(services, job, open_slots, _off_schedule_runs(slots, rows))
-        is_mixed = change.mixes_periods and has_periods(job.definition)
-        if change.has_new_slots and not is_mixed and not request.repeats:
-            _refuse_or_warn_of_repeats(services, request, change)
+        if has_periods(job.definition):
+            has_new_periods = change.has_new_slots and not request.repeats
+            is_mixed = change.mixes_periods or has_new_periods
+            if change.has_old_slots and not is_mixed:
+                open_us = {open_slot.slot.slot_us for open_slot in open_slots}
+                is_mixed = await has_sent_pieces(services, job, open_us, rows)
+        elif change.has_new_slots and not request.repeats:
+            await _refuse_or_warn_of_repeats(services, job, request, change, slots)
 
     # 3. Leave out the slots whose work another run is going to do. They count as waiting.
     needed = open_slots
@@ -197,11 +202,6 @@ async def choose(
     # 4. Choose the periods, and check that they don't overlap what has been sent.
     if is_mixed and chosen:
         chosen = await _with_current_periods(services, job, request, chosen)
-    elif has_periods(job.definition):
-        # A slot that keeps a whole day as its period may include hours (pieces) that an earlier
-        # backfill has sent.
-        chosen_us = [open_slot.slot.slot_us for open_slot in chosen]
-        await warn_of_sent_pieces(services, job, chosen_us, rows)
 
     more = len(needed) - len(chosen)
     return Choice(job=job, slots=chosen, done=done, waiting=waiting, more=more)
@@ -317,8 +317,12 @@ async def _last_change(
     )
 
 
-def _refuse_or_warn_of_repeats(
-    services: Services, request: BackfillRequest, change: _ScheduleChange
+async def _refuse_or_warn_of_repeats(
+    services: Services,
+    job: Job,
+    request: BackfillRequest,
+    change: _ScheduleChange,
+    slots: list[int],
 ) -> None:
     """Raise ConflictError if the old schedule has done the work of new slots; otherwise warn.
 
@@ -326,7 +330,14 @@ def _refuse_or_warn_of_repeats(
     look open, although their work may have been done at 02:00.
     """
     what = f"the schedule changed at {time_text(change.at_us)}"
-    has_succeeded = any(run.state == "succeeded" for run in change.off_schedule_runs)
+    schedule = _checked_schedule(job, request)
+    # The run of 02:00 may be just outside the range. It belongs to the new slot that is closest.
+    previous_us = schedule.previous_us(slots[0]) or slots[0]
+    next_us = schedule.next_us(slots[-1]) or slots[-1]
+    from_us = min(request.from_us, (previous_us + slots[0]) // 2 + 1)
+    to_us = max(request.to_us, (slots[-1] + next_us) // 2)
+    rows = await read_rows(services, job, replace(request, from_us=from_us, to_us=to_us))
+    has_succeeded = any(run.state == "succeeded" for run in _off_schedule_runs(slots, rows))
     if has_succeeded and not request.dry_run:
         raise ConflictError(
             f"{what}, so this would repeat work that has succeeded at the earlier times",
@@ -354,10 +365,11 @@ async def _with_current_periods(
 
     # A span joins adjacent periods: the hourly slots 01:00 to 03:00 give 00:00 to 03:00. The first
     # period can begin before the requested range, so read the runs again.
-    spans = await services.offload.run(spans_of, _checked_schedule(job, request), slots)
+    schedule = _checked_schedule(job, request)
+    spans = await services.offload.run(spans_of, schedule, slots)
     whole_time = replace(request, from_us=spans[0].start_us, to_us=spans[-1].end_us)
     rows = await read_rows(services, job, whole_time)
-    await check_periods(services, job, slots, spans, rows)
+    await check_periods(services, job, schedule, slots, spans=spans, rows=rows)
     return [replace(open_slot, period_version=job.version) for open_slot in chosen]
 
 

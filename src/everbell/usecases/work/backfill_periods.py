@@ -11,7 +11,7 @@ In ``rows``, each slot has its runs by trigger id.
 """
 
 from bisect import bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -21,7 +21,8 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import HintCode, coded_hint, joined_text
 from everbell.domain.job import Job
 from everbell.domain.jobs.run_values import previous_slot_us
-from everbell.domain.run import Run
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import time_text
 from everbell.domain.work.advice import retry_command
@@ -29,10 +30,17 @@ from everbell.domain.work.results import deciding_run
 from everbell.domain.work.slots import is_undone
 from everbell.ports.store import DefinitionStore
 from everbell.usecases.context import Services
-from everbell.usecases.ledger.period_overlaps import is_sent, period_start_us, sent_across
+from everbell.usecases.ledger.period_overlaps import (
+    is_sent,
+    period_start_us,
+    sent_across,
+    sent_inside,
+)
 
 SCHEDULED_ID = ""
 """The trigger id of a slot's scheduled run. Its retries and backfills have other ids."""
+_PIECES_MAX = 10_000
+"""How many earlier pieces of a failed period are checked."""
 
 
 class Span(NamedTuple):
@@ -56,12 +64,15 @@ def spans_of(schedule: Schedule, slots_us: Sequence[int]) -> list[Span]:
 async def check_periods(
     services: Services,
     job: Job,
+    schedule: Schedule,
     slots_us: Sequence[int],
+    *,
     spans: Sequence[Span],
     rows: Mapping[int, Mapping[str, Run]],
 ) -> None:
     """Raise ConflictError if a period overlaps one that has succeeded, or is being sent.
 
+    It is also raised if a failed slot would count as done after only a part of its period.
     ``rows`` has the runs of each slot from the first span to the last. ``services.warn`` receives
     what the backfill leaves to do.
     """
@@ -93,58 +104,62 @@ async def check_periods(
         )
 
     # Tuesday 00:00 is a slot of both schedules. Once its piece (the last hour) succeeds, the slot
-    # counts as done, although the failed run was for all of Monday. So warn if the backfill starts
-    # later than that run's period, unless the piece just before the backfill has been sent.
+    # counts as done, although the failed run was for all of Monday. So the earlier pieces
+    # must be in this backfill, or must have been sent.
     shared_us = next((slot_us for slot_us in undone if slot_us in backfilled), None)
-    previous = decided.get(spans[0].start_us)
-    if shared_us is not None and not (previous and is_sent(previous)):
-        start_us = await period_start_us(store, job, versions, decided[shared_us], shared_us)
-        if start_us < spans[0].start_us:
-            services.warn(
-                f"the run of {time_text(shared_us)} also covered the time from"
-                f" {time_text(start_us)} to {time_text(spans[0].start_us)}, which this backfill"
-                " leaves out; unless that is done, backfill it too"
-            )
+    if shared_us is None:
+        return
+    start_us = await period_start_us(store, job, versions, decided[shared_us], shared_us)
+    end_us = spans[0].start_us
+    pieces_us = await services.offload.run(schedule.slots_us, start_us, _PIECES_MAX, end_us)
+    piece_runs = await store.runs_at_slots([RunKey(piece_us, job.id) for piece_us in pieces_us])
+    sent_us = {run.key.slot_us for run in piece_runs if is_of_slot(run.key) and is_sent(run)}
+    if missing_us := next((at_us for at_us in pieces_us if at_us not in sent_us), None):
+        raise ConflictError(
+            f"the run of {time_text(shared_us)} also covered the time from {time_text(start_us)},"
+            " which this backfill leaves out",
+            hint=await _range_hint(
+                store, job, f"begin the range at {time_text(missing_us)}", shared_us
+            ),
+        )
 
 
-async def warn_of_sent_pieces(
-    services: Services, job: Job, slots_us: Sequence[int], rows: Mapping[int, Mapping[str, Run]]
-) -> None:
-    """Warn if the planned period of a slot includes pieces that an earlier backfill has sent.
+async def has_sent_pieces(
+    services: Services, job: Job, slots_us: Collection[int], rows: Mapping[int, Mapping[str, Run]]
+) -> bool:
+    """Return whether an earlier backfill has sent a piece of one of these slots' planned periods.
 
-    This is for a backfill whose slots keep their planned periods. In the example above, a run for
-    all of Monday would repeat any hours that were sent separately.
+    In the example above, a run for all of Monday would repeat the hours that were sent separately.
     """
-    # A piece is a slot that was sent, although it has no scheduled run.
-    pieces_us = {
-        slot_us
-        for slot_us, runs in rows.items()
-        if SCHEDULED_ID not in runs and any(map(is_sent, runs.values()))
-    }
-    versions = await services.store.job_versions(job.id) if pieces_us else []
-    for piece_us, slot_us in pairwise(sorted(rows)):
+    store = services.store
+    versions = await store.job_versions(job.id)
+    for previous_us, slot_us in pairwise((0, *sorted(rows))):
         planned = rows[slot_us].get(SCHEDULED_ID)
-        if planned is None or piece_us not in pieces_us or slot_us not in slots_us:
+        # A piece has no scheduled run, so none fits between two planned slots that adjoin.
+        if planned is None or slot_us not in slots_us or SCHEDULED_ID in rows.get(previous_us, {}):
             continue
-        start_us = await period_start_us(services.store, job, versions, planned, slot_us)
-        if start_us < piece_us:
-            services.warn(
-                f"the run of {time_text(slot_us)} keeps its planned period from"
-                f" {time_text(start_us)}, so it repeats what an earlier backfill has sent"
-            )
+        start_us = await period_start_us(store, job, versions, planned, slot_us)
+        if await sent_inside(store, job, start_us, slot_us):
+            return True
+    return False
 
 
 async def _overlap_error(
     store: DefinitionStore, job: Job, sent: Run, since_us: int
 ) -> ConflictError:
-    project = await read_hint_project(store, job.project_id)
-    repair = retry_command(project, job.name, since_us=since_us, never_ran=True)
     state = "has succeeded" if sent.state == "succeeded" else "hasn't ended yet"
     return ConflictError(
         "the schedule has changed, so these periods would overlap that of the run of"
         f" {time_text(sent.key.slot_us)} ({sent.id}), which {state}",
-        hint=joined_text(
-            "choose a shorter range, or run the undone slots as they were planned",
-            coded_hint(HintCode.LIST_FAILED_WORK, f": `{repair}`", job.id),
-        ),
+        hint=await _range_hint(store, job, "choose a shorter range", since_us),
+    )
+
+
+async def _range_hint(store: DefinitionStore, job: Job, advice: str, since_us: int) -> str:
+    """Return the advice about the range, and the command that works without a backfill."""
+    project = await read_hint_project(store, job.project_id)
+    repair = retry_command(project, job.name, since_us=since_us, never_ran=True)
+    return joined_text(
+        f"{advice}, or run the undone slots as they were planned",
+        coded_hint(HintCode.LIST_FAILED_WORK, f": `{repair}`", job.id),
     )

@@ -203,22 +203,46 @@ async def test_a_longer_period_is_refused_for_a_success_before_the_range(small):
 
 
 @on_small_cluster()
-async def test_a_backfill_of_the_last_pieces_names_the_time_that_it_leaves_out(small):
+async def test_a_backfill_of_only_the_last_pieces_is_refused(small):
     export = await with_failed_minute(small, step=60, new_step=10)
+    small.given.clear()
 
-    warnings = await export.backfill(100, 120)  # sends 90 to 120, but not 60 to 90
+    with pytest.raises(ConflictError, match="leaves out"):
+        await export.backfill(100, 120)  # would send 90 to 120, but not 60 to 90
 
-    assert "leaves out" in warnings
+    assert export.take_periods(until=180) == []
 
 
 @on_small_cluster()
-async def test_a_planned_period_that_repeats_earlier_pieces_is_named(small):
+async def test_the_last_piece_is_refused_while_an_earlier_one_is_missing(small):
     export = await with_failed_minute(small, step=60, new_step=10)
+    await export.backfill(100, 110)
+
+    with pytest.raises(ConflictError, match="leaves out"):
+        await export.backfill(120, 120)
+
+
+@pytest.mark.parametrize("first", [60, 120])
+@on_small_cluster()
+async def test_a_planned_slot_sends_only_its_piece_after_the_earlier_ones(small, first):
+    export = await with_failed_minute(small, step=60, new_step=10)
+    small.given.clear()
     await export.backfill(60, 110)
 
-    warnings = await export.backfill(60, 120)  # only slot 120 is left, planned as (60, 120)
+    await export.backfill(first, 120)  # only slot 120 is left, planned as (60, 120)
 
-    assert "repeats what an earlier backfill has sent" in warnings
+    assert export.take_periods(until=180) == pieces(60, 120, step=10)
+
+
+@pytest.mark.parametrize(("first", "last"), [(70, 80), (100, 110)], ids=["after", "before"])
+@on_small_cluster()
+async def test_new_slots_beside_a_success_of_the_old_schedule_are_refused(small, first, last):
+    export = await Export(small).create(step=60)
+    await export.wait_until(181)
+    await export.edit(step=10)
+
+    with pytest.raises(ConflictError, match="succeeded"):
+        await export.backfill(first, last)
 
 
 # --- slots that an edit skipped -------------------------------------------------------------------
