@@ -25,6 +25,13 @@ def test_all_promises_hold_in_simulated_clusters(seed):
     assert not broken, f"make sim SEED={seed} ARGS='--minutes 1.5 --agents 0 --no-needs'"
 
 
+@pytest.mark.deep
+def test_a_slot_that_ran_before_its_jobs_creation_moved_back_is_no_phantom():
+    broken = simulate(draw(7180, minutes=6)).violations
+
+    assert not broken, "make sim SEED=7180"
+
+
 def history_digest(seed):
     result = simulate(draw(seed, minutes=0.25 * EFFORT))
     return result.history.digest()
