@@ -27,7 +27,7 @@ def test_all_promises_hold_in_simulated_clusters(seed):
 
 @pytest.mark.deep
 def test_a_slot_that_ran_before_its_jobs_creation_moved_back_is_no_phantom():
-    broken = simulate(draw(7180, minutes=6)).violations
+    broken = simulate(draw(7180)).violations
 
     assert not broken, "make sim SEED=7180"
 
