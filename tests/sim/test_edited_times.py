@@ -5,6 +5,7 @@ Each story begins on Monday, 1 March 2027, and most edit their job on Wednesday 
 
 import pytest
 
+from everbell.domain.errors import ConflictError
 from everbell.domain.jobs.policies import Needs
 from everbell.domain.schedule.base import to_us
 from everbell.usecases.context import LOCAL
@@ -231,14 +232,13 @@ async def test_trials_do_not_cost_the_real_run(life, fields):
 
 
 @in_calendar_life
-async def test_a_corrected_typo_keeps_a_run_that_a_holiday_has_not_moved(life):
+async def test_a_typo_is_refused_if_it_drops_a_run_that_a_holiday_has_not_moved(life):
     await life.create("0 9 4 * *", on_day_off="previous", exclude=("sat", "sun"))
     await life.until(f"{WEDNESDAY} 12:00")
     await life.edit(exclude=("sat", "sun", "2027-03-04"))
 
-    await life.edit("0 9 4 1 *")
-    await life.until("12:05")
-    await life.edit("0 9 4 * *")
+    with pytest.raises(ConflictError, match="would lose the run"):
+        await life.edit("0 9 4 1 *")
     await life.until(FRIDAY)
 
     assert life.calls() == ["03-04 09:00"]

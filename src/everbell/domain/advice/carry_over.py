@@ -1,4 +1,4 @@
-"""The warnings about runs that an edit of a job keeps, moves or drops. Pure.
+"""The warnings and refusals about runs that an edit of a job keeps, moves or drops. Pure.
 
 ``domain.jobs.carry_over`` decides what happens to them, and explains *pin* and *occurrence*.
 """
@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 from zoneinfo import ZoneInfo
 
+from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import HintCode, coded_hint, joined_text, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Pin
@@ -87,60 +88,86 @@ def overtaken_note(job: Job, calendar: Schedule, pin: Pin) -> str:
     return f"{_the(job)} runs now, because {passed} passed while it had another schedule"
 
 
-def forgotten_notes(
-    old: Job, new: Job, skipped: Collection[int], now_us: int, times: Times, *, project: str
-) -> list[str]:
-    """Return a warning for each pin and each skipped slot that an edit makes ineffective.
+def forgotten_pin(
+    old: Job, new: Job, skipped: Collection[int], now_us: int, times: Times
+) -> ConflictError | None:
+    """Return the refusal of an edit that drops a pin, and so repeats or loses its run.
 
-    For example, a user has skipped tomorrow's 09:00 run, and then moves the job to 10:00. ``times``
-    has the occurrences that the new version has taken over, which need no warning.
+    ``times`` has the occurrences that the new version has taken over.
     """
-    # A job and its copies for each machine share neither pins nor rows. So skips are also lost when
-    # the slots pass from a job to its copies, or back.
-    has_rows = old.id == new.id and not new.definition.on_each
-    if not (old.definition.pins or skipped):
-        return []
-    if has_rows and not reschedules(old.definition, new.definition):
-        return []
+    # ``keep_run`` decides about the pin of a one-time job.
+    if old.definition.is_one_time or not old.definition.pins or _keeps_slots(old, new):
+        return None
+    after = readable_schedule(with_fields(new, run_on=""))
+    if after is None:
+        return None
+    zone = ZoneInfo(after.tz)
+    for pin in old.definition.pins:
+        if not pin.names_occurrence or pin.at_us is None or times.get(pin.name) is not None:
+            continue
+        stayed = local_text(pin.at_us, zone)
+        other_us = pin.calendar_us or 0
+        if _is_coming(after, other_us, now_us) and pin.at_us <= now_us and not pin.is_shared:
+            # The pinned run is over, and without the pin, its calendar slot is still to come.
+            other = local_text(other_us, zone)
+            return ConflictError(
+                f"{_the(new)} would repeat the run of {stayed} on {other}",
+                hint="make this change after that time",
+            )
+        is_wanted = old.enabled and new.enabled and pin.at_us not in skipped
+        # The calendar slot has passed, and only the pin gave the run a time in the future.
+        needs_pin = other_us <= now_us < pin.at_us and not _is_coming(after, pin.at_us, now_us)
+        if is_wanted and needs_pin:
+            return ConflictError(
+                f"{_the(new)} would lose the run that had stayed on {stayed}",
+                hint=joined_text(
+                    "make this change after that time",
+                    _advice_for_kept_run(old, str(old.id), pin.at_us),
+                ),
+            )
+    return None
 
+
+def forgotten_notes(
+    old: Job, new: Job, skipped: Collection[int], now_us: int, *, project: str
+) -> list[str]:
+    """Return a warning for each skipped slot that an edit makes ineffective.
+
+    For example, a user has skipped tomorrow's 09:00 run, and then moves the job to 10:00.
+    """
+    if not skipped or _keeps_slots(old, new):
+        return []
     before = readable_schedule(old)
     after = readable_schedule(with_fields(new, run_on=""))
     if before is None or after is None:
         return []
     zone = ZoneInfo(after.tz)
     name = quote(new.name) + project_flag(project)
-    notes = []
     skip = coded_hint(HintCode.SKIP_RUN, f"see `everbell job skip-next {name}`", new.id)
-    run = coded_hint(HintCode.RUN_LATER, f"see `everbell job run {name} --at TIME`", new.id)
-
-    def is_coming(schedule: Schedule, at_us: int) -> bool:
-        return at_us > now_us and schedule.next_us(at_us - 1) == at_us
-
-    # ``keep_run`` warns about the pin of a one-time job.
-    old_pins = () if old.definition.is_one_time else old.definition.pins
-    for pin in old_pins:
-        if not pin.names_occurrence or pin.at_us is None or times.get(pin.name) is not None:
-            continue
-        stayed = local_text(pin.at_us, zone)
-        other_us = pin.calendar_us or 0
-        if is_coming(after, other_us) and pin.at_us <= now_us and not pin.is_shared:
-            # The pinned run is over, and without the pin, its calendar slot is still to come.
-            other = local_text(other_us, zone)
-            notes.append(with_hint(f"{_the(new)} repeats the run of {stayed} on {other}", skip))
-        elif other_us <= now_us < pin.at_us and not is_coming(after, pin.at_us):
-            # The calendar slot has passed, and only the pin gave the run a time in the future.
-            notes.append(with_hint(f"{_the(new)} loses the run that had stayed on {stayed}", run))
-
-    notes += [
+    notes = [
         with_hint(
             f"the run of {local_text(at_us, zone)} was skipped or moved, which doesn't apply to"
             f" the new runs of {_the(new)}",
             skip,
         )
         for at_us in sorted(skipped)
-        if is_coming(before, at_us) and not (has_rows and is_coming(after, at_us))
+        if _is_coming(before, at_us, now_us)
+        if not (_keeps_rows(old, new) and _is_coming(after, at_us, now_us))
     ]
     return limited_notes(new, notes)
+
+
+def _keeps_rows(old: Job, new: Job) -> bool:
+    """A job and its copies for each machine share neither pins nor rows."""
+    return old.id == new.id and not new.definition.on_each
+
+
+def _keeps_slots(old: Job, new: Job) -> bool:
+    return _keeps_rows(old, new) and not reschedules(old.definition, new.definition)
+
+
+def _is_coming(schedule: Schedule, at_us: int, now_us: int) -> bool:
+    return at_us > now_us and schedule.next_us(at_us - 1) == at_us
 
 
 def other_day_notes(

@@ -119,8 +119,11 @@ def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[str]:
 
     if overtaken := _overtaken(job, schedule, needed, now_us):
         pinned_time = time_text(overtaken.meant_us)
+        pins = needed.definition.pins
+        counts = any(pin.names_occurrence and pin.at_us == overtaken.meant_us for pin in pins)
+        effect = "give up waiting for" if counts else "use an earlier run of"
         yield joined_text(
-            f"{waiting} at {time_text(overtaken.slot_us)} will use an earlier run of {name}, whose"
+            f"{waiting} at {time_text(overtaken.slot_us)} will {effect} {name}, whose"
             f" run had to stay on {pinned_time} when its calendar changed; to do that run first",
             restated(f": `everbell job run-instead {needed.id} --slot {pinned_time}`", ", move it"),
         )

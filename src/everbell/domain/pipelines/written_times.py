@@ -11,7 +11,8 @@ from everbell.domain.jobs.edited_job import readable_schedule, with_fields
 def counted_until_us(needed: Job, slot_us: int, deadline_us: int) -> int:
     """Return the time up to which the slots of a needed job count for a waiting slot.
 
-    A delayed run doesn't count if the waiting run gives up before it, at ``deadline_us``.
+    A delayed run doesn't count if the waiting run gives up before it, at ``deadline_us``. But a
+    run that has stayed on a holiday always counts, because the one before it may be a month old.
     """
     definition = needed.definition
     if not (definition.jitter_s or definition.pins):
@@ -24,4 +25,7 @@ def counted_until_us(needed: Job, slot_us: int, deadline_us: int) -> int:
     calendar_us = calendar.next_us(written_us - 1)
     kept_us = {pin.calendar_us: pin.at_us for pin in definition.pins}
     actual_us = kept_us.get(calendar_us, calendar_us) if calendar_us else None
-    return actual_us if actual_us is not None and slot_us < actual_us < deadline_us else slot_us
+    if actual_us is None or actual_us <= slot_us:
+        return slot_us
+    has_stayed = any(pin.names_occurrence and pin.at_us == actual_us for pin in definition.pins)
+    return actual_us if has_stayed or actual_us < deadline_us else slot_us

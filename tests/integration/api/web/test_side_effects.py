@@ -15,8 +15,10 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
+from everbell.core.pipelines.needed import needs_of
 from everbell.domain.advice.lost_tags import LOSSES
 from everbell.domain.ledger.decision import UnclaimedSlot
+from everbell.domain.run import RunKey
 from everbell.shapes.job import as_body, to_draft
 from everbell.shapes.job_forms import JobIn
 from everbell.usecases.machines import machines
@@ -346,17 +348,17 @@ async def move_is_too_late(world, run_on):
 
 
 @pytest.mark.parametrize(
-    ("prepare", "run_on", "change", "warning"),
+    ("prepare", "run_on", "change", "refusal"),
     [
-        (run_is_over, "", {"run_on": "each"}, "repeats the run of"),
-        (run_is_over, "each", {"run_on": ""}, "repeats the run of"),
-        (move_is_too_late, "", {"run_on": "each"}, "loses the run that had stayed"),
-        (move_is_too_late, "each", {"run_on": ""}, "loses the run that had stayed"),
-        (move_is_too_late, "", {"schedule": "0 9 13 * *"}, "loses the run that had stayed"),
+        (run_is_over, "", {"run_on": "each"}, "would repeat the run of"),
+        (run_is_over, "each", {"run_on": ""}, "would repeat the run of"),
+        (move_is_too_late, "", {"run_on": "each"}, "would lose the run"),
+        (move_is_too_late, "each", {"run_on": ""}, "would lose the run"),
+        (move_is_too_late, "", {"schedule": "0 9 13 * *"}, "would lose the run"),
     ],
 )
-async def test_an_edit_that_forgets_where_a_run_stayed_warns(
-    world, prepare, run_on, change, warning
+async def test_an_edit_that_forgets_where_a_run_stayed_is_refused(
+    world, prepare, run_on, change, refusal
 ):
     await prepare(world, run_on)
     await patch(world, exclude=["2026-02-03"])  # the run stays on this holiday
@@ -365,8 +367,35 @@ async def test_an_edit_that_forgets_where_a_run_stayed_warns(
     harmless_edit = await patch(world, week_start="sunday")
     forgetful_edit = await patch(world, **change)
 
-    assert warning not in harmless_edit.text
-    assert warning in forgetful_edit.text
+    assert harmless_edit.status == 200
+    assert forgetful_edit.status == 409
+    assert refusal in forgetful_edit.text
+
+
+@pytest.mark.parametrize("remedy", ["skip-next", "run-instead"])
+async def test_a_day_can_be_removed_once_its_run_is_skipped_or_moved(world, remedy):
+    await move_is_too_late(world, run_on="")
+    await patch(world, exclude=["2026-02-03"])
+    await world.local.post(f"/jobs/j/{remedy}", {})
+
+    edit = await patch(world, schedule="0 9 13 * *")
+
+    assert edit.status == 200
+
+
+async def test_a_step_waits_for_the_run_that_stayed_on_a_holiday(world):
+    await world.job(name="calc", schedule="0 9 3 * *", on_day_off="previous")
+    needs = {"jobs": ["calc"], "wait": 3600}
+    made = await world.job(name="pay", schedule="0 15 3 * *", on_day_off="previous", needs=needs)
+    world.clock.us += 10 * HOUR_US  # too late for `calc` to move to 2 February, but not for `pay`
+
+    for name in ("calc", "pay"):
+        await world.local.patch(f"/jobs/{name}", {"exclude": ["2026-02-03"]})
+
+    pay = await world.store.get_job(made["id"])
+    [need] = await needs_of(world.store, pay, RunKey(pay.next_slot_us, pay.id))
+    assert need.state == "undecided"
+    assert need.slot_us == pay.next_slot_us + 18 * HOUR_US
 
 
 async def test_a_late_holiday_that_reverses_a_pipeline_names_the_remedy(world):

@@ -87,7 +87,7 @@ class Model:
         past = Past(from_us, decided, self.versions)
         if not follows_days(old.definition, new.definition):
             past = Past()
-        self.job, undecided, notes, _ = carry_over(old, new, past, self.now, ranges=False)
+        self.job, undecided, notes, *_ = carry_over(old, new, past, self.now, ranges=False)
         skipped = undecided.unclaimed_slots if undecided else ()
         self.assert_safe_edit(old, new, skipped)
         for row in skipped:
@@ -383,7 +383,7 @@ def edit_after_four_hours(before, after):
     old, new = model.job, with_fields(model.job, schedule=after)
     due = model.schedule.slots_us(model.now, 999, now_us)
     new_slots = compile_schedule(new.definition, "u", model.now).slots_us(model.now, 999, now_us)
-    model.job, undecided, notes, _ = carry_over(old, new, Past(), now_us)
+    model.job, undecided, notes, *_ = carry_over(old, new, Past(), now_us)
     return SimpleNamespace(
         due=due,
         only_in_old=sorted({*due} - {*new_slots}),
