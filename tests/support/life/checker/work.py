@@ -43,7 +43,10 @@ def check(record: Record) -> Iterator[Violation]:
 
 def _work_id(job: Job, row: Row) -> str:
     if row.retried in job.rows:
-        return _work_id(job, job.rows[row.retried])
+        retried = job.rows[row.retried]
+        # The repeat of a success is new work.
+        is_repeat = _is_done(retried) and not row.is_resent
+        return row.id if is_repeat else _work_id(job, retried)
     _, slot, *origin = row.id.split("-")
     if origin and origin[0].startswith("i"):
         return f"{job.id}-{origin[0][1:]}"
