@@ -105,7 +105,8 @@ def test_each_kind_of_next_start_has_a_situation():
 def test_each_obstacle_has_a_situation():
     covered = {truth.obstacle for truth in TRUTHS}
 
-    assert covered == words_of(Obstacle)
+    # Most readers take their answers from lists, which leave a retired job out.
+    assert covered == words_of(Obstacle) - {"retired"}
 
 
 @pytest.mark.parametrize("name", [name for name in SITUATIONS if SITUATIONS[name].truth.cause])

@@ -86,6 +86,13 @@ def test_the_status_says_nothing_about_a_retired_job(cli):
     assert "remind" not in cli.out
 
 
+@pytest.mark.parametrize("command", ["why", "job get"])
+def test_a_retired_job_says_so(removed, command):
+    removed(*command.split(), "remind")
+
+    assert "retired" in removed.out.lower()
+
+
 def test_the_same_file_again_changes_nothing(removed):
     assert removed("apply", "-f", "jobs.json", "--plan") == 0
 
