@@ -519,6 +519,7 @@ def _show_done_work(outlook: Outlook | None, *, held: bool) -> None:
     say("the runs that have started since the backup are kept, and not repeated")
     if names := [f"`{plain(job.name)}`" for job in outlook.deleted]:
         say(f"deleted jobs skip the work that was due before their deletion: {some(names, _NAMED)}")
+        say("hint: to retry what hadn't run, see `everbell run list --state cancelled` afterwards")
 
 
 def _show_restarts(restarts: Restarts, skipped_ids: set[int]) -> None:

@@ -82,8 +82,6 @@ def _after_edits(own: Job, latest: Job, later: Sequence[JobVersion], now_us: int
     since_us = edited_us
     if latest.enabled:
         since_us = max(edited_us, min(now_us, (latest.next_slot_us or MAX_US) - 1))
-    elif latest.is_retired:  # a twin under another name may have run the slots in between
-        since_us = max(edited_us, now_us)
 
     cursor_us = own.next_slot_us
     repeats_until_us = None

@@ -20,6 +20,7 @@ _QUOTED_VALUE = re.compile(_NAME + r"""["']? ?[:=] ?["'](?!\$)(?P<value>[^"']{1,
 _BARE_VALUE = re.compile(_NAME + r"""=(?!\$)(?P<value>[^\s"'&;]{1,512})""")
 """As in ``DBPASS=x``."""
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+_URL_PATH = re.compile(r"""(?P<origin>https?://[^/\s"']{1,512}+)(?P<path>[^\s"']*+)""")
 _POSSIBLE_TOKEN = re.compile(r"[A-Za-z0-9+_-]{16,}")
 _TOKEN_PIECE = re.compile(r"[A-Za-z0-9+]{8,}")
 _READABLE_PIECE = re.compile(r"[a-z]*+(?:[A-Z][a-z]{2,}+)*+[0-9]*+[a-z]*+|[A-Z]++[0-9]*+")
@@ -86,11 +87,15 @@ def _shown_line(line: str) -> str:
     shown = without_passwords(line)
     shown = _QUOTED_VALUE.sub(_hide_secret_value, shown)
     shown = _BARE_VALUE.sub(_hide_secret_value, shown)
-    return _POSSIBLE_TOKEN.sub(_hide_token, shown)
+    return _URL_PATH.sub(_hide_tokens, shown)
+
+
+def _hide_tokens(url: re.Match[str]) -> str:
+    return url["origin"] + _POSSIBLE_TOKEN.sub(_hide_token, url["path"])
 
 
 def _hide_token(word: re.Match[str]) -> str:
-    """Hide a random word. Nothing else marks a token in a URL's path, or in a bare argument."""
+    """Hide a random word. Nothing else marks a token in a URL's path."""
     is_readable = all(map(_READABLE_PIECE.fullmatch, _TOKEN_PIECE.findall(word[0])))
     return word[0] if is_readable and not _UUID.search(word[0]) else MASK
 

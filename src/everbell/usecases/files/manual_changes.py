@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Literal, NamedTuple
 
 from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.tags import tag_facts
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.request import FileJob
 from everbell.usecases.files.stored_jobs import StoredJobs
@@ -29,24 +30,34 @@ class ManualChange(NamedTuple):
     since_us: int | None = None
 
 
+def keeps_manual_changes(job: Job, owner: str) -> bool:
+    """Return whether a job stays disabled or overridden when this owner's file is applied."""
+    if not job.is_retired:
+        return True
+    # For another file, it is a new job. And if its crontab line was gone, no person disabled it.
+    return job.definition.owner == owner and not tag_facts(job.definition.tags).is_line_removed
+
+
 async def manual_changes(
-    services: Services, actor: Actor, file_jobs: Sequence[FileJob], stored: StoredJobs
+    services: Services, actor: Actor, owner: str, file_jobs: Sequence[FileJob], stored: StoredJobs
 ) -> tuple[ManualChange, ...]:
     """Return the changes in the order of the file. Raises StoreError."""
-    changes = list(_changes(file_jobs, stored))
+    changes = list(_changes(owner, file_jobs, stored))
     if actor.has("read"):
         traced = [await _traced(services, actor, change) for change in changes[:TRACED_MAX]]
         changes[:TRACED_MAX] = traced
     return tuple(changes)
 
 
-def _changes(file_jobs: Sequence[FileJob], stored: StoredJobs) -> Iterator[ManualChange]:
+def _changes(
+    owner: str, file_jobs: Sequence[FileJob], stored: StoredJobs
+) -> Iterator[ManualChange]:
     for file_job in file_jobs:
         project = file_job.project
         name = file_job.draft.definition.name
         earlier_key = (project.id, file_job.draft.renamed_from)
         job = stored.named.get(file_job.key) or stored.named.get(earlier_key)
-        if job is None:
+        if job is None or not keeps_manual_changes(job, owner):
             continue
         returns_enabled = job.is_retired and job.was_enabled
         if not (job.enabled or returns_enabled) and "enabled" not in file_job.set_fields:

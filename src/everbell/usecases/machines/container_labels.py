@@ -152,7 +152,9 @@ async def _update(
     # Read the jobs that already have those names, whoever owns them.
     named = [(project.id, name) for name in claims if name.isprintable()]
     namesakes = await services.store.named_jobs(named) if named else []
-    stored = {job.name: job for job in namesakes if job.project_id == project.id}
+    stored = {
+        job.name: job for job in namesakes if job.project_id == project.id and not job.is_retired
+    }
     abandoned = await _abandoned(services.store, stored.values(), owner)
 
     # Store each label's job. A `Refused` label is invalid, and leaves its job as it is.

@@ -90,7 +90,7 @@ def test_restore_says_what_happens_to_the_slots_since_the_backup(cli, monkeypatc
     assert cli("restore", "copy.db", "--dry-run") == 0
     assert "1 job with runs missed since then" in cli.err
     assert "misfire `latest`" in cli.err
-    assert "--hold" in cli.err
+    assert "--skip JOB" in cli.err
 
 
 def test_restore_names_the_requested_runs_that_would_start_again(cli, monkeypatch):

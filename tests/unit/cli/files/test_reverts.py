@@ -214,3 +214,20 @@ def test_a_job_in_a_hidden_folder_is_removed(moved):
     assert moved("apply", "-f", "jobs", "--yes") == 0
 
     assert listed(moved) == {"stays": 1}
+
+
+def test_a_subfolder_for_another_project_keeps_no_job(moved):
+    write("jobs/mail/b.json", {"name": "remind", "project": "staging"})
+
+    assert moved("apply", "-f", "jobs", "--yes") == 0
+
+    assert listed(moved) == {"stays": 1}
+
+
+def test_a_disabled_job_runs_when_another_file_adopts_it(cli):
+    deploy(cli, {"name": "remind", "enabled": False})
+    deploy(cli)
+
+    deploy(cli, "remind", owner="crm")
+
+    assert listed(cli) == {"remind": 1}

@@ -204,10 +204,10 @@ def test_a_plan_hides_a_value_whose_name_suggests_a_password(cli, line):
 TOKEN = "x8Kq2LmP-0aZr7Tb_Yw3NcV"
 WITH_TOKEN = {
     "option": {"action": {"kind": "command", "argv": ["mysqldump", f"-p{TOKEN}"]}},
-    "argument": {"action": {"kind": "command", "argv": ["notify", TOKEN]}},
+    "argument": {"action": {"kind": "command", "argv": ["curl", f"https://example.com/{TOKEN}"]}},
     "path": {"action": {"kind": "http", "url": f"https://example.com/hooks/{TOKEN}/run"}},
     "query": {"action": {"kind": "http", "url": f"https://example.com/?token={TOKEN}"}},
-    "data": {"action": {"kind": "http", "url": "https://example.com"}, "data": {"to": [TOKEN]}},
+    "data": {"action": {"kind": "http", "url": "https://example.com"}, "data": {"token": [TOKEN]}},
 }
 
 
@@ -223,3 +223,11 @@ def test_no_form_of_a_plan_has_a_token(cli, place, options):
 
     assert "***" in cli.out
     assert TOKEN[:8] not in cli.out + cli.err
+
+
+def test_a_plan_shows_a_new_commit_of_an_image(cli):
+    assert apply(cli) == 0
+
+    apply(cli, "--plan", action={"kind": "command", "argv": ["run", "app:9f2c7a41be03d65c8a17"]})
+
+    assert "+run app:9f2c7a41be03d65c8a17" in cli.out

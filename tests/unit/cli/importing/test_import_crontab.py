@@ -314,7 +314,7 @@ def alert_of(cli, job):
     return json.loads(cli.out)["data"]["action"]
 
 
-@pytest.mark.parametrize(("flag", "events"), [("", {"output", "failure"}), ("-n", {"failure"})])
+@pytest.mark.parametrize(("flag", "events"), [("", {"output"}), ("-n", {"failure"})])
 def test_without_mailto_the_user_of_a_line_gets_its_mail(cli, flag, events):
     Path("sendmail").touch(0o755)
 

@@ -395,3 +395,21 @@ def test_only_naming_a_tag_of_an_import_removes_it(cli, option, tags):
     assert cli("job", "edit", "dump", option) == 0, cli.err
 
     assert jobs(cli)["dump"]["tags"] == tags
+
+
+def test_lines_that_were_removed_from_cron_as_advised_keep_their_jobs(cli, monkeypatch):
+    for text in (DUMP, COPY):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+        assert cli("import", "crontab", "-", "--yes") == 0, cli.err
+
+    assert running(cli) == ["copy", "dump"]
+
+
+def test_a_pruned_line_runs_again_when_it_returns(cli):
+    run_import(cli, DUMP + COPY)
+    run_import(cli, DUMP, "--yes")
+    run_import(cli, DUMP, "--prune", "--yes")
+
+    run_import(cli, DUMP + COPY)
+
+    assert running(cli) == ["copy", "dump"]

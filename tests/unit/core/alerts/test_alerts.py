@@ -350,6 +350,7 @@ async def test_an_overdue_slot_means_that_jobs_do_not_start_on_time(small):
         pytest.param(
             {"on": ("failure", "output"), "tags": MAILTO_TAGS}, "output", "failure", id="MAILTO"
         ),
+        pytest.param({"on": ("output",), "tags": MAILTO_TAGS}, "output", "failure", id="no MAILTO"),
     ],
 )
 def test_output_is_reported_on_request_and_that_of_every_failure_as_by_cron(

@@ -6,24 +6,34 @@ file has only moved into one mustn't be removed either.
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from everbell.cli.files.job_file.body import read_job_file
 from everbell.cli.files.job_file.several import SUFFIXES
 from everbell.domain.errors import UserError
 
 
-def jobs_in_subfolders(given: Sequence[str], owner: str) -> dict[str, Path]:
-    """Return the files in visible subfolders that may define an owner's jobs, by job name."""
-    paths_by_name: dict[str, Path] = {}
+class UnreadJob(NamedTuple):
+    """A job in a subfolder. ``project`` is None if its file doesn't name one."""
+
+    name: str
+    project: str | None
+    path: Path
+
+
+def jobs_in_subfolders(given: Sequence[str], owner: str) -> Iterator[UnreadJob]:
+    """Yield the jobs in visible subfolders that may belong to an owner."""
     for path in _files_in_subfolders(given):
         try:
             body = read_job_file(str(path)).body
         except UserError:  # it may be another program's file
             continue
-        if body.get("owner", owner) == owner:
-            names = [str(job.get("name")) for job in body["jobs"] if isinstance(job, dict)]
-            paths_by_name |= dict.fromkeys(names, path)
-    return paths_by_name
+        if body.get("owner", owner) != owner:
+            continue
+        for job in body["jobs"]:
+            if isinstance(job, dict):
+                project = job.get("project", body.get("project"))
+                yield UnreadJob(str(job.get("name")), project and str(project), path)
 
 
 def _files_in_subfolders(given: Sequence[str]) -> Iterator[Path]:
