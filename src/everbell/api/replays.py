@@ -65,16 +65,16 @@ def with_replays(endpoint: Endpoint) -> Endpoint:
             return await _once(call, endpoint.handler, plan)
 
     headers = (*endpoint.headers, _HEADER)
-    errors = tuple(sorted({*endpoint.errors, 422}))
-    return dataclasses.replace(endpoint, handler=handle, headers=headers, errors=errors)
+    return dataclasses.replace(endpoint, handler=handle, headers=headers)
 
 
 async def _once(call: Call, handler: Handler, plan: idempotency.Plan) -> Response:
     digest = await call.services.offload.run(_digest, call, await call.raw())
     if earlier := await idempotency.answered(call.services, plan):
         stored = msgspec.json.decode(earlier, type=_Stored)
+        # A program may use one key for all changes of an event. Only the first one is replayed.
         if stored.digest != digest:
-            raise idempotency.key_reused()
+            return await handler(call)
         return Response(stored.body, stored.status, stored.headers | REPLAYED)
 
     response = await handler(call)

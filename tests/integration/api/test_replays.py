@@ -124,14 +124,13 @@ async def test_a_change_that_has_failed_is_tried_again(world):
     assert (await world.local.get("/jobs/new")).status == 404
 
 
-async def test_the_key_of_a_change_is_refused_for_another_job(world):
+async def test_the_key_of_a_change_does_not_stop_that_of_another_job(world):
     await world.local.post("/jobs", [JOB, JOB | {"name": "other"}])
     await world.local.delete("/jobs/new", headers=KEY)
 
-    response = await world.local.delete("/jobs/other", headers=KEY)
+    await world.local.delete("/jobs/other", headers=KEY)
 
-    assert response.status == 422
-    assert (await world.local.get("/jobs/other")).status == 200
+    assert (await world.local.get("/jobs/other")).status == 404
 
 
 async def test_a_repeated_request_does_not_run_the_job_that_has_taken_the_name(world):

@@ -45,7 +45,6 @@ _PLAIN_COLUMNS = sorted((field.column, field.path) for field in JOB_FIELDS if fi
 DETAILS: list[Column] = [
     *COLUMNS[:-1],
     ("STATUS", "last_status"),
-    ("RETIRED UNTIL", "retired_until"),
     ("PARKED", "parked"),
     ("QUARANTINED", "quarantined"),
     ("OVERRIDE", "override"),
@@ -74,6 +73,7 @@ DETAILS: list[Column] = [
     ("START URL", "start_url"),
     ("EXPECTS", "expect"),
     *((title, path) for (_, title), path in _PLAIN_COLUMNS),
+    ("RETIRED UNTIL", "retired_until"),
 ]
 """New columns go to the end: programs read the CSV form by position."""
 

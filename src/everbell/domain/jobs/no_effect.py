@@ -76,6 +76,7 @@ def _unwatched_problem(action: ExternalAction) -> FieldProblem:
     hint = joined_text(
         f"give it the schedule of the watched job, or `@every {period}` if pings have no set times",
         not_on_pages(f" (`--every {period}`)"),
-        "; to only record its pings, leave the grace out",
+        "; to only record its pings, leave the grace out; if another job starts it with `then`,"
+        " create that one first",
     )
     return FieldProblem("/action/grace", message, hint=hint)

@@ -38,6 +38,10 @@ _WHOLE_DAYS = re.compile(
     r"(?P<zone>(?:CRON_)?TZ=\S++\s++)?every(?:\s++(?:[0-9]{1,3}\s++)?(?:day|week)s?){1,2}",
     re.IGNORECASE,
 )
+_DAYS_AT_A_TIME = re.compile(
+    r"(?:(?:CRON_)?TZ=\S++ )?every (?:day|[0-9]{1,3} days)"
+    r" at (?P<time>(?:[01][0-9]|2[0-3])(?::[0-5][0-9]){1,2})"
+)
 _CLOCK = re.compile(r"[0-9]{2}:[0-9]{2}(?::[0-9]{2})?")
 
 
@@ -106,12 +110,10 @@ def _at_local_time(job: Definition, stored: Definition | None, created_us: int) 
     if job.anchor_us is not None:
         return _from_anchor(job, job.anchor_us, days)
     if job.start_us is not None:
-        return _from_start(job, job.start_us, days)
+        return _from_start(job, job.start_us, stored, days)
     if isinstance(job.action, ExternalAction):
         return job  # nothing says when its pings come, so it only counts periods
-    if stored is not None and days.is_counted_by(stored.schedule):
-        return replace(job, schedule=stored.schedule)  # its file is applied again
-    return replace(job, schedule=days.text_from(aware(created_us, days.zone)))
+    return _from_creation(job, created_us, stored, days)
 
 
 class _Days(NamedTuple):
@@ -167,12 +169,42 @@ def _from_anchor(job: Definition, anchor_us: int, days: _Days) -> Definition:
     return replace(job, start_us=max(midnight_us(first.date(), days.zone), job.start_us or 0))
 
 
-def _from_start(job: Definition, start_us: int, days: _Days) -> Definition:
+def _from_start(
+    job: Definition, start_us: int, stored: Definition | None, days: _Days
+) -> Definition:
     if not 0 <= start_us < MAX_US - DAY_US:
         return job
     # The text has whole seconds, and its first run must not be before the start.
     start_us -= start_us % US
-    return replace(job, schedule=days.text_at(aware(start_us, days.zone)), start_us=start_us)
+    first = aware(start_us, days.zone)
+    # A stored start may be just the midnight before the first run.
+    if stored is not None and stored.start_us == start_us:
+        first = _at_stored_time(first, stored)
+    return replace(job, schedule=days.text_at(first), start_us=start_us)
+
+
+def _from_creation(
+    job: Definition, created_us: int, stored: Definition | None, days: _Days
+) -> Definition:
+    # Jitter would delay a slot at the creation into the future, so begin one interval later.
+    first = aware(created_us, days.zone) + timedelta(days=days.number if job.jitter_s else 0)
+    if job.jitter_s and days.number == 1:  # its text has no date
+        job = replace(job, start_us=midnight_us(first.date(), days.zone))
+    if stored is None:
+        return replace(job, schedule=days.text_from(first))
+    if days.is_counted_by(stored.schedule):  # its file is applied again
+        # A plan may have read the clock before midnight, and the creation after it.
+        start_us = job.start_us and stored.start_us
+        return replace(job, schedule=stored.schedule, start_us=start_us)
+    return replace(job, schedule=days.text_from(_at_stored_time(first, stored)))
+
+
+def _at_stored_time(at: datetime, stored: Definition) -> datetime:
+    """Return a date at the time of day of a stored interval in days, if the job has one."""
+    match = _DAYS_AT_A_TIME.fullmatch(split_bounds(stored.schedule).times.strip())
+    if match is None:
+        return at
+    return datetime.combine(at.date(), time.fromisoformat(match["time"]), at.tzinfo)
 
 
 def _on_date_of_start(job: Definition, stored: Definition | None) -> Definition:

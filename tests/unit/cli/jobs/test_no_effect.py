@@ -127,3 +127,9 @@ def test_the_advice_for_a_grace_makes_the_job_expect_pings(cli):
 
 def test_an_external_job_without_a_grace_may_only_record_pings(cli):
     assert cli("job", "create", "a", "--external") == 0, cli.err
+
+
+def test_an_external_job_that_another_job_starts_may_have_a_grace(cli):
+    assert cli("job", "create", "upload", "--then", "a", "--", "true") == 0
+
+    assert cli("job", "create", "a", "--external", "--grace", "2h") == 0, cli.err

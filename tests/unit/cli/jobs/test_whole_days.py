@@ -88,7 +88,9 @@ def test_24_hours_are_elapsed_time_and_are_called_so(cli):
 
 
 @pytest.mark.parametrize("schedule", ["every day", "every 2 weeks"])
-@pytest.mark.parametrize("fields", [{}, {"start_at": START}, {"anchor_at": START}])
+@pytest.mark.parametrize(
+    "fields", [{}, {"start_at": START}, {"anchor_at": START}, {"jitter": "1h"}]
+)
 def test_its_file_changes_nothing_the_second_time(cli, schedule, fields):
     apply(cli, JOB | fields | {"schedule": schedule})
 
@@ -114,3 +116,30 @@ def test_the_steps_of_a_file_get_the_same_times(cli):
     apply(cli, first, first | {"name": "b", "needs": "a"})
 
     assert local_runs(cli, "b") == local_runs(cli)
+
+
+@pytest.mark.parametrize("days", [1, 7])
+def test_jitter_gives_it_no_run_at_its_creation(cli, days):
+    create(cli, f"--every {days}d --jitter 1h")
+
+    job = data(cli, "job", "get", "a")
+    delay = datetime.fromisoformat(job["next_run"]) - datetime.fromisoformat(job["created_at"])
+    assert abs(delay - timedelta(days=days)) < timedelta(hours=3)
+
+
+@pytest.mark.parametrize(("before", "after"), [("1", "2"), ("2", "3")])
+def test_another_number_of_days_keeps_the_time(cli, before, after):
+    create(cli, f"--every {before}d --anchor-at {START}")
+
+    assert cli("job", "edit", "a", "--schedule", f"every {after} days") == 0, cli.err
+
+    assert {at.hour for at in local_runs(cli)} == {12}
+
+
+def test_a_new_step_gets_the_times_of_a_stored_interval(cli):
+    first = JOB | {"schedule": "every 4 days", "anchor_at": START}
+    apply(cli, first, format_version=1)
+
+    apply(cli, first, first | {"name": "b", "needs": "a"})
+
+    assert local_runs(cli, "b")[-50:] == local_runs(cli)[-50:]
