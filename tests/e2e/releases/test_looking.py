@@ -303,7 +303,7 @@ TEMPLATES = [{
 }]
 STATIC_URL = "/static/"
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}
-SCHEDULED_JOBS = {"tidy": {"command": "check", "schedule": "0 3 1 1 *"}}
+SCHEDULED_JOBS = {"tidy": {"command": "check", "schedule": "0 3 1 1 *", "timeout": 120}}
 """
 DJANGO_URLS = """
 from django.contrib import admin
