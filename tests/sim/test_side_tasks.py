@@ -38,6 +38,7 @@ TASKS_OF_A_NODE = {
     "spare file",
     "container labels",
     "hosts of earlier projects",
+    "retired jobs",
 }
 
 

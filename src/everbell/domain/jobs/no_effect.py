@@ -13,6 +13,7 @@ from everbell.domain.hint_codes import joined_text, not_on_pages, restated
 from everbell.domain.jobs.actions import Action, CommandAction, ExternalAction, HttpAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import actions_of
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.run_values import names_in
 from everbell.domain.times import duration_text
 
@@ -34,10 +35,10 @@ def no_effect_problems(
         yield from _operator_problems(check.argv)
 
     # Without `grace`, an external job may be meant to only record its pings.
-    was_external = stored is not None and isinstance(stored.action, ExternalAction)
+    was_external = stored is not None and kind_of(stored.action).runs_elsewhere
     has_new_grace = names_grace and not was_external
     if isinstance(new.action, ExternalAction) and has_new_grace and not new.active_schedule:
-        yield _unwatched_problem(new.action)
+        yield _unwatched_problem(new.action.grace_s)
 
 
 def _unfilled_names(action: Action | None) -> set[str]:
@@ -70,8 +71,8 @@ def _operator_problems(argv: tuple[str, ...]) -> Iterator[FieldProblem]:
     yield FieldProblem("/check/argv", message, hint=f"write `{argv_text}`")
 
 
-def _unwatched_problem(action: ExternalAction) -> FieldProblem:
-    period = duration_text(action.grace_s, days=False)
+def _unwatched_problem(grace_s: float) -> FieldProblem:
+    period = duration_text(grace_s, days=False)
     message = "counts from a scheduled time, but the job has no schedule, so no alert would come"
     hint = joined_text(
         f"give it the schedule of the watched job, or `@every {period}` if pings have no set times",

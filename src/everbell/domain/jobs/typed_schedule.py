@@ -14,9 +14,9 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.jobs.actions import ExternalAction
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import MAX_US, aware, midnight_us
 from everbell.domain.schedule.intervals import EverySchedule
@@ -111,7 +111,7 @@ def _at_local_time(job: Definition, stored: Definition | None, created_us: int) 
         return _from_anchor(job, job.anchor_us, days)
     if job.start_us is not None:
         return _from_start(job, job.start_us, stored, days)
-    if isinstance(job.action, ExternalAction):
+    if kind_of(job.action).runs_elsewhere:
         return job  # nothing says when its pings come, so it only counts periods
     return _from_creation(job, created_us, stored, days)
 

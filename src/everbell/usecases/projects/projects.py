@@ -1,9 +1,12 @@
 """Projects: namespaces of jobs."""
 
 import contextlib
+from contextlib import suppress
 
 import msgspec
+from msgspec.structs import replace
 
+from everbell.core.lookup import all_jobs
 from everbell.domain import meta_keys
 from everbell.domain.errors import (
     ConflictError,
@@ -18,12 +21,11 @@ from everbell.domain.projects.project import Project
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.observer import Change
-from everbell.ports.store import DefinitionStore, Page
+from everbell.ports.store import DefinitionStore, JobFilter, Page
 from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, VersionMismatch, as_key, missing
 from everbell.usecases.ids import uuid7
 from everbell.usecases.projects.project_keys import credentials_of
-lazy from everbell.usecases.jobs import retired
 
 _ABOUT_DEFAULT = "Jobs that name no project"
 TRIES = 5
@@ -139,7 +141,7 @@ async def delete(
         message = f"project {project.name!r} has keys, agents or people, which would end with it"
         raise ForbiddenError(message, hint="ask an administrator to delete it")
     if expected_us in {None, project.updated_us}:
-        await retired.delete_with_project(services, actor, project.id)
+        await _delete_retired_jobs(services, actor, project.id)
     store = audited_store(
         services, actor, "project.delete", project, target=project.id, project_id=project.id
     )
@@ -158,6 +160,22 @@ async def delete(
         archived = await services.store.get_credential(credential.id)
         store = audited_store(services, actor, action, credential, target=target)
         await store.change_credential(archived, archived)
+
+
+async def _delete_retired_jobs(services: Services, actor: Actor, project_id: int) -> None:
+    """Delete the retired jobs of a project, unless it has other jobs."""
+    of_project = JobFilter(project_ids=(project_id,))
+    others = replace(of_project, retired=False, without_copies=True)
+    _, other_count = await services.store.list_jobs(others, Page(limit=0, most_counted=1))
+    if other_count:
+        return
+    async for job in all_jobs(services.store, replace(of_project, retired=True)):
+        store = audited_store(
+            services, actor, "job.delete", job, target=job.id, project_id=project_id
+        )
+        # The project stays if a job has just returned.
+        with suppress(NotFoundError, StoreConflict):
+            await store.delete_job(job.id, job.version)
 
 
 def _require_for_rules(services: Services, actor: Actor, *names: str) -> None:

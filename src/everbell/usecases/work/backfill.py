@@ -332,8 +332,8 @@ async def _refuse_or_warn_of_repeats(
     what = f"the schedule changed at {time_text(change.at_us)}"
     schedule = _checked_schedule(job, request)
     # The run of 02:00 may be just outside the range. It belongs to the new slot that is closest.
-    previous_us = schedule.previous_us(slots[0]) or slots[0]
-    next_us = schedule.next_us(slots[-1]) or slots[-1]
+    previous_us = await services.offload.run(schedule.previous_us, slots[0]) or slots[0]
+    next_us = await services.offload.run(schedule.next_us, slots[-1]) or slots[-1]
     from_us = min(request.from_us, (previous_us + slots[0]) // 2 + 1)
     to_us = max(request.to_us, (slots[-1] + next_us) // 2)
     rows = await read_rows(services, job, replace(request, from_us=from_us, to_us=to_us))
