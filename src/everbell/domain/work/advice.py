@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 from everbell.domain.job import Job
-from everbell.domain.ledger.why import has_no_code
+from everbell.domain.jobs.obstacles import has_no_code
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import slot_in_key

@@ -13,9 +13,9 @@ from everbell.domain.pipelines.needs import has_given_up
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
-from everbell.usecases.health.stalls import stalls
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
+from support.findings import stalls
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import DONE, FAILED, on_small_cluster
 

@@ -20,13 +20,14 @@ from everbell.domain.times import DAY_US, US
 from everbell.engine.upkeep.retention import Retention
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from everbell.usecases.health.doctor import check_work
+from everbell.usecases.health.checks import definitions
 from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.ledger.verify import VerifyRequest, verify
 from everbell.usecases.runs import runs, skipping
 from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
+from support.findings import check_at
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import BASE_US, DONE, FAILED, on_small_cluster
 
@@ -232,7 +233,7 @@ async def test_a_link_to_a_job_on_each_machine_is_reported_for_both_jobs(small):
     for job in (reload, renew):
         explanation = await why(small.services, job, None)
         assert warning in str(explanation.facts)
-    doctors_findings = await check_work(small.store, small.clock.now_us())
+    doctors_findings = await check_at(small.store, small.clock.now_us(), definitions.links)
     assert warning in str(doctors_findings)
 
 

@@ -1,14 +1,16 @@
 """The findings of ``doctor`` about stored jobs that will behave differently after the upgrade."""
 
+from collections.abc import AsyncIterator
 from itertools import batched
 
 from everbell.core.lookup import all_jobs
 from everbell.core.output import end_of_text
 from everbell.domain.attempts.closing_notes import FILES_ADVICE
+from everbell.domain.health.finding import OK, WARN, Finding
 from everbell.domain.job import Job
 from everbell.domain.jobs.program_defaults import names_no_directory
 from everbell.ports.store import JobFilter, Store
-from everbell.usecases.health.doctor import OK, WARN, Finding
+from everbell.usecases.context import Services
 from everbell.usecases.ledger.program_facts import TAIL_BYTES
 
 NAMED_MAX = 200
@@ -16,14 +18,15 @@ NAMED_MAX = 200
 _BATCH_SIZE = 500
 
 
-async def check_upgrade(store: Store) -> list[Finding]:
-    """Return the findings about enabled jobs. Raises StoreError.
+async def left_files(services: Services) -> AsyncIterator[Finding]:
+    """Find the enabled jobs that leave files in their empty directory.
 
     It reads only tables that the previous release has.
     """
-    names = [f"`{job.name:.80}` ({job.id})" for job in await _jobs_that_left_files(store)]
+    names = [f"`{job.name:.80}` ({job.id})" for job in await _jobs_that_left_files(services.store)]
     if not names:
-        return [Finding(OK, "upgrade", "no job's last run has left files in its empty directory")]
+        yield Finding(OK, "upgrade", "no job's last run has left files in its empty directory")
+        return
     more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
     text = (
         "a run that leaves files in its empty directory will fail, and the last run of these jobs"
@@ -33,7 +36,7 @@ async def check_upgrade(store: Store) -> list[Finding]:
         "let the job delete its scratch files by name; to keep files between runs, set `cwd` in the"
         " job's file, or with `everbell job edit ID --cwd DIR`"
     )
-    return [Finding(WARN, "upgrade", text, hint)]
+    yield Finding(WARN, "upgrade", text, hint)
 
 
 async def _jobs_that_left_files(store: Store) -> list[Job]:
