@@ -16,7 +16,7 @@ from everbell.django.models import Job
 
 
 class Situation(NamedTuple):
-    """Whether jobs start. ``late`` jobs are overdue although nothing prevents their start."""
+    """Whether jobs start. ``late`` jobs are stalled although a runner is connected."""
 
     runners: int
     holds: list[Hold]

@@ -15,7 +15,8 @@ class JobStatusOut(Out, frozen=True, kw_only=True):
 
     ``next_kind`` is ``slot``, ``requested``, ``moved``, ``retry`` or ``chained``. The job only
     starts at ``next_at`` if ``obstacle`` is empty; otherwise, that is ``quarantined``, ``parked``,
-    ``disabled``, ``held`` or ``stalled``. Later releases may add words to these three lists.
+    ``disabled``, ``held``, ``stalled`` or ``no_machine`` (none fits ``run_on``). Later releases may
+    add words to these three lists.
 
     ``output_run`` and ``output_attempt`` name the job's last output; they are empty and 0 if it has
     none, or if it has expired. ``is_output_older``: a later run hasn't done any work.

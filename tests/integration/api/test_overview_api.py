@@ -65,8 +65,8 @@ async def test_status_names_what_needs_attention(world, troubled_jobs):
 
     status = await read(world.local, "/status")
 
-    # Work is overdue after five minutes, but only needs attention after ten. `late` is in between.
-    assert set(column(status["overdue"], "name")) == {"broken", "late", "queued"}
+    # Work is overdue after ten minutes, and `late` has only waited for five.
+    assert column(status["overdue"], "name") == column(status["stalled"], "job") == ["queued"]
     assert column(status["failing"], "name") == ["broken", "queued"]
     causes = [(problem["job"], problem["code"]) for problem in status["attention"]]
     assert causes == [("queued", "no_machine"), ("broken", "failed")]

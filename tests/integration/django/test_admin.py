@@ -470,7 +470,8 @@ def test_only_a_job_that_left_the_code_can_be_deleted(admin):
 @pytest.fixture
 def overdue_count(admin, monkeypatch):
     """Return a function that reads the list's banner. Work of the next two days is overdue."""
-    monkeypatch.setattr("everbell.usecases.health.status.UNSTARTED_US", -2 * DAY_US)
+    monkeypatch.setattr("everbell.core.health.health.OVERDUE_US", -2 * DAY_US)
+    monkeypatch.setattr("everbell.domain.health.stalls.OVERDUE_US", -2 * DAY_US)
     # The banner appears only if a runner is connected.
     monkeypatch.setattr("everbell.django.situation.runners", lambda _: ["a runner"])
     return lambda: int(re.search(r"(\d+) jobs? (is|are) overdue", text(admin.get(HOME)))[1])

@@ -63,7 +63,7 @@ def job_list(installation):
             "schedule": row["SCHEDULE"].removesuffix(" (override)") or None,
         }
         # "on hold" alone takes the place of the state, and so claims that the job is OK.
-        words = re.sub(r"^on hold, |, hold planned$| \(.*\)$", "", row["STATUS"])
+        words = re.sub(r"^on hold, |, hold planned$|(, )?no machine$| \(.*\)$", "", row["STATUS"])
         answers |= {"is_ok": True} if words == "on hold" else state_in(words)
         yield row["NAME"], answers | {"is_held": "on hold" in row["STATUS"]}
 
@@ -184,7 +184,7 @@ def status(installation):
         lines_of_waiting = " ".join(re.findall(f"(?m){line_of_job}", sections["waiting"]))
         answers = {
             "is_listed_as_failing": bool(problem),
-            "is_ok": not problem or "(the job is disabled)" in problem,
+            "is_ok": not problem,
             "awaits_ping": "waiting for a ping" in found(line_of_job, sections["running"]),
         }
         # `status` shows only the first waiting runs, and then counts the others.

@@ -69,7 +69,7 @@ class AllInterfaces(contextlib.ExitStack):
         """Set the clock of every interface, forward or back."""
         self.now_us = microseconds(time)
 
-    def add_machine(self, name, labels=(), *, last_heard):
+    def add_machine(self, name, labels=(), *, last_heard, **fields):
         """Store a node that has been up since Monday."""
         heard_us = microseconds(last_heard)
         machine = node(
@@ -80,6 +80,7 @@ class AllInterfaces(contextlib.ExitStack):
             started_us=microseconds("Mon 00:00"),
             heartbeat_us=heard_us,
             lease=heard_us + 60_000_000,
+            **fields,
         )
         self.server.run(self.server.services.store.heartbeat(machine))
 

@@ -89,7 +89,10 @@ def metrics(installation):
             failures[sample.labels["job"]] = sample.value
     for name in SITUATIONS:
         job = running_job(name)
-        yield name, {"problem": causes.get(job, ""), "failures": failures.get(job, 0)}
+        answers = {"problem": causes.get(job, "")}
+        if SITUATIONS[name].truth.state != "disabled":  # its failures need no attention
+            answers["failures"] = failures.get(job, 0)
+        yield name, answers
 
 
 def _scrape(installation):

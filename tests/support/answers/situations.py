@@ -54,8 +54,7 @@ class Truth(NamedTuple):
 
     @property
     def is_listed_as_failing(self):
-        """Lists of failing jobs also have those that were disabled after a failure."""
-        return bool(self.problem or self.failures)
+        return bool(self.problem)
 
     @property
     def awaits_ping(self):
@@ -326,6 +325,18 @@ def needed_job_is_late(job):
 )
 def without_machine(job):
     job.create(run_on="role=database")
+
+
+@situation(
+    state="",
+    last_start=None,
+    next_at="Fri 02:00",
+    obstacle="no_machine",
+    schedule="0 2 * * 5",
+    slot_instead="Fri 02:00",
+)
+def not_due_without_machine(job):
+    job.create(schedule="0 2 * * 5", run_on="role=database")
 
 
 @situation(state="stalled", problem="no_contact")

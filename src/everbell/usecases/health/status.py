@@ -10,13 +10,10 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.core.last_runs import last_runs_of
-from everbell.domain.holds import Hold
 from everbell.domain.job import Job
 from everbell.domain.rights.credentials import ApiKey
 from everbell.domain.run import Run
-from everbell.domain.runs.keys import has_chosen_time, is_summary
-from everbell.domain.runs.states import WAITING
-from everbell.domain.times import US
+from everbell.domain.runs.keys import is_summary
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job_forms import JobOut
 from everbell.shapes.overview import ServerProblemOut, StatusOut, UndoneSlotsOut
@@ -36,19 +33,12 @@ from everbell.usecases.work import undone_work
 from everbell.usecases.work.search import counts
 from everbell.usecases.work.selection import WorkSelection
 
-UNSTARTED_US = 300 * US
-"""The field ``overdue`` has the jobs that should have started this long ago.
-
-That alone doesn't make a job stalled. The health rule allows more time, and accepts some reasons.
-"""
 RUNS = 200
 """The most runs in a list."""
 JOBS = 50
 """The most jobs in a list."""
 EXPLAINED = 10
 """How many of the waiting runs get a full explanation, which takes queries for each."""
-SEARCHED = 1000
-"""How many waiting runs, and jobs with the oldest next slot, are searched for overdue ones."""
 COUNT_WAIT_S = 0.5
 """How long we wait for the count of slots that failed or were missed, and still need a run.
 
@@ -85,9 +75,9 @@ async def status(services: Services, actor: Actor) -> StatusOut:
 
     running = await runs("running", RunFilter(project_ids=project_ids, states=("running",)))
     waiting = RunFilter(project_ids=project_ids, future=False).only_waiting(now_us)
-    late = await overdue(services, actor, held)
     attention = await job_health.search(store, now_us, project_ids)
-    totals |= {"stalled": attention.stall_count, "attention": attention.total, "overdue": len(late)}
+    stall_count = attention.stall_count
+    totals |= {"stalled": stall_count, "attention": attention.total, "overdue": stall_count}
 
     parked = await jobs("parked", JobFilter(project_ids=project_ids, parked=True))
     # The list of parked jobs includes the quarantined ones. But a node only marks a job as
@@ -118,7 +108,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         failing=await jobs("failing", attention.where),
         attention=await health_views.stalls(services, attention.problems),
         parked=parked,
-        overdue=await _with_status(services, actor, late[:JOBS]),
+        overdue=await _with_status(services, actor, [it.job for it in attention.stalls[:JOBS]]),
         totals=totals,
         server_problems=tuple(
             ServerProblemOut(
@@ -127,7 +117,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
             for problem in await server.problems(services, actor)
         ),
         expiring_keys=tuple(map(credential_views.credential, await expiring_keys(services, actor))),
-        has_uncounted=attention.is_cut or len(late) >= SEARCHED,
+        has_uncounted=attention.is_cut,
         undone_slots=await _undone_slots(services, actor),
     )
 
@@ -164,39 +154,3 @@ async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, .
             explanation = await explain_state(services, run, job)
             shown_runs[index] = with_explanation(shown_runs[index], explanation)
     return tuple(shown_runs)
-
-
-async def overdue(
-    services: Services, actor: Actor, held: Sequence[Hold], among: Sequence[Job] | None = None
-) -> list[Job]:
-    """Return jobs that should have started long ago, also those that wait for a worker.
-
-    Jobs that are parked, or under one of the holds, aren't expected to start. ``among``: the jobs
-    to check; None = all jobs of the actor. Raises ForbiddenError.
-    """
-    actor.require("read")
-    store = services.store
-    limit_us = services.clock.now_us() - UNSTARTED_US
-    project_ids = actor.project_ids if among is None else tuple({job.project_id for job in among})
-    unfinished = RunFilter(project_ids=project_ids, states=WAITING, future=False, now_us=limit_us)
-    runs = await store.list_runs(unfinished, SEARCHED)
-    late_runs = [run for run in runs if (run.due_us or run.key.slot_us) < limit_us]
-    waiting_ids = {run.key.job_id for run in late_runs}
-    # A run that was requested for a later time is meant to wait while its job is disabled.
-    late_even_if_disabled = {run.key.job_id for run in late_runs if not has_chosen_time(run.key)}
-
-    if among is None:
-        where = JobFilter(project_ids=project_ids, enabled=True, parked=False, order="next")
-        first_due, _ = await store.list_jobs(where, Page(limit=SEARCHED, max_bytes=PAGE_BYTES))
-        unread_ids = waiting_ids - {job.id for job in first_due}
-        among = [*first_due, *await store.get_jobs(sorted(unread_ids))]
-
-    overdue_jobs = []
-    for job in among:
-        if job.enabled:
-            is_late = job.id in waiting_ids or (job.next_slot_us or limit_us) < limit_us
-        else:
-            is_late = job.id in late_even_if_disabled
-        if is_late and not (job.parked or job.quarantined or holds.held_by(job, held)):
-            overdue_jobs.append(job)
-    return overdue_jobs

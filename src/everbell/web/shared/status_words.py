@@ -58,6 +58,8 @@ def next_words(times: Times, job: Job, status: JobStatus) -> Next:
         return Next(text=f"Retired: it has left its file, and will be deleted {deletion}")
     if start.obstacle == "stalled":
         return Next(text="Stalled", is_wrong=True, overdue_us=start.at_us)
+    if start.obstacle == "no_machine":
+        return Next(text="No machine can run it", is_wrong=True)
     if start.hold is not None:
         is_planned = start.hold.created_us > times.now_us
         return Next(text=f"{'Hold planned' if is_planned else 'On hold'} by {start.hold.who}")

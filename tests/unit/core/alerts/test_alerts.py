@@ -30,9 +30,9 @@ from everbell.usecases.alerts.alerts import (
     report_runs,
     starts_on_time,
     sync_configured_alert,
-    unsent,
 )
 from everbell.usecases.context import LOCAL
+from everbell.usecases.health import unsent_alerts
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.projects import projects, quotas
@@ -496,7 +496,8 @@ async def test_a_message_that_waits_for_its_retry_shows_the_last_error(small):
 
     [message] = await small.rows(alert)
     assert "wrong password" in await why_run(small.services, message, alert)
-    assert await unsent(small.store) == [("ops", "wrong password")]
+    [unsent] = await unsent_alerts.find(small.services, LOCAL)
+    assert (unsent.job.name, unsent.error) == ("ops", "wrong password")
 
 
 def intercept_reads_of_alerts(small, before_read):
