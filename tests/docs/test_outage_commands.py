@@ -85,3 +85,25 @@ def test_the_command_runs_the_periods_that_were_not_caught_up(store):
         installation.type(EVERY_PERIOD)
 
         assert nights_that_ran(installation) == [MONDAY, TUESDAY]
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        pytest.param(Job("backup"), id="default"),
+        pytest.param(Job("restart", misfire="skip"), id="misfire skip"),
+        pytest.param(Job("export", has_template=True, max_catch_up=1), id="too many periods"),
+    ],
+)
+def test_the_command_in_the_message_about_an_outage_runs_the_missed_nights(store, job):
+    story = OutageStory([job], down=range(MONDAY - 1, WEDNESDAY + 1))
+    with OutageInstallation(store, story) as installation:
+        installation.play()
+        caught_up = nights_that_ran(installation)
+        [message] = installation.alerts
+        [command] = installation.advice()
+
+        installation.type(command)
+
+        assert message.startswith("No node ran for 4 min")
+        assert sorted(caught_up + nights_that_ran(installation)) == [MONDAY, TUESDAY, WEDNESDAY]

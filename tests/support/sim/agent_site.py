@@ -101,7 +101,7 @@ class AgentSite:
         for run in reversed(await self.runs_of(self._alert)):
             action = self._alert.definition.action
             work = Mock(run=run, work_id=run.id, project_name="p", action=action)
-            found.append(await AlertReader(self.store, work).message(self.services.clock.now_us()))
+            found.append(await AlertReader(self.store, work).message(self.services.clock))
         return [message for message in found if message is not None]
 
     async def output(self):

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.alerts.outages import read_outages
 from everbell.core.alerts.periods import choose_periods, counted_names, is_closed, note_urgent
 from everbell.core.batching import batching
 from everbell.core.health.health import RESULTS, Examiner
@@ -228,11 +229,13 @@ async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: in
     """Return whether an alert should report a run as late.
 
     A job that stays late is reported once, like a job that keeps failing. A delay that a hold or a
-    drain has caused is not reported.
+    drain has caused is not reported, and an outage has its own message.
     """
     if not is_late(run, job, now_us):  # the usual answer, which needs no query
         return False
     if await store.recall([reported_scope(alert, "late", run)]):
+        return False
+    if any(outage.covers(run.key.slot_us) for outage in await read_outages(store, [alert.id])):
         return False
     examiner = Examiner(store, now_us)
 

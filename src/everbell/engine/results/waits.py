@@ -5,44 +5,27 @@ moves in two cases. After an *outage*, a time in which no node ran, the heartbea
 that time back. When a job's ``wait`` changes, ``needs.py`` applies the new value.
 """
 
-import logging
 from collections.abc import Sequence
 
-from msgspec.structs import replace
-
-from everbell.config.schema import NodeSettings
-from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.policies import Needs
 from everbell.domain.ledger.outage import Outage
 from everbell.domain.pipelines.needs import wait_us
-from everbell.domain.remembered import topic
 from everbell.domain.run import RunKey
-from everbell.domain.times import US, duration_text
 from everbell.ports.needs import MovedWait, WaitingRun
-from everbell.ports.store import DefinitionStore, Store
-
-log = logging.getLogger(__name__)
+from everbell.ports.store import Store
 
 PAGE = 500
 """How many waiting runs are read or moved at once."""
-MISSED_HEARTBEATS = 2
-"""It counts as an outage once all nodes have been silent for this many heartbeat intervals."""
-TAKEOVER_LEASES = 2
-"""After a crash, the runs of the dead nodes may not continue for this many leases."""
 
 
-async def extend_after_outage(store: Store, settings: NodeSettings, now_us: int) -> None:
-    """Give waiting runs back the time in which no node was running. Raises StoreError.
+async def extend_waits(store: Store, outage: Outage, now_us: int) -> int:
+    """Give waiting runs back the time of an outage; return how many. Raises StoreError.
 
-    Call it before the heartbeat that ends an outage: then no node claims a run before this is done.
     Nodes that return at the same moment may each do it; a run still gets at most one whole wait.
     """
-    outage = await _outage_until(store, settings, now_us)
-    if outage is None:
-        return
     # Read all first: a run that was moved would be on a later page again.
     page = await store.waiting_runs(outage.from_us, PAGE)
     pages = [page]
@@ -52,43 +35,7 @@ async def extend_after_outage(store: Store, settings: NodeSettings, now_us: int)
     count = 0
     for page in pages:
         count += await _move(store, page, now_us, outage)
-    if count:
-        downtime = duration_text((now_us - outage.from_us) // US)
-        log.info("no node was running for %s; runs that get more time to wait: %d", downtime, count)
-
-
-async def _outage_until(store: Store, settings: NodeSettings, now_us: int) -> Outage | None:
-    """Return the outage that is ending now; None = a scheduler or worker was running just now."""
-    servers = [node for node in await store.list_nodes() if not node.is_agent]
-    working = [node for node in servers if "scheduler" in node.roles or "worker" in node.roles]
-    nodes = [await _as_last_working(store, node) for node in working]
-    if not nodes:
-        return None
-    last = max(nodes, key=lambda node: node.heartbeat_us)
-    if now_us - last.heartbeat_us <= MISSED_HEARTBEATS * settings.heartbeat * US:
-        return None
-    has_crashed = last.state in LIVING  # otherwise it would have left the cluster
-    takeover_us = int(TAKEOVER_LEASES * settings.lease * US) if has_crashed else 0
-    return Outage(last.heartbeat_us, now_us + takeover_us)
-
-
-async def note_finishing(store: DefinitionStore, node_id: str, now_us: int) -> None:
-    """Record that a node starts no more runs, although its heartbeats continue."""
-    await store.remember(topic("finishing", node_id), "", str(now_us).encode(), now_us)
-
-
-async def _as_last_working(store: DefinitionStore, node: Node) -> Node:
-    """Return a node as if it had left when it stopped starting runs; see ``note_finishing``.
-
-    A node that release 1.1 has left in the database has no such time, and is returned unchanged.
-    """
-    if not node.is_finishing:
-        return node
-    notes = await store.recall([topic("finishing", node.id)])
-    if not notes:
-        return node
-    _, _, finishing_since_us = notes[0]
-    return replace(node, heartbeat_us=int(finishing_since_us), state="left")
+    return count
 
 
 async def follow_changes(store: Store, runs: Sequence[WaitingRun], now_us: int) -> int:

@@ -2,9 +2,8 @@
 
 from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.jobs.definition import Definition
+from everbell.executors.notify.action_text import DJANGO_COMMAND, DJANGO_TASK
 
-_DJANGO_COMMAND = "everbell.django.calls:run_command"
-_DJANGO_TASK = "everbell.django.backend:run_task"
 _IN_SETTINGS = '"timeout" in SCHEDULED_JOBS, in seconds'
 
 
@@ -14,10 +13,10 @@ def timeout_advice(definition: Definition) -> str:
     if not isinstance(action, PythonAction) or not action.app:
         return _edit_advice(definition, "everbell job edit")
     function = action.function.partition("#")[0]  # further jobs of a function have a suffix
-    if function == _DJANGO_TASK:
+    if function == DJANGO_TASK:
         alias = action.kwargs.get("backend", "default")
         return f'raise "timeout" in TASKS["{alias}"]["OPTIONS"], in seconds'
-    if function == _DJANGO_COMMAND:
+    if function == DJANGO_COMMAND:
         if action.args != (definition.name,):
             return f"raise {_IN_SETTINGS}"
         # An entry of the setting can have its command's name, and is then stored like the class.

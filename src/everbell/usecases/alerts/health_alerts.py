@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.deduplication import AlertStates, after_of
+from everbell.core.alerts.outages import read_outages
 from everbell.core.health.health import Examiner
 from everbell.core.health.pauses import enabled_us
 from everbell.core.health.records import keep_in_view, read_record, store_record
@@ -29,6 +30,7 @@ from everbell.domain.health.facts import Facts, Problem
 from everbell.domain.health.finished_work import failed_runs, last_success
 from everbell.domain.health.health import problems
 from everbell.domain.health.remembering import WRITE_DELAY_US, to_remember
+from everbell.domain.health.stalls import OVERDUE_US
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.remembered import ATTENTION
@@ -303,6 +305,12 @@ async def _new_stall(store: DefinitionStore, case: _Case, stall: Problem) -> _Ne
     alert = case.alert
     if not has_event(alert, "missed") or await case.alert_states.knows_stall(alert, stall.since_us):
         return None
+    # The message about an outage has its missed slots, and other work is overdue only if it stays
+    # undone after the outage. Such a stall gets no state, because that would end in "works again".
+    for outage in await read_outages(store, [alert.id]):
+        is_recent = case.now_us < outage.to_us + OVERDUE_US
+        if outage.covers(stall.since_us) and (stall.is_missed or is_recent):
+            return None
     was_reported = await _was_reported_without_state(store, case, stall)
     alert_state = AlertState(
         on="missed",

@@ -23,7 +23,7 @@ from everbell.domain.errors import LimitError, StoreUnavailable
 from everbell.domain.jobs.action_rules import alert_problems
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.policies import OnFailure
+from everbell.domain.jobs.policies import Misfire, OnFailure
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts.alerts import (
@@ -223,11 +223,11 @@ async def test_a_failed_message_causes_no_message(small):
 
 
 @on_small_cluster()
-async def test_missed_runs_are_reported_with_their_number(small):
+async def test_missed_runs_of_a_short_outage_are_reported_with_their_number(small):
     alert = await make_alert(small, on=("missed",))
-    job = await small.job("a", schedule="@every 10s")
+    job = await small.job("a", schedule="@every 10s", misfire=Misfire(policy="skip"))
     crash_node(small)
-    await passes(200)
+    await passes(105)
 
     send_messages_by_script(small.boot())
     await passes(10)
@@ -284,15 +284,13 @@ async def test_a_job_that_stays_late_is_reported_once(small):
     assert await reported_runs(small, alert) == [first_late.id]
 
 
-@pytest.mark.parametrize("checks_in_outage", [1, 0])
 @on_small_cluster()
-async def test_a_run_after_an_outage_is_late_and_reported_once(small, checks_in_outage):
+async def test_a_run_that_was_reported_as_late_during_an_outage_is_not_reported_again(small):
     alert = await make_alert(small, on=("late",))
     job = await small.job("a", schedule="@every 400s")
     crash_node(small)
     await passes(400 + 310)
-    for _ in range(checks_in_outage):
-        await report_runs(small.services)
+    await report_runs(small.services)
 
     send_messages_by_script(small.boot())
     await passes(5)

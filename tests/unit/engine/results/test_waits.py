@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from everbell.config.schema import NodeSettings
 from everbell.domain.jobs.policies import Needs
 from everbell.domain.times import US
-from everbell.engine.results.waits import extend_after_outage
+from everbell.engine.cluster.outages import end_outage
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
@@ -115,8 +115,8 @@ async def test_two_nodes_that_return_together_give_at_most_one_whole_wait(small)
     return_us = small.clock.now_us()
 
     # Each node sees the outage, because neither has written its heartbeat yet.
-    await extend_after_outage(small.store, NodeSettings(), return_us)
-    await extend_after_outage(small.store, NodeSettings(), return_us)
+    await end_outage(small.store, small.clock, NodeSettings(), "sim", return_us)
+    await end_outage(small.store, small.clock, NodeSettings(), "sim", return_us)
 
     [waiting] = await small.store.waiting_runs(0, 10)
     assert waiting.due_us == return_us + 100 * US

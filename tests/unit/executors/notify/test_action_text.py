@@ -2,7 +2,13 @@
 
 import pytest
 
-from everbell.domain.jobs.actions import CommandAction, ContainerAction, HttpAction, ScriptAction
+from everbell.domain.jobs.actions import (
+    CommandAction,
+    ContainerAction,
+    HttpAction,
+    PythonAction,
+    ScriptAction,
+)
 from everbell.executors.notify.action_text import action_text
 
 
@@ -55,3 +61,15 @@ def test_a_long_script_is_cut():
     assert kind == "Script"
     assert text[:22] == "echo hello; echo hello"
     assert len(text) == 203
+
+
+@pytest.mark.parametrize(
+    ("function", "fields", "shown"),
+    [
+        ("calls:run_command", {"args": ("clean", "--all")}, ("Command", "manage.py clean --all")),
+        ("calls:run_function", {"args": ("shop:sync", [], {})}, ("Function", "shop:sync")),
+        ("backend:run_task", {"kwargs": {"task": "shop.mail"}}, ("Function", "shop.mail")),
+    ],
+)
+def test_a_django_job_is_named_by_the_code_of_the_project(function, fields, shown):
+    assert action_text(PythonAction(function=f"everbell.django.{function}", **fields)) == shown

@@ -435,3 +435,17 @@ async def test_a_run_is_late_five_minutes_after_the_job_that_it_needs_has_ended(
 
     await check_for_late_runs(small, after_s=330)  # 08:11:42, over five minutes after `a`
     assert receivers.titles(A) == ["b is late"]
+
+
+@on_small_cluster()
+async def test_the_title_has_the_error_of_an_exception_once_and_in_whole_words(small):
+    receivers = Receivers(small)
+    await receivers.alert(MAIL)
+    error = "OperationalError: " + "the connection failed; " * 5
+    prints(small, f"django.db.utils.{error}\n", Outcome(state="failed", error=error))
+
+    await small.start(await small.job("get_email"))
+    await passes(1)
+
+    shown = "OperationalError: " + "the connection failed; " * 3 + "the…"
+    assert receivers.titles(MAIL) == [f"get_email failed: {shown}"]

@@ -1,0 +1,181 @@
+"""The message after an outage: when no node ran, what catches up, and what won't run."""
+
+from dataclasses import dataclass
+from shlex import quote
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from everbell.domain.alerts.alerts import has_event, is_crowded_out, reports
+from everbell.domain.alerts.outages import DECIDED_WITHIN_US, ReportedOutage
+from everbell.domain.amounts import count
+from everbell.domain.job import Job
+from everbell.domain.jobs.actions import AlertOn
+from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
+from everbell.domain.run import PLANNED, Run
+from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.states import FINAL
+from everbell.domain.schedule.base import aware
+from everbell.domain.times import MINUTE_US, US, iso, local_text, rough_duration
+from everbell.domain.work.advice import can_repeat
+from everbell.domain.work.each_slot import each_slot_counts
+from everbell.executors.notify.commands import IF_EACH_COUNTS, Command
+from everbell.executors.notify.message import LISTED, Message, SummaryLine
+from everbell.ports.clock import Clock
+from everbell.ports.store import RunFilter, Store
+
+PAGE = 1000
+POLL_S = 0.5
+
+
+@dataclass
+class _Effect:
+    """What an outage did to the slots of one job. ``first`` is the earliest of their runs."""
+
+    first: Run
+    caught_up: int = 0
+    missed: int = 0
+
+    @property
+    def text(self) -> str:
+        """The effect in words, to follow the job's name."""
+        parts = [f"catches up {count(self.caught_up, 'run')}"] if self.caught_up else []
+        if self.missed:
+            parts.append(f"{count(self.missed, 'run')} won't run")
+        return "; ".join(parts)
+
+
+async def read_outage_message(
+    store: Store, clock: Clock, outage: ReportedOutage, project: str, zone: ZoneInfo
+) -> Message | None:
+    """Return the message; None = no job of the alert was affected. Raises StoreError."""
+    while clock.now_us() < outage.to_us + DECIDED_WITHIN_US and await store.due(outage.to_us, 1):
+        await clock.sleep(POLL_S)
+    alerts = await store.get_jobs([outage.alert_id])
+    if not alerts:
+        return None
+    [alert] = alerts
+    effects = await _read_effects(store, alert.project_id, outage)
+    job_ids = sorted(effects)
+    affected: list[tuple[Job, _Effect]] = []
+    for start in range(0, len(job_ids), PAGE):
+        jobs = await store.get_jobs(job_ids[start : start + PAGE])
+        affected += [(job, effects[job.id]) for job in jobs if reports(alert, job)]
+    return _message(alert, outage, affected, project, zone) if affected else None
+
+
+async def _read_effects(
+    store: Store, project_id: int, outage: ReportedOutage
+) -> dict[int, _Effect]:
+    """Count the slots that the outage has delayed or dropped, by job id."""
+    where = RunFilter(
+        project_ids=(project_id,),
+        from_us=outage.first_slot_us,
+        to_us=outage.to_us,
+        future=None,
+        oldest_first=True,
+    )
+    # A node that crashed may have worked for a moment after its last heartbeat.
+    stopped_us = outage.from_us + MINUTE_US
+    effects: dict[int, _Effect] = {}
+    runs = await store.list_runs(where, PAGE)
+    while runs:
+        for run in runs:
+            is_planned = run.trigger in PLANNED or is_later(run.key)
+            if not is_planned or (run.started_us or run.finished_us or stopped_us) < stopped_us:
+                continue
+            if run.state == "missed" or is_crowded_out(run):
+                effects.setdefault(run.key.job_id, _Effect(run)).missed += run.count
+            elif run.started_us or run.state not in FINAL:
+                effects.setdefault(run.key.job_id, _Effect(run)).caught_up += 1
+        runs = await store.list_runs(where, PAGE, runs[-1].key)
+    return effects
+
+
+def _message(
+    alert: Job,
+    outage: ReportedOutage,
+    affected: list[tuple[Job, _Effect]],
+    project: str,
+    zone: ZoneInfo,
+) -> Message:
+    def urgency(item: tuple[Job, _Effect]) -> tuple[bool, bool, int, str]:
+        # A missed run matters most if nothing makes up for it, and if its job runs rarely.
+        job, effect = item
+        return not effect.missed, _is_made_up_for(job, effect), effect.missed, job.name
+
+    affected.sort(key=urgency)
+    listed = affected[:LISTED]
+    unlisted = len(affected) - len(listed)
+    lines = [SummaryLine(job.name, effect.text, bool(effect.missed)) for job, effect in listed]
+    facts = [
+        ("Project", project or DEFAULT_PROJECT),
+        ("From", local_text(outage.from_us, zone)),
+        ("To", local_text(outage.to_us, zone)),
+        *((line.job, line.text) for line in lines),
+    ]
+    if unlisted:
+        facts.append(("and", f"{unlisted} more"))
+
+    catching_up = sum(bool(effect.caught_up) for _, effect in affected)
+    missing = sum(bool(effect.missed) for _, effect in affected)
+    totals = [count(catching_up, "job catches up", "jobs catch up")] if catching_up else []
+    if missing:
+        totals.append(f"{count(missing, 'job')} missed runs")
+    duration = rough_duration((outage.to_us - outage.from_us) / US)
+    events = [_event(alert, outage, job, effect) for job, effect in listed]
+    return Message(
+        title=f"No node ran for {duration}: {', '.join(totals)}",
+        facts=facts,
+        commands=_commands(outage, affected, project, zone),
+        events=[event for event in events if has_event(alert, event["event"])],
+        listed=lines,
+        unlisted=unlisted,
+        unlisted_levels=frozenset({"failure" if missing else "warning"}),
+        outage={"from": iso(outage.from_us), "to": iso(outage.to_us)},
+    )
+
+
+def _is_made_up_for(job: Job, effect: _Effect) -> bool:
+    return bool(effect.caught_up) and not each_slot_counts(job.definition)
+
+
+def _commands(
+    outage: ReportedOutage, affected: list[tuple[Job, _Effect]], project: str, zone: ZoneInfo
+) -> list[Command]:
+    """Return a command for each job. One for all would also run each slot of the frequent jobs."""
+
+    def retry(name: str, since_us: int) -> str:
+        since = aware(since_us, zone).isoformat(timespec="seconds")
+        options = f"--job {quote(name)} --since {since}{project_flag(project)}"
+        return f"everbell failed retry --include earlier --include never_ran {options}"
+
+    owing = [(job, effect) for job, effect in affected if effect.missed and can_repeat(job)]
+    commands = [
+        (
+            IF_EACH_COUNTS if _is_made_up_for(job, effect) else "Run them",
+            retry(job.name, effect.first.key.slot_us),
+        )
+        for job, effect in owing[:LISTED]
+    ]
+    if len(owing) > 1:  # a full chat message loses the commands that repeat for each job
+        commands.append(("For any job", retry("NAME", outage.from_us)))
+    return [*commands, ("More", "everbell status")]
+
+
+def _event(alert: Job, outage: ReportedOutage, job: Job, effect: _Effect) -> dict[str, Any]:
+    """Return a job's part of the outage for programs, with the fields of any other event."""
+    run = effect.first
+    is_missed = effect.missed and (has_event(alert, "missed") or not effect.caught_up)
+    on: AlertOn = "missed" if is_missed else "late"
+    return {
+        "event": on,
+        "job": job.name,
+        "run": run.id,
+        "at": iso(outage.to_us),
+        "failures": effect.missed if is_missed else 0,
+        "output": "",
+        "machine": "",
+        "state": run.state,
+        "code": run.code,
+        "error": run.error,
+    }
