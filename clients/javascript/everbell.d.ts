@@ -164,9 +164,10 @@ export interface Jobs {
   backfill (job: JobRef, options: InProject & schemas.BackfillIn): Promise<schemas.BackfillOut>
   /** Cancel the unfinished backfills that include a job, with the runs of their other jobs. */
   cancelBackfill (job: JobRef, options?: InProject & schemas.BackfillCancelIn): Promise<schemas.BackfillCancelOut>
-  /** Simulate an outage: `down` has local times on the day `date`, such as '02:00-05:00'. */
-  simulate (query: InProject & {
-    down: string, date: string, zone?: string, job?: JobRef, takes?: number,
+  /** Simulate an outage: `down` has local times on the day `date`, such as '02:00-05:00'.
+   * Without `down`, the response has the `quiet` windows. */
+  simulate (query?: InProject & {
+    down?: string, date?: string, zone?: string, job?: JobRef, takes?: number,
     limit?: number, cursor?: number | string
   }): Promise<schemas.SimulateOut>
   run (job: JobRef, options?: InProject & Repeatable & schemas.RunNow): Promise<schemas.RunOut>

@@ -370,6 +370,7 @@ class JobFateJson(TypedDict, closed=True):
     fates: list[FateJson]
     more: int
     note: str
+    takes: float | None
 
 class JobJson(TypedDict, closed=True):
     id: int
@@ -686,6 +687,12 @@ class ProjectJson(TypedDict, closed=True):
     created_at: str
     updated_at: str
 
+class QuietJson(TypedDict, closed=True):
+    day: list[OutageJson]
+    week: list[OutageJson]
+    frequent: list[str]
+    without_history: list[str]
+
 class RemarkJson(TypedDict, closed=True):
     line: int
     level: str
@@ -821,6 +828,7 @@ class SimulateJson(TypedDict, closed=True):
     outages: list[OutageJson]
     jobs: list[JobFateJson]
     next: str | None
+    quiet: QuietJson | None
 
 class SkippedJson(TypedDict, closed=True):
     skipped: RunJson

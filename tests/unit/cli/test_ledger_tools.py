@@ -224,6 +224,18 @@ def test_simulate_prints_the_outage_in_local_time_and_a_summary(cli, nightly_at_
     assert "nightly: 1 caught up, 2 runs; misfire latest, overlap skip" in cli.err
 
 
+def test_simulate_names_the_run_that_an_outage_cuts(cli, nightly_at_0230_in_stockholm):
+    assert cli("simulate", "--down", "03:10-05:00", "--takes", "20m", *CLOCK_CHANGE) == 0
+
+    assert "the outage would cut 1 run: nightly of 2027-03-28 03:00:00 CEST" in cli.err
+
+
+def test_simulate_without_an_outage_prints_the_quiet_windows(cli, nightly_at_0230_in_stockholm):
+    assert cli("simulate", "--takes", "20m", "--date", "tomorrow") == 0
+
+    assert [line.split()[0] for line in cli.out.splitlines()[1:]] == ["day"] * 2 + ["week"] * 3
+
+
 def test_simulate_refuses_an_invalid_range_date_or_zone(cli, nightly):
     assert cli("simulate", "--down", "1-5", "--date", "2027-03-28") == EXIT_USAGE
     assert "error: down is '1-5'\nhint: a range such as 02:00-05:00" in cli.err

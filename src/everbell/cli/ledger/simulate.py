@@ -1,5 +1,6 @@
 """``everbell simulate``: shows what would happen during an outage."""
 
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -23,11 +24,14 @@ from everbell.cli.output import (
 from everbell.cli.values import (
     DURATION,
 )
+from everbell.domain.amounts import some, span
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import (
         FateJson,
         JobFateJson,
+        OutageJson,
+        QuietJson,
     )
 
 
@@ -39,7 +43,6 @@ _OUTCOMES = {"late": "runs late", "catch_up": "caught up", "again": "runs again"
     "--down",
     metavar="HH:MM-HH:MM",
     multiple=True,
-    required=True,
     help="When no node runs, such as 22:00-2:00. Repeatable.",
 )
 @click.option(
@@ -55,16 +58,24 @@ _OUTCOMES = {"late": "runs late", "catch_up": "caught up", "again": "runs again"
 )
 @click.option("--job", "job_key", metavar="JOB", help="Only this job.")
 @project_option
-@click.option("--takes", type=DURATION, default="0s", help="How long each run lasts (default: 0s).")
+@click.option(
+    "--takes", type=DURATION, help="How long each run lasts (default: as usual for its job)."
+)
 def simulate(
-    down: tuple[str, ...], job_key: str | None, project: str | None, takes: float, **options: Any
+    down: tuple[str, ...],
+    job_key: str | None,
+    project: str | None,
+    takes: float | None,
+    **options: Any,
 ) -> None:
-    """Show which runs an outage would delay, skip or lose.
+    """Show which runs an outage would cut, delay, skip or lose.
 
+    Without --down, show the longest windows of the next day and week in which no job runs.
     Nothing is started, and no node is needed.
     """
     api = connect(state())
-    query = {**options, "down": down, "project": project, "takes": round(takes)}
+    takes_s = None if takes is None else round(takes)
+    query = {**options, "down": down or None, "project": project, "takes": takes_s}
     if job_key:
         query["job"] = get_job(api, job_key, project)["id"]
     answer = api.call("simulate", query=query)
@@ -74,6 +85,9 @@ def simulate(
         data = {**page, "jobs": [*data["jobs"], *page["jobs"]]}
     if state().form == "json":
         print_json({**answer, "data": data})
+        return
+    if quiet := data.get("quiet"):  # a server of 2.0 has no such field
+        _print_quiet(quiet, data["timezone"])
         return
     for outage in data["outages"]:
         start = local_time(outage["from"], data["timezone"])
@@ -88,6 +102,46 @@ def simulate(
     print_answer({"data": rows}, [*columns, ("NOTE", "note")])
     for job in data["jobs"]:
         say(_job_summary(job))
+    cut = [
+        f"{row['job']} of {local_time(row['slot'], row['timezone'])}"
+        for row in rows
+        if row["what"] in {"again", "lost"}
+    ]
+    if cut:
+        say(f"the outage would cut {count(len(cut), 'run')}: {some(cut)}")
+    _note_unknown([job["job"] for job in data["jobs"] if job["fates"] and job.get("takes") is None])
+
+
+def _print_quiet(quiet: QuietJson, zone: str) -> None:
+    rows = [
+        {
+            "next": horizon,
+            "start": window["local_from"],
+            "end": window["local_to"],
+            "timezone": zone,
+            "length": _length(window),
+        }
+        for horizon, windows in (("day", quiet["day"]), ("week", quiet["week"]))
+        for window in windows
+    ]
+    columns = [("NEXT", "next"), ("QUIET FROM", "start"), ("UNTIL", "end"), ("LENGTH", "length")]
+    if rows:
+        print_answer({"data": rows}, columns)
+    if not quiet["day"]:
+        say(f"a job runs in every minute of the next {'day' if rows else 'week'}")
+    if quiet["frequent"]:
+        say(f"not counted, because they start at least every 5 minutes: {some(quiet['frequent'])}")
+    _note_unknown(quiet["without_history"])
+
+
+def _length(window: OutageJson) -> str:
+    length = datetime.fromisoformat(window["to"]) - datetime.fromisoformat(window["from"])
+    return span(length.total_seconds())
+
+
+def _note_unknown(names: list[str]) -> None:
+    if names:
+        say(f"no usual duration is known, so these count as instant (see --takes): {some(names)}")
 
 
 def _job_summary(job: JobFateJson) -> str:
@@ -101,6 +155,8 @@ def _job_summary(job: JobFateJson) -> str:
         notes.append(f"{count(job['more'], 'more line')} not shown")
     tail = f" ({'; '.join(notes)})" if notes else ""
     policies = f"misfire {job['misfire']}, overlap {job['overlap']}"
+    if takes_s := job.get("takes"):
+        policies += f"; a run takes {span(takes_s)}"
     return f"{job['job']}: {counts or 'nothing'}; {policies}{tail}"
 
 

@@ -5,6 +5,7 @@
 *look-ahead*).
 """
 
+import math
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
@@ -86,6 +87,8 @@ class OutageSimulation:
         first_outage_us = outages[0].from_us
         slot_before_us = self._schedule.previous_us(first_outage_us)
         begin_us = first_outage_us - 1 if slot_before_us is None else slot_before_us
+        if self._max_active != 1:  # the runs of earlier slots may still be active too
+            begin_us = min(begin_us, first_outage_us - self._takes_us)
         self._cursor = self._schedule.next_us(begin_us - 1)
         now_us = begin_us - self._limits.look_ahead_us
         slot_after_us = self._schedule.next_us(outages[-1].to_us)
@@ -104,7 +107,7 @@ class OutageSimulation:
         return self._in_order()
 
     def _in_order(self) -> list[SimulatedSlot]:
-        return sorted(self.outcomes, key=lambda fate: (fate.slot_us, fate.at_us or 0))
+        return sorted(self.outcomes, key=lambda fate: (fate.slot_us, fate.at_us or math.inf))
 
     def _is_over(self, step_us: int, slot_after_us: int | None) -> bool:
         """Return whether the queue is empty and the first slot after the outages has passed."""
@@ -117,7 +120,7 @@ class OutageSimulation:
         steps = []
         # The end of a run matters only if a queued run or a postponed slot waits for it.
         if self._queue or self._postponed_until_us is not None:
-            steps = [run.end_us for run in self._active if run.end_us > now_us]
+            steps = [max(run.end_us, now_us) for run in self._active]  # it may take no time
         if self._postponed_until_us is not None:
             steps.append(max(self._postponed_until_us, now_us))
         elif self._cursor is not None:

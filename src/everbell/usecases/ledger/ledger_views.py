@@ -1,6 +1,6 @@
 """The public forms of the results of ``backfill``, ``why``, ``verify`` and ``simulate``."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 import msgspec
@@ -18,6 +18,7 @@ from everbell.shapes.ledger import (
     FindingOut,
     JobFateOut,
     OutageOut,
+    QuietOut,
     SimulateOut,
     SlotOutcomeOut,
     VerifyOut,
@@ -140,22 +141,35 @@ def verified(it: Verified, stalled: tuple[StallOut, ...] = ()) -> VerifyOut:
     )
 
 
-def simulated(it: Simulated, takes_s: float) -> SimulateOut:
+def simulated(simulation: Simulated, takes_s: float | None) -> SimulateOut:
     """Show what an outage would do."""
-    simulation = it
-    outages = tuple(
-        OutageOut(
-            from_=iso(outage.from_us),
-            to=iso(outage.to_us),
-            local_from=iso_in(outage.from_us, simulation.zone),
-            local_to=iso_in(outage.to_us, simulation.zone),
-        )
-        for outage in simulation.outages
+    zone = simulation.zone
+    quiet = simulation.quiet
+    quiet_out = quiet and QuietOut(
+        day=_periods(quiet.day, zone),
+        week=_periods(quiet.week, zone),
+        frequent=tuple(job.name for job in quiet.frequent),
+        without_history=tuple(job.name for job in quiet.without_history),
     )
-    jobs = tuple(_simulated_job(job_result) for job_result in simulation.jobs)
-    after = None if simulation.after is None else str(simulation.after)
     return SimulateOut(
-        timezone=simulation.zone, takes=takes_s, outages=outages, jobs=jobs, next=after
+        timezone=zone,
+        takes=takes_s or 0.0,
+        outages=_periods(simulation.outages, zone),
+        jobs=tuple(_simulated_job(job_result) for job_result in simulation.jobs),
+        next=None if simulation.after is None else str(simulation.after),
+        quiet=quiet_out,
+    )
+
+
+def _periods(periods: Iterable[tuple[int, int]], zone: str) -> tuple[OutageOut, ...]:
+    return tuple(
+        OutageOut(
+            from_=iso(from_us),
+            to=iso(to_us),
+            local_from=iso_in(from_us, zone),
+            local_to=iso_in(to_us, zone),
+        )
+        for from_us, to_us in periods
     )
 
 
@@ -185,4 +199,5 @@ def _simulated_job(job_result: JobResult) -> JobFateOut:
         misfire=definition.misfire.policy,
         overlap=definition.overlap,
         fates=fates,
+        takes=job_result.takes_s,
     )

@@ -17,6 +17,7 @@ from everbell.domain.schedule.explain import mark_slots
 from everbell.domain.times import DAY_US, US, parse_time
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.ledger import quiet_times
 
 DOWN_MAX = 20
 SLOTS_MAX = 200
@@ -32,13 +33,14 @@ class SimulateRequest(Record, frozen=True):
     """The outages and jobs to simulate.
 
     ``down`` has times such as ``22:00-02:00`` on ``day`` in ``zone``; they may end on the next day.
-    ``day`` is a text that ``domain.times`` reads, such as ``tomorrow``. Each run lasts ``takes_s``.
+    ``day`` is a text that ``domain.times`` reads, such as ``tomorrow``. Without ``down``, the
+    answer has the quiet windows from that day on. Each run lasts ``takes_s``; None = as usual.
     """
 
     down: tuple[str, ...]
     day: str = "today"
     zone: str = "UTC"
-    takes_s: float = 0.0
+    takes_s: float | None = None
     project_id: int | None = None
     job: Job | None = None
     after: int = 0
@@ -60,6 +62,8 @@ class JobResult(Record, frozen=True):
     outcomes: tuple[SlotResult, ...]
     more: int = 0
     note: str = ""
+    takes_s: float | None = None
+    """How long each run was assumed to last; None = unknown, which counts as no time."""
 
 
 class Simulated(Record, frozen=True):
@@ -69,12 +73,25 @@ class Simulated(Record, frozen=True):
     zone: str
     jobs: tuple[JobResult, ...]
     after: int | None = None
+    quiet: quiet_times.QuietTimes | None = None
 
 
 async def simulate(services: Services, actor: Actor, request: SimulateRequest) -> Simulated:
     """Return what would happen to planned runs if no node is running. Raises ValidationError."""
     actor.require("read")
-    outages = _outages_of(request, services.clock.now_us())
+    now_us = services.clock.now_us()
+    day, zone = _day_of(request, now_us)
+    if not request.down:
+        asked = quiet_times.QuietRequest(
+            from_us=max(_instant(day, 0, 0, zone, fold=0), now_us),
+            project_id=request.project_id,
+            jobs=[request.job] if request.job else [],
+            takes_s=request.takes_s,
+        )
+        quiet = await quiet_times.find(services, actor, asked)
+        return Simulated(outages=(), zone=request.zone, jobs=(), quiet=quiet)
+
+    outages = _outages_of(request, day, zone)
     engine = services.settings.engine
     limits = PlannerOptions(
         look_ahead_us=int(engine.look_ahead * US), grace_us=int(engine.misfire_grace * US)
@@ -90,13 +107,13 @@ async def simulate(services: Services, actor: Actor, request: SimulateRequest) -
         )
         after = jobs[-1].id if total > len(jobs) else None
     compute = services.offload.run
-    takes_us = int(request.takes_s * US)
-    results = [await compute(_simulate_job, job, outages, limits, takes_us) for job in jobs]
+    takes_s = await quiet_times.run_durations(services, jobs, request.takes_s)
+    results = [await compute(_simulate_job, job, outages, limits, takes_s[job.id]) for job in jobs]
     return Simulated(outages=tuple(outages), zone=request.zone, jobs=tuple(results), after=after)
 
 
-def _outages_of(request: SimulateRequest, now_us: int) -> list[Outage]:
-    """Parse the times of the outages. Raises ValidationError."""
+def _day_of(request: SimulateRequest, now_us: int) -> tuple[date, ZoneInfo]:
+    """Parse the day and its time zone. Raises ValidationError."""
     if zone_problem(request.zone) is not None:
         raise _invalid("/zone", f"is {request.zone[:40]!r}", "an IANA name, such as Europe/Berlin")
     zone = ZoneInfo(request.zone)
@@ -107,8 +124,12 @@ def _outages_of(request: SimulateRequest, now_us: int) -> list[Outage]:
         raise _invalid("/date", f"is {request.day[:40]!r}", example) from None
     if not 0 < day_us < _LAST_US:
         raise _invalid("/date", f"is {request.day}", example)
-    day = (_EPOCH + timedelta(microseconds=day_us)).astimezone(zone).date()
-    if not 0 < len(request.down) <= DOWN_MAX:
+    return (_EPOCH + timedelta(microseconds=day_us)).astimezone(zone).date(), zone
+
+
+def _outages_of(request: SimulateRequest, day: date, zone: ZoneInfo) -> list[Outage]:
+    """Parse the times of the outages. Raises ValidationError."""
+    if len(request.down) > DOWN_MAX:
         raise _invalid("/down", f"has {len(request.down)} outages", f"1 to {DOWN_MAX}")
     outages: list[Outage] = []
     for text in request.down:
@@ -154,7 +175,7 @@ def _invalid(pointer: str, message: str, hint: str) -> ValidationError:
 
 
 def _simulate_job(
-    job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: int
+    job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_s: float | None
 ) -> JobResult:
     if job.definition.on_each:
         note = f"runs on each machine; its copies have the slots, as in `{job.name:.80}@web1`"
@@ -165,7 +186,7 @@ def _simulate_job(
         return JobResult(job=job, counts={}, outcomes=(), note=f"invalid schedule: {error.message}")
     if schedule is None:
         return JobResult(job=job, counts={}, outcomes=(), note="has no schedule")
-    simulation = OutageSimulation(job.definition, schedule, limits, takes_us)
+    simulation = OutageSimulation(job.definition, schedule, limits, int((takes_s or 0) * US))
     outcomes = simulation.run(outages)
     counts: Counter[str] = Counter()
     for outcome in outcomes:
@@ -188,4 +209,5 @@ def _simulate_job(
         ),
         more=max(len(outcomes) - SLOTS_MAX, 0),
         note=note,
+        takes_s=takes_s,
     )

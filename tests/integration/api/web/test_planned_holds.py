@@ -134,3 +134,16 @@ async def test_cancelling_a_plan_leaves_the_other_plans(world, admin):
     await admin.press("Cancel the hold")
 
     assert {hold["target_id"] for hold in await planned_holds(world)} == {1, 3}
+
+
+async def test_the_form_shows_quiet_windows_and_the_runs_of_its_time_without_holding(world, admin):
+    await world.job(name="backup", schedule="0 6 * * *")
+    await world.job(name="report", schedule="0 9 * * *")
+    await admin.open("holds/new")
+
+    form = await admin.press("Check the time", **PLAN)
+
+    assert "backup due at 06:00" in form.text
+    assert "report due" not in form.text
+    assert "06:01 to 09:00 (2 h 59 min)" in form.text
+    assert await planned_holds(world) == []
