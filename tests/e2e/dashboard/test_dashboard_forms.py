@@ -138,3 +138,14 @@ def test_the_menu_suggests_time_zones_on_the_list_of_jobs(page, demo):
     zone = page.get_by_label("Show times in")
     zone.focus()
     assert zone.evaluate("input => input.list?.options[0].value") == "UTC"
+
+
+def test_the_box_of_a_table_ticks_only_its_own_rows(page, demo):
+    demo.cli("job", "create", "quince", "--", "true")
+    demo.cli("job", "create", "harvest", "--", "echo", "quince")
+    page.goto(demo.url + "jobs?search=quince")
+
+    page.get_by_label("Select all on this page").check()
+
+    expect(page.get_by_label("Select quince")).to_be_checked()
+    assert not page.get_by_label("Select harvest").is_checked()

@@ -1,7 +1,7 @@
 """Presses each button of the dashboard's forms in a real browser, and checks the results' links.
 
 Scripts can change a page's address, and with it the target of its relative links. Only a browser
-shows that.
+shows that. The same holds for a dialog, whose form comes from a page with another address.
 """
 
 import re
@@ -34,8 +34,18 @@ _FILL_AND_PRESS = f"""([index, samples, otherwise]) => {{
   }}
   button.click();
 }}"""
-_LINKS = """() => [...document.querySelectorAll("a[href]:not([href^='#'])")]
+_DIALOGS = """() => [...document.querySelectorAll("a[data-dialog]")].map(link => link.href)"""
+_LINKS = """part => [...(part ?? document).querySelectorAll("a[href]:not([href^='#'])")]
   .map(link => link.href.baseVal ? new URL(link.href.baseVal, location.href).href : link.href)"""
+_LINKS_IN_DIALOG = f"""async url => {{
+  [...document.querySelectorAll("a[data-dialog]")].find(link => link.href === url).click();
+  let dialog;
+  while (!(dialog = document.querySelector("dialog[open]")))
+    await new Promise(resolve => setTimeout(resolve, 5));
+  const links = ({_LINKS})(dialog);
+  dialog.remove();
+  return links;
+}}"""
 _STATUSES = "urls => Promise.all(urls.map(async url => (await fetch(url)).status))"
 _WITHOUT_UPDATES = "window.EventSource = class extends EventTarget { close() {} };"
 """An update could reload a page, or replace a button, while it is being checked."""
@@ -74,14 +84,22 @@ class FormSender:
         self._demo = demo
         self._buttons = {}
         self._checked_links = set()
+        self._opened_dialogs = set()
         self._presses = 0
         self._samples = _SAMPLES | {"to": demo.url}
         page.add_init_script(_WITHOUT_UPDATES)
 
     def collect(self, url):
-        """Remember the buttons of the open page, which is at `url`."""
+        """Remember the buttons of the open page, which is at `url`, and check its dialogs."""
         for button in self._shown(url):
             self._buttons.setdefault(button.kind, button)
+        for dialog_url in self._page.evaluate(_DIALOGS):
+            # The link that skips a run can expire before the click.
+            is_lasting = "slot" not in parse_qs(urlsplit(dialog_url).query)
+            if is_lasting and route_of(dialog_url) not in self._opened_dialogs:
+                self._opened_dialogs.add(route_of(dialog_url))
+                links = self._page.evaluate(_LINKS_IN_DIALOG, dialog_url)
+                self._check_links(links, f"in the dialog {dialog_url} on {url}")
 
     def send_all(self):
         """Press the buttons. Those that end something come last, because others may need it."""
@@ -102,7 +120,8 @@ class FormSender:
             if button.kind not in kinds:  # an earlier form has done its work
                 return
             is_accepted = self._press(kinds.index(button.kind)) < 400
-            self._check_links(button)
+            place = f"after `{button.label}` on {button.page_url}"
+            self._check_links(self._page.evaluate(_LINKS), place)
             if is_accepted:
                 self.sent_routes.add(route_of(button.action))
             else:
@@ -123,11 +142,10 @@ class FormSender:
             self._page.evaluate(_FILL_AND_PRESS, [index, self._samples, f"sample{self._presses}"])
         return response.value.status
 
-    def _check_links(self, button):
-        urls = {urldefrag(href).url for href in self._page.evaluate(_LINKS)} - self._checked_links
+    def _check_links(self, hrefs, place):
+        urls = {urldefrag(href).url for href in hrefs} - self._checked_links
         self._checked_links |= urls
         inside = [url for url in urls if url.startswith(self._demo.url)]
-        place = f"after `{button.label}` on {button.page_url}"
         self.problems += [f"{place}: {url} leaves the dashboard" for url in urls.difference(inside)]
         for url, status in zip(inside, self._page.evaluate(_STATUSES, inside), strict=True):
             if status >= 400 and not _has_expired(url):

@@ -9,8 +9,9 @@ The site is seeded, and its clock stands still. It is restored after each form. 
 4. A warning that follows a queued run was shown before.
 5. The number in a link equals the rows of its list.
 6. No page has the wording of the command line or the API, unless it is marked as a command.
+7. Every command that a page offers is accepted by the command line, with its values.
 
-A browser checks rule 7, that the links of each result work with scripts too.
+A browser checks rule 8, that the links of each result and each dialog work with scripts too.
 """
 
 import re
@@ -18,6 +19,7 @@ from collections import Counter, deque
 from typing import NamedTuple, Protocol
 from urllib.parse import parse_qsl, urlsplit
 
+from support.walk.commands import refused_commands
 from support.walk.pages import Page, has_class, text_of
 
 LATER_US = 30 * 3_600_000_000
@@ -73,7 +75,7 @@ class Walk:
 
     def __init__(self, site: Site, examples: int):
         self.site = site
-        self.faults = {rule: [] for rule in range(1, 7)}
+        self.faults = {rule: [] for rule in range(1, 8)}
         self.opened = set()
         """The routes of the pages that were opened."""
         self.acted = set()
@@ -155,6 +157,8 @@ class Walk:
         for found in _FOREIGN_WORDING.finditer(text):
             around = text[max(0, found.start() - 50) : found.end() + 20]
             self._fault(6, f"{self.site.route_of(page.url)}: {around}")
+        for refusal in refused_commands(page):
+            self._fault(7, f"{self.site.route_of(page.url)}: {refusal}")
 
     async def _follow(self, link, source):
         page = await self._open(link.url, source)

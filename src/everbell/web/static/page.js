@@ -93,7 +93,10 @@
       return;
     }
     if ($("dialog[open]")) return; // the first click of a double click has opened it
-    form.setAttribute("action", new URL(form.getAttribute("action"), answer.url));
+    // The form's addresses are relative to its own page, and not to the one that shows the dialog.
+    for (const element of [form, ...$$("a:not([href^='#']), button", form)])
+      for (const name of ["action", "formaction", "href"].filter(it => element.hasAttribute(it)))
+        element.setAttribute(name, new URL(element.getAttribute(name), answer.url));
     const title = make("h2", { id: "dialog-h", textContent: $("h1", form).textContent });
     $("h1", form).replaceWith(title);
     const box = make("dialog", { onclose: () => box.remove() });
@@ -148,18 +151,20 @@
 
   // Selection: the style sheet shows the buttons, and this counts the jobs.
   const counter = $("[data-bulk] output");
-  const all = $("[data-all]");
+  const boxesIn = part => $$("[name=job][type=checkbox]", part);
+  const tickedIn = part => boxesIn(part).filter(box => box.checked).length;
   const count = () => {
     if (!counter) return;
-    const boxes = $$("[name=job][type=checkbox]");
-    const ticked = boxes.filter(box => box.checked).length;
-    counter.textContent = ticked ? `${ticked} selected` : "";
-    all.checked = ticked > 0 && ticked === boxes.length;
-    all.indeterminate = ticked > 0 && ticked < boxes.length;
+    counter.textContent = tickedIn(document) ? `${tickedIn(document)} selected` : "";
+    for (const all of $$("[data-all]")) {
+      const table = all.closest("table");
+      all.checked = tickedIn(table) > 0 && tickedIn(table) === boxesIn(table).length;
+      all.indeterminate = tickedIn(table) > 0 && !all.checked;
+    }
   };
-  document.addEventListener("change", event => {
-    if (event.target === all)
-      for (const box of $$("[name=job][type=checkbox]")) box.checked = all.checked;
+  document.addEventListener("change", ({ target }) => {
+    if (target.matches("[data-all]"))
+      for (const box of boxesIn(target.closest("table"))) box.checked = target.checked;
     count();
   });
 

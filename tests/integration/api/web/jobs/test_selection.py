@@ -28,3 +28,13 @@ async def test_a_confirmation_names_the_projects_of_namesakes(world, admin):
     page = await admin.open("selected/delete?job=1,2")
 
     assert "backup (default), backup (shop)" in page.text
+
+
+async def test_too_many_ticks_lead_back_to_the_list(world, admin):
+    await world.job()
+    await admin.open("jobs?search=night")
+
+    page = await admin.press("Disable", job=[str(number) for number in range(1, 106)])
+
+    assert (page.status, page.url) == (200, "/ui/jobs?search=night")
+    assert "select at most 100" in page.text
