@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from everbell.core.health.failures import Comparison
 from everbell.core.pipelines.advice import Remedies
-from everbell.domain.alerts.alerts import AlertEvent
+from everbell.domain.alerts.alerts import AlertEvent, kind_of_event
 from everbell.domain.alerts.events import EventKind
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.run import Run
@@ -105,10 +105,3 @@ class Report(NamedTuple):
         if self.was_taken_over and self.event.on == "late":
             return "repeated"
         return kind_of_event(self.event)
-
-
-def kind_of_event(event: AlertEvent) -> EventKind:
-    """Return an event as people see it, as far as that is known without its report."""
-    if event.undone_slots:
-        return "not_done"
-    return "stalled" if event.is_stall else event.on

@@ -46,7 +46,6 @@ async def recent(services: Services, actor: Actor, alert: Job, limit: int) -> li
     actor.require("read")
     where = RunFilter(project_ids=actor.project_ids, job_id=alert.id, future=None)
     deliveries = []
-    now_us = services.clock.now_us()
     for run in await services.store.list_runs(where, limit):
         is_retried = run.state not in FINAL and run.attempt > 1
         if run.state in STATES["failed"]:
@@ -54,8 +53,8 @@ async def recent(services: Services, actor: Actor, alert: Job, limit: int) -> li
         elif is_retried:
             deliveries.append(Delivery(run, await last_error(services.store, run) or ""))
         # Leave out a run that had nothing to report, such as an empty summary: it is skipped with
-        # the reason "nothing_else". Also leave out one that isn't due yet.
-        elif run.reason_code != ReasonCode.NOTHING_ELSE and run.due_us <= now_us:
+        # the reason "nothing_else".
+        elif run.reason_code != ReasonCode.NOTHING_ELSE:
             deliveries.append(Delivery(run, ""))
     return deliveries
 

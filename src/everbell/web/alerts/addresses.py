@@ -1,5 +1,6 @@
 """The labels that pages show in place of an alert's URLs, which may contain tokens."""
 
+import hmac
 from collections import Counter
 from collections.abc import Sequence
 from urllib.parse import urlsplit
@@ -8,6 +9,7 @@ from everbell.domain.alerts.chat_services import CHAT_SERVICES
 from everbell.domain.alerts.push import push_service
 from everbell.domain.fields import MASK
 from everbell.domain.rights.masking import masked_addresses
+from everbell.web.shared.visit import invalid
 
 HIDDEN = "(address hidden)"
 _KINDS = {
@@ -41,10 +43,31 @@ def shown_addresses(addresses: Sequence[str], *, with_hosts: bool) -> list[str]:
     return shown
 
 
-def typed_addresses(lines: Sequence[str], stored: Sequence[str]) -> list[str]:
-    """Return the lines of a form, with the stored address in place of each label."""
-    by_label = dict(zip(shown_addresses(stored, with_hosts=True), stored, strict=True))
-    return [by_label.get(line, line) for line in lines]
+def form_lines(addresses: Sequence[str], key: bytes) -> list[str]:
+    """Return the lines of a form. That of a hidden address ends with a mark, such as ``#3f2a9c``.
+
+    The numbers in labels shift when an address is removed, so only the mark identifies it.
+    """
+    labels = shown_addresses(addresses, with_hosts=True)
+    return [
+        f"{label} {_mark(address, key)}" if label.endswith(HIDDEN) else label
+        for label, address in zip(labels, addresses, strict=True)
+    ]
+
+
+def typed_addresses(lines: Sequence[str], stored: Sequence[str], key: bytes) -> list[str]:
+    """Return the lines of a form, with the stored address for each mark. Raises ValidationError."""
+    by_mark = {_mark(address, key): address for address in stored}
+    addresses = [by_mark.get(line.rpartition(" ")[2], line) for line in lines]
+    for line in addresses:
+        if HIDDEN in line:
+            raise invalid("to", f"the alert no longer has `{line:.100}`; delete that line")
+    return addresses
+
+
+def _mark(address: str, key: bytes) -> str:
+    """Return a short digest. Without the key, it doesn't help to guess the address."""
+    return "#" + hmac.digest(key, f"alert address {address}".encode(), "sha256")[:3].hex()
 
 
 def _kind(address: str) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from everbell.domain.alerts.events import EVENT_KINDS
 from everbell.domain.errors import ValidationError
 from everbell.shapes.merge_patch import Body
-from everbell.web.alerts.addresses import shown_addresses
+from everbell.web.alerts.addresses import form_lines
 from everbell.web.shared.patch_fields import Field, lines_of, whole_number_of
 from everbell.web.shared.times_of_day import hour_and_minute
 
@@ -59,7 +59,7 @@ FIELDS = {
 }
 
 
-def shown_body(alert: Body) -> Body:
+def shown_body(alert: Body, key: bytes) -> Body:
     """Return an alert as its form shows it: without URLs, which may contain tokens."""
     action = alert["action"]
-    return alert | {"action": action | {"to": shown_addresses(action["to"], with_hosts=True)}}
+    return alert | {"action": action | {"to": form_lines(action["to"], key)}}
