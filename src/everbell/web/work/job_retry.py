@@ -128,6 +128,11 @@ async def _start_directly(visit: Visit, problem: Problem, run: Run) -> Response:
     if problem.code == "missed":
         return await request_run(visit, is_later=False)
     new_run = await runs.retry(visit.services, visit.actor, run.id)
+    if problem.failures > 1:
+        visit.warnings.append(
+            f"only this one of {problem.failures:,} failed runs is retried; runs without"
+            " parameters aren't under Failed work, so retry each of the others on its own page"
+        )
     return visit.done("Retrying the run", "runs", new_run.id)
 
 

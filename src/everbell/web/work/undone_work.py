@@ -22,7 +22,7 @@ from everbell.domain.runs.states import FAILED
 from everbell.domain.times import iso
 from everbell.domain.work.counts import UndoneSlots, replaceable_text
 from everbell.domain.work.results import never_ran
-from everbell.domain.work.slots import EARLIER, SCHEDULED, EarlierSlots, UndoneSlot
+from everbell.domain.work.slots import EARLIER, SCHEDULED, EarlierSlots, UndoneSlot, earlier_text
 from everbell.domain.work.undone import OBSTACLES, FailedCount, FailedWork, Risk
 from everbell.shapes.work import FailedCountOut
 from everbell.usecases.context import Services
@@ -35,7 +35,7 @@ from everbell.web.runs.job_choice import linked_job_name, named_jobs
 from everbell.web.shared.lists import SHOWN, project_field, project_of
 from everbell.web.shared.render import page
 from everbell.web.shared.rows import RunRow, run_row
-from everbell.web.shared.sheets import Field, Sheet, ask
+from everbell.web.shared.sheets import Field, Offer, Sheet, ask, submit
 from everbell.web.shared.visit import Needs, Route, Visit
 from everbell.web.shared.words import count, sentence
 from everbell.web.work.work_questions import (
@@ -183,6 +183,10 @@ async def _search(visit: Visit, selection: WorkSelection, cursor: Cursor) -> _Fo
 
     async def search(_pause: object = None) -> _Found:
         slots, following = await _some_slots(visit, selection, cursor)
+        # Earlier slots take a search of each job's history, so they need a job or a start time.
+        is_narrowed = selection.job or selection.job_ids or selection.from_us is not None
+        if not (is_narrowed and visit.actor.has("run")):
+            return _Found(slots, following, ())
         return _Found(slots, following, await _earlier_slots(visit, selection, cursor))
 
     if not visit.is_refresh:
@@ -220,13 +224,7 @@ async def _some_slots(
 async def _earlier_slots(
     visit: Visit, selection: WorkSelection, cursor: Cursor
 ) -> Sequence[EarlierSlots]:
-    """Return the failed slots that aren't listed, because only their jobs' latest slots count.
-
-    That takes a search of each job's history, so we only do it for a chosen job or start time.
-    """
-    is_narrowed = selection.job is not None or selection.job_ids or selection.from_us is not None
-    if not is_narrowed or not visit.actor.has("run"):
-        return ()
+    """Return the failed slots that aren't listed, because only their jobs' latest slots count."""
     # Without a start time, a dry run would only look back to each job's last success.
     selection = selection._replace(from_us=selection.from_us or 0)
     without_warnings = replace(visit.services, warn=lambda _: None)
@@ -299,9 +297,9 @@ async def retry_failed(visit: Visit) -> Response:
     include = _include_values(visit)
     retry = partial(undone_work.retry, without_warnings, visit.actor, selection, include=include)
     run = partial(_continue, visit, retry, "queued again")
-    if visit.is_post:
-        return await run()
-    return await ask(visit, await _retry_sheet(visit, selection, cursor), run)
+    if done := await submit(visit, run, ["include"]):
+        return done
+    return await page(visit, "sheet.html", sheet=await _retry_sheet(visit, selection, cursor))
 
 
 def _accepted_risks(visit: Visit) -> list[Risk]:
@@ -335,7 +333,27 @@ async def _retry_sheet(visit: Visit, selection: WorkSelection, cursor: Cursor) -
     details = await slot_lines(visit, preview.scheduled.slots, listed_amount)
     # A link "Retry earlier runs…" for each job of which this retry runs only the latest slot.
     offers = await earlier_offers(visit, preview.scheduled.earlier)
-    return Sheet(question, text, "Retry", back, fields, details, offers)
+    offers += await _replaced_offers(visit, selection, cursor, preview)
+    has_risks = any(field.name == "include" for field in fields)
+    is_in_vain = preview.total.left_out and not (preview.total.amount or has_risks)
+    return Sheet(question, text, "" if is_in_vain else "Retry", back, fields, details, offers)
+
+
+async def _replaced_offers(
+    visit: Visit, selection: WorkSelection, cursor: Cursor, preview: _RetryPreview
+) -> list[Offer]:
+    """Return a link to the failed slots that the preview lacks, because a later run followed."""
+    if selection.from_us is not None or selection.run_ids:
+        return []  # the preview has the whole period, or the person has chosen one run
+    groups = await _earlier_slots(visit, selection, cursor)
+    named = {group.job.id: group.count for group in preview.scheduled.earlier}
+    amount = sum(max(group.count - named.get(group.job.id, 0), 0) for group in groups)
+    if not amount:
+        return []
+    runs = earlier_text(amount, is_whole=all(group.is_whole for group in groups))
+    filters = _filters(visit) | {"from": visit.times.field(min(it.first_us for it in groups))}
+    text = f"Left out: {runs} of jobs that have run again since."
+    return [Offer(text, "Show them", visit.url("failed", **filters))]
 
 
 async def _preview_retry(visit: Visit, selection: WorkSelection, cursor: Cursor) -> _RetryPreview:
@@ -427,6 +445,13 @@ async def _continue(visit: Visit, step: Step, verb: str) -> Response:
     amount = amount + handled.amount
     left_out = left_out + handled.left_out.total()
     message = f"{count(amount, 'failed run')} {verb}"
+    if left_out and not amount and handled.next is None:
+        hint = "under “Also retry”, tick the runs that you want"
+        has_risks = not handled.left_out.keys().isdisjoint(get_args(Risk))
+        raise UserError(
+            "nothing was retried, because all of this work is left out",
+            hint=hint if has_risks else "",
+        )
     if left_out:
         message += f", {left_out:,} left out"
     if handled.next is None:

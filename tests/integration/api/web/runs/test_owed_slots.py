@@ -92,6 +92,30 @@ async def test_failures_before_a_success_can_be_found_and_sent_again(world, admi
     assert await run_retries(world) == {"sync": failed}
 
 
+async def test_the_question_counts_the_failures_before_a_success(world, admin):
+    *failed, _ = await add_job(world, "sync", "failed", "failed", "succeeded", fields=OWES_LATEST)
+    await add_job(world, "other", "failed", fields=OWES_LATEST)
+
+    question = await admin.open("failed/retry")
+    await admin.click("Show them")
+    await admin.click("Retry earlier runs…")
+    await admin.press("Retry")
+
+    assert "Left out: 2 earlier runs" in question.text
+    assert await run_retries(world) == {"sync": failed}
+
+
+async def test_a_retry_that_leaves_out_everything_asks_again(world, admin):
+    slots = await add_job(world, "export", "missed", "missed", fields=NEVER_LATE)
+    await admin.open("failed/retry")
+
+    page = await admin.press("Retry")
+    assert "Nothing was retried" in page.text
+
+    await admin.press("Retry", include=["never_ran"])
+    assert await run_retries(world) == {"export": slots}
+
+
 async def test_a_reader_sees_how_many_slots_never_ran(world, with_key):
     await add_job(world, "export", "failed", "missed")
     reader = await with_key(scopes=["read"])
@@ -208,6 +232,17 @@ async def fail_by_hand(world, name):
     failure = end(run, state="failed", failures="count", started_us=now_us, finished_us=now_us)
     await world.store.finish([failure], now_us)
     return run
+
+
+async def test_the_overview_says_that_it_retries_one_of_several_manual_runs(world, admin):
+    await add_job(world, "export", "succeeded")
+    for _ in range(3):
+        await fail_by_hand(world, "export")
+    await admin.open()
+
+    page = await admin.press("Retry: export")
+
+    assert "only this one of 3 failed runs is retried" in page.text
 
 
 async def test_the_overview_retries_the_run_that_it_showed(world, admin):
