@@ -1,7 +1,7 @@
 """Converts times between ISO 8601 text and microseconds since the epoch."""
 
 import functools
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import overload
 from zoneinfo import ZoneInfo
 
@@ -41,6 +41,20 @@ def iso_in(at_us: int, zone: str) -> str:
         return instant.astimezone(zone_or_utc(zone)).isoformat()
     except OverflowError:  # the local time is after the year 9999
         return instant.isoformat()
+
+
+def typed_time(at_us: int, zone: tzinfo) -> str:
+    """Return a local time as people type it: ``2026-03-29 09:00``, with seconds if it has any.
+
+    A time that occurs twice when the clocks go back also has its offset.
+    """
+    try:
+        local = (_EPOCH + timedelta(microseconds=at_us)).astimezone(zone)
+    except OverflowError:  # the local time is outside the calendar
+        return iso(at_us)
+    if local.replace(fold=0).utcoffset() == local.replace(fold=1).utcoffset():
+        local = local.replace(tzinfo=None)
+    return local.isoformat(" ", "seconds" if local.second else "minutes")
 
 
 def zone_or_utc(name: str | None) -> ZoneInfo:

@@ -9,9 +9,11 @@ from itertools import islice
 from typing import NamedTuple
 
 from everbell.domain.advice.needs import warnings_of
+from everbell.domain.amounts import count
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition, needed_names
+from everbell.domain.questions import Doubt
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import LOOKUPS_MAX, find_cycle
@@ -176,6 +178,21 @@ async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
         return list(islice(all_warnings(), WARNINGS_MAX))
 
     return await services.offload.run(first_warnings)
+
+
+async def confirm_disabling(services: Services, jobs: Sequence[Job]) -> None:
+    """Raise Question if enabled jobs, other than these, need one of them."""
+    stopping = [job for job in jobs if job.enabled]
+    doubts = [
+        Doubt(
+            f"{dependent.id} needs disabled {name}",
+            f"`{dependent.name:.80}` needs `{name:.80}`, so its runs will wait and fail",
+        )
+        for dependent, name in await _links_to(services, stopping)
+        if dependent.enabled
+    ]
+    what = f"`{jobs[0].name:.80}`" if len(jobs) == 1 else count(len(jobs), "job")
+    services.confirm("disable", what, doubts[:WARNINGS_MAX])
 
 
 async def _links_to(services: Services, jobs: Sequence[Job]) -> list[_Link]:

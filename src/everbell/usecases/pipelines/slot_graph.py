@@ -25,6 +25,7 @@ from everbell.domain.pipelines.needs import (
     has_given_up,
     must_wait,
 )
+from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_of_slot, is_replacement
 from everbell.domain.times import US
@@ -32,6 +33,7 @@ from everbell.ports.needs import NeedsStore
 from everbell.ports.store import Store
 from everbell.shapes.times import zone_of
 from everbell.usecases.context import Actor, Services, require_on
+from everbell.usecases.offload import InPlace
 
 STEPS_MAX = 60
 """Maximum steps of a graph."""
@@ -82,7 +84,7 @@ async def graph_of(store: Store, job: Job, key: RunKey) -> Graph:
     """
     if not is_of_slot(key):
         return Graph({}, is_complete=True)
-    slots = await _with_downstream_slots(store, job, key.slot_us)
+    slots = await with_downstream_slots(store, InPlace(), job, key.slot_us)
     if len(slots) == 1 and job.definition.needs is None:
         return Graph({}, is_complete=True)
     steps: dict[StepKey, Step] = {}
@@ -99,8 +101,8 @@ async def graph_of(store: Store, job: Job, key: RunKey) -> Graph:
         level = await _add_steps(store, steps, list(unseen.values())[:steps_left])
 
 
-async def _with_downstream_slots(
-    store: NeedsStore, job: Job, slot_us: int
+async def with_downstream_slots(
+    store: NeedsStore, offload: Offload, job: Job, slot_us: int
 ) -> list[tuple[Job, int]]:
     """Return a slot, and the first slot of each job directly or indirectly downstream of it."""
     slots = [(job, slot_us)]
@@ -108,17 +110,22 @@ async def _with_downstream_slots(
     for upstream_job, upstream_us in slots:  # breadth-first: the loop appends to the list
         if len(slots) > STEPS_MAX:
             break
-        next_upstream_us = next_slot_us(upstream_job, upstream_us)
-        for dependent in await needing(store, upstream_job, STEPS_MAX):
-            dependent_us = next_slot_us(dependent, upstream_us - 1)
-            if dependent_us is None or not dependent.enabled or dependent.id in seen_ids:
-                continue
-            if next_upstream_us is not None and dependent_us >= next_upstream_us:
-                continue  # this slot needs a later slot of the upstream job
+        dependents = await needing(store, upstream_job, STEPS_MAX)
+        unseen = [other for other in dependents if other.enabled and other.id not in seen_ids]
+        if not unseen:
+            continue
+        for dependent, at_us in await offload.run(_first_slots, upstream_job, upstream_us, unseen):
             seen_ids.add(dependent.id)
-            if dependent_us > dependent.created_us:  # or the job didn't exist at that slot
-                slots.append((dependent, dependent_us))
+            if at_us > dependent.created_us:  # or the job didn't exist at that slot
+                slots.append((dependent, at_us))
     return slots
+
+
+def _first_slots(job: Job, slot_us: int, dependents: list[Job]) -> list[tuple[Job, int]]:
+    """Return the dependents whose next slot needs this slot of a job, and not a later one."""
+    following_us = next_slot_us(job, slot_us) or FOREVER_US
+    firsts = {other.id: (other, next_slot_us(other, slot_us - 1)) for other in dependents}
+    return [(other, at_us) for other, at_us in firsts.values() if at_us and at_us < following_us]
 
 
 async def _add_steps(store: Store, steps: dict[StepKey, Step], level: list[Need]) -> list[Need]:

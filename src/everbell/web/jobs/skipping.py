@@ -3,6 +3,7 @@
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError
+from everbell.shapes.times import typed_time
 from everbell.usecases.runs import skipped_slots, skipping
 from everbell.usecases.runs.skipped_slots import PlannedRun
 from everbell.web.jobs.job_actions import REASON, reason
@@ -33,15 +34,21 @@ async def skip_slot(visit: Visit) -> Response:
         return visit.done(message, "jobs", job.id)
 
     text = "Other runs start as planned."
+    moved_to = ""
     if planned.moved is not None:
         text = f"It was moved from {times.when(planned.slot_us)}. {text}"
+        moved_to = typed_time(planned.start_us, times.zone)
     hint = "Optional: now, 18:00, or tomorrow 09:00. Leave it empty to skip the run."
     sheet = Sheet(
         title=f"Skip or move the run of {job.name} on {times.when(planned.start_us)}",
         text=text,
         button="Skip or move it",
         cancel=visit.url("jobs", job.id),
-        fields=(_slot_field(planned), Field("at", "Run instead at", hint=hint), REASON),
+        fields=(
+            _slot_field(planned),
+            Field("at", "Run instead at", value=moved_to, hint=hint),
+            REASON,
+        ),
         shows=_move_of(planned),
     )
     return await ask(visit, sheet, skip)

@@ -120,3 +120,16 @@ async def test_a_move_asks_if_another_job_would_give_up(world, admin, slot_us, h
 
     assert ("gives up waiting" in admin.page.text) == asks
     assert ((await starts(world))[0] == iso(slot_us)) == asks
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
+async def test_adding_a_reason_keeps_a_run_moved(world, admin, slot_us, zone):
+    admin.cookies["everbell_zone"] = zone
+    moved_us = slot_us // US * US + HOUR_US
+    await move(world, moved_us)
+    await admin.open("jobs/a/skip")
+
+    await admin.press(SKIP, reason="new disks")
+
+    assert await starts(world) == [iso(moved_us), iso(slot_us + DAY_US)]
+    assert "new disks" in (await world.local.get(f"/runs/1-{slot_us}")).text
