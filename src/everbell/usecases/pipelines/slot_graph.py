@@ -33,7 +33,7 @@ from everbell.ports.needs import NeedsStore
 from everbell.ports.store import Store
 from everbell.shapes.times import zone_of
 from everbell.usecases.context import Actor, Services, require_on
-from everbell.usecases.offload import InPlace
+from everbell.usecases.offload import InPlace, Offload
 
 STEPS_MAX = 60
 """Maximum steps of a graph."""
