@@ -48,7 +48,7 @@ async def test_arguments_that_the_function_cannot_take_are_refused(
     page = await admin.press("Run later", at="2h", kwargs=kwargs)
 
     assert page.invalid == ["kwargs"]
-    assert named in page.text
+    assert f"{named}; it takes item, count" in page.text
     assert await world.store.list_runs(RunFilter(future=None), 10) == []
 
 
