@@ -101,7 +101,7 @@ def test_the_command_in_the_message_about_an_outage_runs_the_missed_nights(store
         installation.play()
         caught_up = nights_that_ran(installation)
         [message] = installation.alerts
-        [command] = installation.advice()
+        command = installation.advice(with_earlier=True)[-1]
 
         installation.type(command)
 

@@ -165,9 +165,13 @@ class OutageInstallation(contextlib.ExitStack):
         """Play the story, and wait for its alerts. Afterwards, all nodes and receivers work."""
         self._run(self._play())
 
-    def advice(self):
-        """Return the commands in the alerts that repeat work, oldest first."""
+    def advice(self, *, with_earlier=False):
+        """Return the commands in the alerts that repeat work, oldest first.
+
+        Those with `--include earlier` are only advised if each slot counts after all.
+        """
         commands = _REPEATING_COMMAND.findall("\n".join(self.alerts))
+        commands = [line for line in commands if with_earlier or "--include earlier" not in line]
         return list(dict.fromkeys(commands))
 
     def type(self, command):

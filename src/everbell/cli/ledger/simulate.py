@@ -103,9 +103,10 @@ def simulate(
     for job in data["jobs"]:
         say(_job_summary(job))
     cut = [
-        f"{row['job']} of {local_time(row['slot'], row['timezone'])}"
-        for row in rows
-        if row["what"] in {"again", "lost"}
+        f"{job['job']} of {local_time(fate['slot'], job['timezone'])}"
+        for job in data["jobs"]
+        for fate in job["fates"]
+        if fate["what"] in {"again", "lost"}
     ]
     if cut:
         say(f"the outage would cut {count(len(cut), 'run')}: {some(cut)}")

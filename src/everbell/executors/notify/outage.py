@@ -16,7 +16,7 @@ from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.states import FINAL
 from everbell.domain.schedule.base import aware
 from everbell.domain.times import MINUTE_US, US, iso, local_text, rough_duration
-from everbell.domain.work.advice import can_repeat
+from everbell.domain.work.advice import Selection, can_repeat
 from everbell.domain.work.each_slot import each_slot_counts
 from everbell.executors.notify.commands import IF_EACH_COUNTS, Command
 from everbell.executors.notify.message import LISTED, Message, SummaryLine
@@ -144,21 +144,22 @@ def _commands(
 ) -> list[Command]:
     """Return a command for each job. One for all would also run each slot of the frequent jobs."""
 
-    def retry(name: str, since_us: int) -> str:
+    def retry_each(name: str, since_us: int) -> str:
         since = aware(since_us, zone).isoformat(timespec="seconds")
         options = f"--job {quote(name)} --since {since}{project_flag(project)}"
         return f"everbell failed retry --include earlier --include never_ran {options}"
 
     owing = [(job, effect) for job, effect in affected if effect.missed and can_repeat(job)]
-    commands = [
-        (
-            IF_EACH_COUNTS if _is_made_up_for(job, effect) else "Run them",
-            retry(job.name, effect.first.key.slot_us),
-        )
-        for job, effect in owing[:LISTED]
-    ]
+    commands = []
+    for job, effect in owing[:LISTED]:
+        since_us = effect.first.key.slot_us
+        if not _is_made_up_for(job, effect):
+            selection = Selection(job.name, since_us, never_ran=True)
+            commands.append(("Retry", selection.command(project, zone)))
+        if not each_slot_counts(job.definition):  # then a retry runs only the latest slot
+            commands.append((IF_EACH_COUNTS, retry_each(job.name, since_us)))
     if len(owing) > 1:  # a full chat message loses the commands that repeat for each job
-        commands.append(("For any job", retry("NAME", outage.from_us)))
+        commands.append(("For any job", retry_each("NAME", outage.from_us)))
     return [*commands, ("More", "everbell status")]
 
 

@@ -144,13 +144,14 @@ def verified(it: Verified, stalled: tuple[StallOut, ...] = ()) -> VerifyOut:
 def simulated(simulation: Simulated, takes_s: float | None) -> SimulateOut:
     """Show what an outage would do."""
     zone = simulation.zone
-    quiet = simulation.quiet
-    quiet_out = quiet and QuietOut(
-        day=_periods(quiet.day, zone),
-        week=_periods(quiet.week, zone),
-        frequent=tuple(job.name for job in quiet.frequent),
-        without_history=tuple(job.name for job in quiet.without_history),
-    )
+    quiet_out = None
+    if quiet := simulation.quiet:
+        quiet_out = QuietOut(
+            day=_periods(quiet.day, zone),
+            week=_periods(quiet.week, zone),
+            frequent=tuple(job.name for job in quiet.frequent),
+            without_history=tuple(job.name for job in quiet.without_history),
+        )
     return SimulateOut(
         timezone=zone,
         takes=takes_s or 0.0,

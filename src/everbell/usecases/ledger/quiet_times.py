@@ -86,7 +86,7 @@ async def run_durations(
     services: Services, jobs: Sequence[Job], given_s: float | None
 ) -> dict[int, float | None]:
     """Return by job id how long a run lasts: ``given_s``, or else as usual; None = unknown."""
-    takes_s = dict.fromkeys((job.id for job in jobs), given_s)
+    takes_s: dict[int, float | None] = dict.fromkeys((job.id for job in jobs), given_s)
     if given_s is None:
         for job_ids in batched(list(takes_s), JOBS_PER_QUERY, strict=False):
             history = await durations_of_jobs(services.store, job_ids, services.clock.now_us())
