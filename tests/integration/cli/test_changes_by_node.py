@@ -5,6 +5,7 @@ import os
 import signal
 from contextlib import closing
 
+import apsw
 import pytest
 
 from support.callers.cli import everbell
@@ -39,8 +40,17 @@ def test_the_node_makes_the_change_in_the_name_of_the_person_who_used_sudo(node)
     assert "apsw" not in done.stderr  # the command hasn't opened the database
 
 
+def suspend_between_writes(node):
+    """A node that is suspended in a write would lock the database, which is another scenario."""
+    with closing(apsw.Connection(str(node.directory / "everbell.db"))) as database:
+        database.set_busy_timeout(60_000)
+        database.execute("BEGIN IMMEDIATE")
+        node.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED | os.WNOWAIT)
+
+
 def test_a_suspended_node_does_not_repeat_a_change_later(node):
-    node.process.send_signal(signal.SIGSTOP)
+    suspend_between_writes(node)
     done = edit(node, "nightly")
     node.process.send_signal(signal.SIGCONT)
 
