@@ -51,7 +51,7 @@ class NamedJob(TypedDict):
     project: ReadOnly[str | None]
     id: ReadOnly[NotRequired[int]]
 '''
-ENVELOPE = {"data", "success", "notes", "note_codes", "page"}
+ENVELOPE = {"data", "success", "notes", "note_codes", "parts", "page"}
 TYPES = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 CALL_PARAMETERS = "key: object = None, *, body: Any = ..., query: Mapping[str, Any] | None = None"
 PAGES_PARAMETERS = "query: Mapping[str, Any], limit: int = ..., *, key: object = None"

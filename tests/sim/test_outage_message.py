@@ -156,7 +156,8 @@ async def test_the_message_waits_for_the_end_of_quiet_hours(small):
     during_quiet_hours = receivers.titles(MAIL)
     await watched(small, 60)
 
-    assert (during_quiet_hours, len(receivers.titles(MAIL))) == ([], 1)
+    assert during_quiet_hours == []
+    assert len(receivers.titles(MAIL)) == 1
 
 
 @on_small_cluster()

@@ -182,6 +182,7 @@ def _success_schema(endpoint: Endpoint, shapes: dict[str, Any]) -> dict[str, Any
         "success": {"type": "boolean", "const": True},
         "notes": {"type": "array", "items": {"type": "string"}},
         "note_codes": {"type": "array", "items": {"type": ["string", "null"]}},
+        "parts": {"type": "object"},
     }
     if endpoint.many:
         properties["page"] = shapes[_type_key(PageOut)]

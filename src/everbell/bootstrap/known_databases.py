@@ -32,6 +32,7 @@ from everbell.domain.errors import (
     DatabaseMissing,
     EverbellError,
 )
+from everbell.domain.messages import Do, Message
 from everbell.domain.secrets.secrets import key_check
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.projects.projects import make_default
@@ -96,23 +97,27 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
     if loaded.follows_django:
         origin_note = " (derived from DATABASES)"
     if hint := left_behind.missing_hint(loaded, secrets):
-        return DatabaseMissing(error.message + origin_note, hint=hint)
+        return DatabaseMissing(error.statement + origin_note, hint=hint)
     if not secrets.databases:
-        return DatabaseMissing(error.message + origin_note, hint=error.hint)
+        return DatabaseMissing(error.statement + origin_note, hint=error.advice)
     url = loaded.settings.database.url
     # The command line doesn't know the settings that a Python program sets.
     assignment = f"EVERBELL_DATABASE_URL={without_password(url)} " if origin == "flag" else ""
     restore_hint = (
         ""
         if url.startswith(POSTGRES_SCHEMES)
-        else "`everbell restore FILE --activate` restores a backup; "
+        else Message(t"`{Do('restore FILE --activate')}` restores a backup; ")
     )
     if loaded.settings.cluster.members:
-        restore_hint = f"run `everbell start --database-only` on each machine; then {restore_hint}"
-    hint = f"if it was lost: {restore_hint}`{assignment}everbell init --new` creates an empty one"
+        restore_hint = Message(
+            t"run `{Do('start --database-only')}` on each machine; then {restore_hint}"
+        )
+    hint = Message(
+        t"if it was lost: {restore_hint}`{assignment}everbell init --new` creates an empty one"
+    )
     if url.startswith("sqlite:"):
-        hint = f"if its disk isn't mounted, mount it; {hint}"
-    return DatabaseMissing(error.message + origin_note, hint=hint)
+        hint = Message(t"if its disk isn't mounted, mount it; {hint}")
+    return DatabaseMissing(error.statement + origin_note, hint=hint)
 
 
 async def read_or_create_id(store: DefinitionStore) -> str:

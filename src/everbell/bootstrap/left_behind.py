@@ -21,6 +21,7 @@ from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import Secrets, secrets_path
 from everbell.config.service import LAST_DATABASE
 from everbell.domain.errors import ConfigError
+from everbell.domain.messages import Do, Message, Text
 lazy from everbell.stores.sqlite.presence import Presence
 
 log = logging.getLogger(__name__)
@@ -31,9 +32,9 @@ _USUAL_FILES = (DEFAULT_FILE, "*-everbell.sqlite3")
 _MEMBER_URL_START = "rqlite://127.0.0.1:"
 """With ``cluster.members``, ``database.url`` is set to this, and the port of the local rqlite."""
 _NAME_IT = "set database.url in everbell.toml, or EVERBELL_DATABASE_URL, as for the node"
-SET_SCHEMA_ASIDE = (
-    "set Everbell's jobs in PostgreSQL aside with `ALTER SCHEMA everbell RENAME TO everbell_unused`"
-    " in `manage.py dbshell`"
+SET_SCHEMA_ASIDE = Message(
+    t"set Everbell's jobs in PostgreSQL aside with `ALTER SCHEMA everbell RENAME TO"
+    t" everbell_unused` in `{Do('dbshell', 'manage.py')}`"
 )
 """Makes room for a move into a Django project's own database, and deletes nothing."""
 _warned: set[tuple[str, str, str]] = set()
@@ -144,12 +145,12 @@ def warn(loaded: Loaded, secrets: Secrets, own_id: str, *, is_new: bool) -> Left
             )
         return None
 
-    advice = other.advice(loaded)
+    advice: Text = other.advice(loaded)
     if is_new:
-        steps = "stop all nodes, name an empty database"
+        steps: Text = "stop all nodes, name an empty database"
         if loaded.follows_django and url.startswith("postgres"):
-            steps = f"stop the runners and the web server, {SET_SCHEMA_ASIDE}"
-        advice += f"; to move them, {steps}, and run {other.migrate_command(loaded)}"
+            steps = Message(t"stop the runners and the web server, {SET_SCHEMA_ASIDE}")
+        advice += Message(t"; to move them, {steps}, and run {other.migrate_command(loaded)}")
     if (loaded.directory, url, other.url) not in _warned:
         _warned.add((loaded.directory, url, other.url))
         log.warning("using %s, but %s, so they don't run here; %s", url, other.problem, advice)
@@ -219,7 +220,7 @@ def _record(loaded: Loaded, new: LastDatabase) -> None:
         write_last_database(loaded.directory, new)
 
 
-def missing_hint(loaded: Loaded, secrets: Secrets | None) -> str:
+def missing_hint(loaded: Loaded, secrets: Secrets | None) -> Text:
     """Return what to do if the configured database is missing, but another has the jobs, or ""."""
     # If the secrets know this URL, its database existed and is lost. The user then needs advice on
     # restoring it, which the caller gives, and not on moving jobs.
@@ -229,13 +230,12 @@ def missing_hint(loaded: Loaded, secrets: Secrets | None) -> str:
         return ""
     if loaded.origins["database.url"] == "default":
         return f"the node here last used {other.url}; {_NAME_IT}"
-    steps = other.migrate_command(loaded)
+    steps: Text = other.migrate_command(loaded)
     if loaded.settings.cluster.members:
-        steps = f"`everbell start --database-only` on each machine, and then here {steps}"
-    return (
-        f"{other.problem}; if the new setting is a mistake, correct it;"
-        f" to move them, stop all nodes, and run {steps};"
-        f" to start without them, run `{_program(loaded)} init --new`"
+        steps = Message(t"`{Do('start --database-only')}` on each machine, and then here {steps}")
+    return Message(
+        t"{other.problem}; if the new setting is a mistake, correct it; to move them, stop all"
+        t" nodes, and run {steps}; to start without them, run `{_program(loaded)} init --new`"
     )
 
 

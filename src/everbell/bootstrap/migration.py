@@ -15,6 +15,7 @@ from everbell.bootstrap.storage import postgres_tls, requires_driver, rqlite_cli
 from everbell.config.loader import Loaded
 from everbell.config.schema import Cluster
 from everbell.domain.errors import ConflictError
+from everbell.domain.messages import Do, Message, Text
 from everbell.ports.migration import MigrationSource, MigrationTarget
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource
 from everbell.stores.sqlite.migration_target import SqliteMigrationTarget
@@ -52,7 +53,7 @@ def _scratch(home: Path) -> Iterator[Path]:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(lock)
-        message = f"another `everbell migrate` is running in {home}"
+        message = Message(t"another `{Do('migrate')}` is running in {home}")
         raise ConflictError(message, hint="wait until it has finished") from None
     try:
         shutil.rmtree(path, ignore_errors=True)
@@ -90,13 +91,13 @@ async def _target(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
         from everbell.stores.postgres.migration_target import (  # noqa: PLC0415
             PostgresMigrationTarget,
         )
-    how_to_replace = ""
+    how_to_replace: Text = ""
     # This is the advice for a target that already has jobs. Normally we say to create another
     # database, but that wouldn't have the Django project's tables.
     if loaded.follows_django and url == loaded.settings.database.url:
-        how_to_replace = (
-            "only if those jobs should stop: stop the runners and the web server,"
-            f" {SET_SCHEMA_ASIDE}, and run this command again"
+        how_to_replace = Message(
+            t"only if those jobs should stop: stop the runners and the web server,"
+            t" {SET_SCHEMA_ASIDE}, and run this command again"
         )
     tls = postgres_tls(loaded.settings, home)
     return await PostgresMigrationTarget.open(url, how_to_replace, tls=tls)
@@ -105,10 +106,10 @@ async def _target(loaded: Loaded, url: str, scratch: Callable[[], Path]) -> Migr
 def _cluster(loaded: Loaded, url: str) -> tuple[Client, str]:
     """Return connections to this node's cluster or another rqlite, and its name in messages."""
     settings = loaded.settings
-    hint = ""
+    hint: Text = ""
     if settings.cluster.members and url == settings.database.url:
         where = f"the cluster of {', '.join(settings.cluster.members)}"
-        hint = "run `everbell start --database-only` on each of its machines"
+        hint = Message(t"run `{Do('start --database-only')}` on each of its machines")
     else:
         scheme, _, rest = url.partition("://")
         _, _, without_login = rest.rpartition("@")

@@ -11,6 +11,7 @@ from shlex import quote
 
 from everbell.config.file_facts import read_file_facts
 from everbell.domain.errors import ConfigError
+from everbell.domain.messages import Do, Message
 
 
 def refuse_new_database(file: Path) -> None:
@@ -19,10 +20,10 @@ def refuse_new_database(file: Path) -> None:
     if earlier is None:
         return
     source = quote(f"sqlite:///{earlier}")
-    hint = (
-        "set EVERBELL_DATABASE_URL to a database outside the releases, stop the application, and"
-        f" run `everbell migrate --from {source}` in that release;"
-        " if those jobs are obsolete, move that file away"
+    hint = Message(
+        t"set EVERBELL_DATABASE_URL to a database outside the releases, stop the application, and"
+        t" run `{Do(f'migrate --from {source}')}` in that release; if those jobs are obsolete, move"
+        t" that file away"
     )
     raise ConfigError(f"this release would start without the jobs and runs in {earlier}", hint=hint)
 

@@ -11,6 +11,7 @@ import click
 from everbell.cli.base import MAY_ASK, State
 from everbell.cli.messages import can_ask, note
 from everbell.domain.errors import JOB_DELETED, NotFoundError, UsageError
+from everbell.domain.messages import Do, Message
 from everbell.domain.projects.hints import DEFAULT_PROJECT, hint_project, project_flag
 lazy from everbell.cli.api import Api, open_api
 lazy from everbell.client.errors import ClientError, NotFound
@@ -105,8 +106,8 @@ def get_job(api: Api, key: str, project: str | None) -> JobJson:
     names = list(dict.fromkeys(job["name"] for job in jobs))
     similar_names = difflib.get_close_matches(key, names, n=3)
     where = f" in project `{project}`" if project else ""
-    list_command = "everbell job list" + project_flag(project)
-    hint = "" if similar_names else f"see `{list_command}`"
+    list_command = Do(f"job list{project_flag(project)}")
+    hint = "" if similar_names else Message(t"see `{list_command}`")
     raise NotFoundError(f"no job `{key}`{where}", hint=hint, suggestions=tuple(similar_names))
 
 
@@ -171,4 +172,4 @@ def note_if_no_node(api: Api) -> None:
         if node["state"] in LIVING and {"agent", FINISHING_ROLE}.isdisjoint(node["roles"]):
             return
     start = start_like(node["labels"] for node in nodes)
-    note(f"no node is running, so nothing starts yet; start one with {start}")
+    note(t"no node is running, so nothing starts yet; start one with {start}")

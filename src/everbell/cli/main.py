@@ -23,10 +23,10 @@ from everbell.cli.messages import (
     EXIT_USAGE,
     keep_trace,
     say,
-    say_verbatim,
     show_error,
 )
 from everbell.domain.errors import EverbellError, UsageError
+from everbell.domain.messages import Do, Message, Text
 lazy from everbell.cli.guesses import ANY, hint_for
 lazy from everbell.cli.output import print_yaml
 lazy from everbell.client.errors import ApiError, ClientError
@@ -189,8 +189,8 @@ class Verb(LazyGroup):
         error = super().unknown(ctx, name)
         if self.name == "list":
             return error
-        hint = f"for a job with this name: `everbell job {self.name} {name}`"
-        return UsageError(error.message, hint=hint)
+        hint = Message(t"for a job with this name: `{Do(f'job {self.name} {name}')}`")
+        return UsageError(error.statement, hint=hint)
 
 
 for _name in ("create", "list", "get", "delete"):
@@ -231,7 +231,7 @@ def _fill_closed_streams() -> None:
 def run(args: Sequence[str] | None = None, at: State | None = None) -> int:
     """Run the command line and return the exit code. Expected errors print no trace."""
     at = at or State()
-    with advising_for(at, COMMANDS):
+    with advising_for(at):
         return _run(args, at)
 
 
@@ -295,8 +295,8 @@ def _similar_options(error: click.NoSuchOption, context: click.Context) -> list[
     return [options[name] for name in names]
 
 
-def _usage_hint(error: click.UsageError, context: click.Context) -> str:
-    hint = ""
+def _usage_hint(error: click.UsageError, context: click.Context) -> Text:
+    hint: Text = ""
     if isinstance(error, click.NoSuchOption):
         hint = hint_for(context, error.option_name)
         if not hint and (similar := _similar_options(error, context)):
@@ -309,7 +309,7 @@ def _usage_hint(error: click.UsageError, context: click.Context) -> str:
 
 def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
-        say_verbatim(error.format_message())
+        say(error.format_message())
         return EXIT_USAGE
     text = error.message if isinstance(error, click.NoSuchOption) else error.format_message()
     for argument in args:  # the message may repeat a database's URL that is in the wrong place
@@ -317,5 +317,5 @@ def _show_click_error(error: click.ClickException, args: Sequence[str]) -> int:
     message = " ".join(text.split()).rstrip(".")
     say(f"error: {message[:1].lower() + message[1:]}")
     if isinstance(error, click.UsageError) and error.ctx is not None:
-        say(f"hint: {_usage_hint(error, error.ctx)}")
+        say(t"hint: {_usage_hint(error, error.ctx)}")
     return EXIT_USAGE if isinstance(error, click.UsageError) else EXIT_FAILED

@@ -29,6 +29,7 @@ from everbell.config.secrets import (
 from everbell.domain.cluster.node import LIVING
 from everbell.domain.errors import ConflictError, UsageError
 from everbell.domain.file_text import file_text
+from everbell.domain.messages import Do
 from everbell.domain.secrets.secrets import key_id
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.secrets import change_key
@@ -180,7 +181,7 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
         ]
         if running := [node.name for node in living if node.lease_until_us > now_us]:
             message = f"node {running[0]} is running and can't read secrets with a new key"
-            raise ConflictError(message, hint="stop all nodes first: `everbell stop`")
+            raise ConflictError(message, hint=t"stop all nodes first: `{Do('stop')}`")
         secrets = save_encryption_key(loaded.secrets_home, new_secret_key(entropy.token_bytes(32)))
         return await change_key(store, secrets.keys_of_values, entropy), secrets
     finally:

@@ -55,6 +55,8 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     suggestions: tuple[str, ...] = ()
     position: int | None = None
     text: str | None = None
+    parts: dict[str, list[Any]] = {}
+    """The commands and times in the texts, for an interface that words them."""
 
 
 class ClientError(Exception):

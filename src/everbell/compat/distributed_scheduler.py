@@ -190,5 +190,5 @@ def location(job_id: int) -> str:
 
 def name_taken(error: ConflictError) -> ValidationError:
     """Return a conflict of names with the status of these routes, 422."""
-    problem = FieldProblem("/name", error.message, hint=error.hint, code="conflict")
-    return ValidationError(error.message, hint=error.hint, problems=(problem,))
+    problem = FieldProblem("/name", error.statement, hint=error.advice, code="conflict")
+    return ValidationError(error.statement, hint=error.advice, problems=(problem,))

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.messages import Message
 
 
 def unchanged(value: Any) -> Any:
@@ -98,7 +99,7 @@ def translate(
 
     if problems:
         first = problems[0]
-        message = f"{first.pointer} {first.message}"
+        message = Message(t"{first.pointer} {first.message}")
         raise ValidationError(message, hint=first.hint, problems=tuple(problems))
     renamed = {ours: name for ours, name in caller_names.items() if ours != name}
     return Translated(translated, renamed, tuple(notes))

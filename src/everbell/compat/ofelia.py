@@ -15,6 +15,7 @@ import msgspec
 
 from everbell.compat import ofelia_schedules, ofelia_words
 from everbell.domain.machines.containers import Container, OfeliaVersion
+from everbell.domain.messages import Do, Message
 
 PREFIX = "ofelia."
 CHOICE_HINT = (
@@ -67,7 +68,9 @@ def to_program(
     Raises ValueError if the job is invalid, or would reach beyond its container.
     """
     if kind not in _KEYS:
-        raise ValueError(f"{kind:.60} is not supported; create that job with `everbell job create`")
+        raise ValueError(
+            Message(t"{kind:.60} is not supported; create that job with `{Do('job create')}`")
+        )
     if "image" in keys and kind == "job-run":
         raise ValueError("`image` is not supported; define a service in Compose, and label it")
     if _is_true(keys, "privileged"):

@@ -15,6 +15,7 @@ from everbell.config.fields import Collector
 from everbell.config.passwords import without_password
 from everbell.config.schema import Database, Execution, Queues, Redis, Settings
 from everbell.config.sign_in import check_sign_in
+from everbell.domain.messages import Do, Message, Text
 lazy from everbell.domain.jobs.job_rules import zone_problem
 
 PARTS = ("addr", "name", "username", "password")
@@ -35,7 +36,7 @@ def compose_cluster(into: Collector) -> None:
     where = into.origins["cluster.members"]
     if address not in members:
         message = f"{where}: `cluster.address` ({address or 'not set'}) is not in `cluster.members`"
-        hint = f"set it to this node's own address, such as {members[0]}"
+        hint: Text = f"set it to this node's own address, such as {members[0]}"
         into.problem("cluster.address", message, hint)
         return
     try:
@@ -48,9 +49,9 @@ def compose_cluster(into: Collector) -> None:
     if other_key:
         other_origin = into.origins[other_key]
         message = f"{where}: `cluster.members` and `{other_key}` ({other_origin}) are both set"
-        hint = (
-            "remove one of them: a cluster has its own database, and existing jobs only"
-            " move with `everbell migrate`"
+        hint = Message(
+            t"remove one of them: a cluster has its own database, and existing jobs only move with"
+            t" `{Do('migrate')}`"
         )
         into.problem("cluster.members", message, hint)
         return
@@ -124,7 +125,9 @@ def _check_zone(into: Collector, zone: str) -> None:
         return
 
     if problem := zone_problem(zone):
-        message = f"{into.origins['server.timezone']}: `server.timezone`: {problem.message}"
+        message = Message(
+            t"{into.origins['server.timezone']}: `server.timezone`: {problem.message}"
+        )
         into.problem("server.timezone", message, problem.hint)
 
 

@@ -22,6 +22,7 @@ from everbell.config.fields import Collector, all_fields
 from everbell.config.file_facts import is_unused
 from everbell.config.passwords import without_password
 from everbell.domain.errors import ConfigError
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.times import parse_duration
 
 FIRST_SCHEMA = 7
@@ -105,12 +106,14 @@ def keep_database(into: Collector, directory: Path, replicas_at: str) -> None:
         members = into.values.pop("cluster.members")
         origin = into.origins.pop("cluster.members")
         into.notes.append(
-            f"{origin}: `Replicas` is ignored, because this node has a database already;"
-            f" to move to a cluster, {_moving_steps(into, members, url)}"
+            Message(
+                t"{origin}: `Replicas` is ignored, because this node has a database already; to"
+                t" move to a cluster, {_moving_steps(into, members, url)}"
+            )
         )
 
 
-def _moving_steps(into: Collector, members: Sequence[str], url: str) -> str:
+def _moving_steps(into: Collector, members: Sequence[str], url: str) -> Text:
     """Return how to move the database of a node whose ``Replicas`` are ignored to a cluster."""
     edits = f"replace `Replicas` with `cluster.members: {json.dumps(members)}`"
     source = quote(without_password(url))
@@ -120,7 +123,7 @@ def _moving_steps(into: Collector, members: Sequence[str], url: str) -> str:
     elif "database.url" in into.values:
         edits += ", remove database.url"
     password_note = ", with its password" if "***" in source else ""
-    return (
-        f"stop all nodes, {edits}, run `everbell start --database-only` on each machine,"
-        f" and then here `everbell migrate --from {source}`{password_note}"
+    return Message(
+        t"stop all nodes, {edits}, run `{Do('start --database-only')}` on each machine, and then"
+        t" here `{Do(f'migrate --from {source}')}`{password_note}"
     )

@@ -12,6 +12,7 @@ import msgspec
 from everbell.config.passwords import MASK, without_password
 from everbell.config.schema import DURATION, Settings
 from everbell.domain.errors import ConfigError, FieldProblem
+from everbell.domain.messages import Text
 from everbell.domain.times import parse_duration
 
 
@@ -249,11 +250,11 @@ class Collector:
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
         self.origins: dict[str, str] = {}
-        self.notes: list[str] = []
+        self.notes: list[Text] = []
         self.problems: list[FieldProblem] = []
         self._file_keys: dict[str, str] = {}
 
-    def problem(self, name: str, message: str, hint: str = "") -> None:
+    def problem(self, name: str, message: Text, hint: Text = "") -> None:
         """Add a problem with a setting."""
         pointer = "/" + name.replace(".", "/")
         self.problems.append(FieldProblem(pointer, message, hint=hint, code="invalid_config"))
@@ -268,7 +269,7 @@ class Collector:
             explanation = error.message.replace(f"`{name}`", f"`{key or name}`")
             message = f"{origin}: {explanation}"
             if not any(problem.message == message for problem in self.problems):
-                self.problem(name, message, error.hint)
+                self.problem(name, message, error.advice)
         else:
             self.origins[name] = origin
 

@@ -3,10 +3,11 @@
 import hashlib
 
 from everbell.config.secrets import Secrets
+from everbell.domain.messages import Do, Message
 
 KEY_SHA256 = "26b523c0e79c27eb033f80fd98542aa8cf25bc2ce1ebe0561b5167dd2672cf67"
 PROBLEM = "the secret key is public: it was in the source code of Everbell 1.5"
-HINT = "stop all nodes, and replace it with `everbell secret rekey --leaked`"
+HINT = Message(t"stop all nodes, and replace it with `{Do('secret rekey --leaked')}`")
 
 
 def is_in_use(secrets: Secrets) -> bool:

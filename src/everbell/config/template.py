@@ -23,6 +23,7 @@ from everbell.config.files import find_file
 from everbell.config.limited_files import CONFIGURATION
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError
+from everbell.domain.messages import Do, Message
 
 _HEAD = """\
 # Configuration of an Everbell node. Each setting is shown with its default; to change one, remove
@@ -152,7 +153,7 @@ def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
             write_private(path, new_text.encode(), replace=True)
             return path
     message = f"can't add the cluster to {path}: it is not TOML, or already has addresses"
-    hint = "set cluster.members and cluster.address there, and run `everbell start`"
+    hint = Message(t"set cluster.members and cluster.address there, and run `{Do('start')}`")
     raise ConfigError(message, hint=hint)
 
 

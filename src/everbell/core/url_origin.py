@@ -50,9 +50,10 @@ def with_real_setting(text: str, url: str) -> str:
 
 def name_real_setting(error: EverbellError, url: str) -> None:
     """Change an error about the database at ``url``, so that it names the user's setting."""
-    error.hint = with_real_setting(error.hint, url)
+    if (hint := with_real_setting(error.hint, url)) != error.hint:
+        error.advice = hint
     if "database.url" in error.message and shown_address(url) in _from_django:
-        error.message = _SETTING.sub("DATABASES", error.message)
+        error.statement = _SETTING.sub("DATABASES", error.message)
         error.args = (error.message,)
 
 

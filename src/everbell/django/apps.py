@@ -12,6 +12,8 @@ from django.db.models.signals import post_migrate
 from everbell.django.checks import check_jobs
 from everbell.django.under_test import temporary_database
 from everbell.domain.errors import EverbellError
+from everbell.domain.messages import Text
+lazy from everbell.cli.advice import as_typed
 lazy from everbell.django.registry import project_jobs
 lazy from everbell.integrations.host import Report
 
@@ -57,14 +59,14 @@ def register_jobs(using: str, verbosity: int, stdout: Any = sys.stdout, **_: Any
             stdout.write(f"  Celery's jobs that follow at the runner's restart: {pending}\n")
 
 
-def _print_warning(text: str) -> None:
+def _print_warning(text: Text) -> None:
     """Print a warning: the project's ``LOGGING`` may send the log to a file."""
     sys.stderr.write(f"  Warning: {text}\n")
 
 
 def command_error(error: EverbellError, prefix: str = "") -> CommandError:
     """Return an error that ``manage.py`` prints without a traceback."""
-    message = prefix + error.message
+    message = prefix + as_typed(error.statement)
     if error.hint:
-        message += f"\nhint: {error.hint}"
+        message += f"\nhint: {as_typed(error.advice)}"
     return CommandError(message)

@@ -191,12 +191,13 @@ class BasePages(admin.ModelAdmin):
         self, request: HttpRequest, error: ClientError | EverbellError
     ) -> HttpResponse:
         """Show an error of Everbell, such as a missing database."""
+        advice = error.advice if isinstance(error, EverbellError) else error.hint
         # The admin has no field for a start, which an override may need.
-        hint = advised(start_advice.reworded(error.hint, start_advice.IN_PYTHON))
+        hint = start_advice.reworded(advised(advice), start_advice.IN_PYTHON)
         title = "The jobs are unavailable"
         status = 503
         if isinstance(error, DatabaseMissing):
-            hint = "Create it with `manage.py migrate`."
+            hint = "Create it with ``manage.py migrate``."
         if isinstance(error, ApiError) and error.status < 500:
             title = "This is not possible"
             status = error.status

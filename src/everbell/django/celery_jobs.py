@@ -11,6 +11,7 @@ from everbell.compat import celery_beat
 from everbell.core.attempts.functions import Functions
 from everbell.django import calls, celery_rows, conf
 from everbell.domain.amounts import count
+from everbell.domain.messages import Do, Message, Text
 from everbell.integrations.celery.jobs import CeleryJobs
 from everbell.integrations.sync import StoredJobs
 from everbell.usecases.context import Services
@@ -40,9 +41,9 @@ class ProjectCelery(CeleryJobs):
 
         super().__init__(load, celery_rows.SETTING, add_with_connections, functions)
 
-    async def warnings(self, services: Services) -> list[str]:
+    async def warnings(self, services: Services) -> list[Text]:
         """Also name the enabled rows of django-celery-beat that no job covers."""
-        warnings = await super().warnings(services)
+        warnings: list[Text] = await super().warnings(services)
         schedule = self.read()
         if schedule.problems:  # the rows may be those of the missing entries
             return warnings
@@ -52,9 +53,11 @@ class ProjectCelery(CeleryJobs):
         if missing := sorted(rows - {*schedule.entries, *jobs, celery_beat.CLEANUP}):
             examples = ", ".join(map(repr, missing[:_NAMED_ROWS]))
             warnings.append(
-                f"no job sends {count(len(missing), 'enabled row')} of django-celery-beat, such as"
-                f" {examples}; disable obsolete rows, and import the others with"
-                " `python manage.py scheduled_jobs import celery-beat`"
+                Message(
+                    t"no job sends {count(len(missing), 'enabled row')} of django-celery-beat, such"
+                    t" as {examples}; disable obsolete rows, and import the others with"
+                    t" `{Do('scheduled_jobs import celery-beat', 'python manage.py')}`"
+                )
             )
         return warnings
 

@@ -39,7 +39,7 @@ def _settings() -> Iterator[checks.CheckMessage]:
         conf.read_dict("SCHEDULED_JOBS")
     except ConfigError as error:
         for problem in error.problems or (error,):
-            yield checks.Error(problem.message, hint=problem.hint, id="everbell.E001")
+            yield checks.Error(str(problem.message), hint=str(problem.hint), id="everbell.E001")
         return
     for address in conf.mail_to():
         if not MAIL.fullmatch(address):

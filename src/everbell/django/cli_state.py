@@ -22,6 +22,7 @@ from everbell.config.passwords import without_password
 from everbell.django import conf, under_test
 from everbell.django.cli_outbox import ProjectOutbox
 from everbell.domain.errors import ConflictError, UsageError
+from everbell.domain.messages import Do
 lazy from everbell.bootstrap.known_databases import database_exists
 lazy from everbell.cli.server.init import set_up_admin
 lazy from everbell.django.mail import MAIL
@@ -125,7 +126,7 @@ class ProjectState(OutboxState):
             self.secrets = asyncio.run(conf.read_secrets(loaded))
             # `create` is about the database, which exists by now.
             set_up_admin(loaded, self.secrets, create=False)
-        say("next: manage.py scheduled_jobs_runner")
+        say(t"next: {Do('scheduled_jobs_runner', 'manage.py')}")
         return True
 
     def _refuse_in_test(self, action: str) -> None:

@@ -27,6 +27,7 @@ from everbell.core.url_origin import note_from_django
 from everbell.django import under_test
 from everbell.domain.errors import ConfigError, DatabaseMissing
 from everbell.domain.machines.machines import LABEL
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.record import Record
 lazy from everbell.bootstrap.left_behind import missing_hint
 lazy from everbell.bootstrap.program_secrets import read_or_create_key
@@ -212,16 +213,16 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
     try:
         secrets = await read_or_create_key(loaded, create=create)
     except DatabaseMissing as error:
-        hint = "`manage.py migrate` creates it"
+        hint: Text = Message(t"`{Do('migrate', 'manage.py')}` creates it")
         if loaded.settings.database.url.startswith("sqlite:"):
             # At a boot, the disk may be late. A new database would then take the mount's place.
-            hint = f"if its disk isn't mounted, mount it; otherwise {hint}"
-        raise DatabaseMissing(error.message, hint=missing_hint(loaded, None) or hint) from None
+            hint = Message(t"if its disk isn't mounted, mount it; otherwise {hint}")
+        raise DatabaseMissing(error.statement, hint=missing_hint(loaded, None) or hint) from None
     except ConfigError as error:
         # The jobs were moved to another database, but DATABASES still leads to their old file.
         if loaded.follows_django and _is_moved_file(loaded.settings.database.url):
             hint = "name that database in DATABASES or, if only the jobs move, in EVERBELL"
-            raise ConfigError(error.message, hint=hint) from None
+            raise ConfigError(error.statement, hint=hint) from None
         raise
     return replace(secrets, encryption_keys=encryption_keys())
 

@@ -172,7 +172,8 @@ class JobForm(forms.ModelForm):
         try:
             self._preview()
         except Invalid as error:
-            return advised(f"{error.message} ({error.hint})" if error.hint else error.message)
+            hint = f" ({advised(error.hint)})" if error.hint else ""
+            return (advised(error.message) + hint).replace("``", "`")  # forms show plain text
         return ""
 
     def explain(self) -> Explained | None:

@@ -29,7 +29,8 @@
 
 from typing import Self
 
-from everbell.domain.hint_codes import HintCode, command_only, not_on_pages, restated
+from everbell.domain.hint_codes import HintCode, not_on_pages, restated
+from everbell.domain.messages import Do, Message, Written, as_text
 
 OLDER_NODE = "older_node"
 """The code of a problem with something that a live node of an earlier release can't read."""
@@ -38,15 +39,29 @@ JOB_DELETED = "deleted"
 
 
 class EverbellError(Exception):
-    """Base of all errors raised on purpose. Programs can rely on ``code``, which never changes."""
+    """Base of all errors raised on purpose. Programs can rely on ``code``, which never changes.
+
+    ``message`` and ``hint`` are the plain texts of ``statement`` and ``advice``, whose commands and
+    times are values. Pass on the latter two.
+    """
 
     code = "internal"
     status = 500
 
-    def __init__(self, message: str, *, hint: str = "") -> None:
-        super().__init__(message)
-        self.message = message
-        self.hint = hint
+    def __init__(self, message: Written, *, hint: Written = "") -> None:
+        self.statement = as_text(message)
+        self.advice = as_text(hint)
+        super().__init__(self.message)
+
+    @property
+    def message(self) -> str:
+        """What is wrong."""
+        return str(self.statement)
+
+    @property
+    def hint(self) -> str:
+        """What to do next; "" = there is no advice."""
+        return str(self.advice)
 
 
 class FieldProblem:
@@ -60,15 +75,15 @@ class FieldProblem:
     def __init__(
         self,
         pointer: str,
-        message: str,
+        message: Written,
         *,
-        hint: str = "",
+        hint: Written = "",
         code: str = "invalid",
         wanted_start: str = "",
     ) -> None:
         self.pointer = pointer
-        self.message = message
-        self.hint = hint
+        self.message = as_text(message)
+        self.hint = as_text(hint)
         self.code = code
         self.wanted_start = wanted_start
 
@@ -81,9 +96,9 @@ class UserError(EverbellError):
 
     def __init__(
         self,
-        message: str,
+        message: Written,
         *,
-        hint: str = "",
+        hint: Written = "",
         problems: tuple[FieldProblem, ...] = (),
         suggestions: tuple[str, ...] = (),
     ) -> None:
@@ -95,7 +110,7 @@ class UserError(EverbellError):
     def of(cls, *problems: FieldProblem) -> Self:
         """Return an error that names each field, with the message and hint of the first one."""
         first = problems[0]
-        return cls(f"{first.pointer} {first.message}", hint=first.hint, problems=problems)
+        return cls(t"{first.pointer} {first.message}", hint=first.hint, problems=problems)
 
 
 class ScheduleError(UserError):
@@ -106,7 +121,7 @@ class ScheduleError(UserError):
     wanted_start = ""
     """If the schedule only lacks a start, the day to give, such as "the first day"."""
 
-    def __init__(self, message: str, *, text: str, position: int, hint: str = "") -> None:
+    def __init__(self, message: Written, *, text: str, position: int, hint: Written = "") -> None:
         super().__init__(message, hint=hint)
         self.text = text
         self.position = position
@@ -308,7 +323,7 @@ def too_many_secrets(max_secrets: int) -> LimitError:
 def no_such(kind: str, key: object) -> NotFoundError:
     """Return the error for a record that doesn't exist."""
     return NotFoundError(
-        f"no {kind} {key!r}", hint=not_on_pages(f"`everbell {kind} list` shows them")
+        f"no {kind} {key!r}", hint=not_on_pages(t"`{Do(f'{kind} list')}` shows them")
     )
 
 
@@ -316,7 +331,7 @@ def already_held(scope: str, target_id: int) -> ConflictError:
     """Return the error for a second hold of the same scope."""
     subject = "everything" if scope == "all" else f"{scope} {target_id}"
     return ConflictError(
-        f"{subject} is already on hold", hint=not_on_pages("`everbell hold list` shows the hold")
+        f"{subject} is already on hold", hint=not_on_pages(t"`{Do('hold list')}` shows the hold")
     )
 
 
@@ -325,7 +340,7 @@ def plans_overlap(other_id: int) -> ConflictError:
     return ConflictError(
         f"this time overlaps the planned hold {other_id}",
         hint=restated(
-            f"choose another time, or cancel that plan with `everbell hold release {other_id}`",
+            t"choose another time, or cancel that plan with `{Do(f'hold release {other_id}')}`",
             "choose another time, or cancel that plan",
             HintCode.CANCEL_PLAN,
             other_id,
@@ -377,22 +392,22 @@ def _reread(kind: str, message: str) -> StoreConflict:
 
 def project_in_use() -> ConflictError:
     """Return the error for deleting a project with jobs."""
-    return ConflictError("the project still has jobs or alerts", hint="delete them first")
+    return ConflictError("the project still has jobs", hint="delete its jobs first")
 
 
 def node_alive(name: str, node_id: str) -> ConflictError:
     """Return the error for removing a live node."""
     message = f"node {name} ({node_id}) is alive"
-    return ConflictError(
-        message, hint=command_only("stop it first: `everbell stop` on its machine")
-    )
+    return ConflictError(message, hint=(t"stop it first: `{Do('stop')}` on its machine"))
 
 
 def unreadable_definition() -> ConflictError:
     """Return the error for changing only a part of an unreadable definition."""
     message = "the stored definition of this job can't be read"
-    hint = "upgrade Everbell, replace the whole definition with `everbell apply`, or delete the job"
-    return ConflictError(message, hint=command_only(hint))
+    hint = Message(
+        t"upgrade Everbell, replace the whole definition with `{Do('apply')}`, or delete the job"
+    )
+    return ConflictError(message, hint=(hint))
 
 
 class UsageError(UserError):

@@ -6,13 +6,13 @@ A hint's own text is for the command line and the API, such as "cancel it with `
 
 from enum import Enum, auto
 
+from everbell.domain.messages import Do, Message, Text, Value, Written, as_text
+
 
 class HintCode(Enum):
     """What a hint advises. The comments name the subjects that each code takes."""
 
     NONE_ON_PAGES = auto()  # a page already shows what the hint leads to
-    COMMAND_ONLY = auto()  # no page can do this, so the command stays
-    OPTIONS_ARE_FIELDS = auto()  # the options in the statement are fields of the job form
     CANCEL_PLAN = auto()  # planned hold
     CANCEL_RUN = auto()  # run
     CANCEL_FUTURE_RUNS = auto()
@@ -37,90 +37,95 @@ class HintCode(Enum):
     LIST_SECRETS = auto()
 
 
-class Hinted(str):
-    """A hint, or a statement with one. An f-string loses the code, so use ``joined_text``.
+class Hint(Value):
+    """A part of a message for which the dashboard has other words, or a control."""
 
-    msgspec and YAML refuse a subclass of ``str``, so convert it with ``str()`` for them.
-    """
+    __slots__ = ("code", "on_pages", "subjects", "wording")
 
-    __slots__ = ("code", "statement", "subjects")
-    code: HintCode
-    statement: str
-    """What a page says in front of its own words for the hint; "" = nothing."""
-    subjects: tuple[int | str, ...]
-    """The ids of what the hint is about."""
+    def __init__(
+        self, wording: Written, on_pages: Written, code: HintCode, subjects: tuple[int | str, ...]
+    ) -> None:
+        self.wording = Message(wording)
+        """What the other interfaces say."""
+        self.on_pages = as_text(on_pages)
+        """What a page says in its place, in front of its own words for the code."""
+        self.code = code
+        self.subjects = subjects
+        """The ids of what the hint is about."""
+        super().__init__(str(self.wording))
+
+    def replace(self, old: str, new: str) -> Message:
+        """Return the hint with other words, on pages too."""
+        on_pages = self.on_pages.replace(old, new)
+        return Hint(self.wording.replace(old, new), on_pages, self.code, self.subjects)
 
 
-def coded_hint(code: HintCode, text: str, *subjects: int | str) -> Hinted:
+def coded_hint(code: HintCode, text: Written, *subjects: int | str) -> Hint:
     """Return a hint for an error, or for ``with_hint``."""
-    return _hinted(text, code, "", subjects)
+    return Hint(text, "", code, subjects)
 
 
-def not_on_pages(text: str) -> Hinted:
-    """Return a hint, or a part of a text, that pages leave out."""
+def not_on_pages(text: Written) -> Hint:
+    """Return a hint, or a part of a message, that pages leave out."""
     return coded_hint(HintCode.NONE_ON_PAGES, text)
 
 
 def restated(
-    text: str, statement: str, code: HintCode = HintCode.NONE_ON_PAGES, *subjects: int | str
-) -> Hinted:
-    """Return a text for which pages say ``statement``."""
-    return _hinted(text, code, statement, subjects)
+    text: Written, on_pages: Written, code: HintCode = HintCode.NONE_ON_PAGES, *subjects: int | str
+) -> Hint:
+    """Return a text for which pages say ``on_pages``."""
+    return Hint(text, on_pages, code, subjects)
 
 
-def command_only(text: str) -> Hinted:
-    """Return a text whose commands, which are in backticks, have no control on any page."""
-    return restated(text, text, HintCode.COMMAND_ONLY)
+def with_hint(statement: Written, hint: Written) -> Message:
+    """Return a statement and its hint as one message, for a warning or an explanation."""
+    if not isinstance(hint, Hint):
+        return Message(statement, "; ", hint)
+    on_pages = "; " + hint.on_pages if hint.on_pages else ""
+    return Message(statement, Hint("; " + hint.wording, on_pages, hint.code, hint.subjects))
 
 
-def with_options(text: str) -> Hinted:
-    """Return a text whose options, which are in backticks, are fields of the job form."""
-    return restated(text, text, HintCode.OPTIONS_ARE_FIELDS)
+def without_hints(text: Written, *, on_pages: bool = False) -> Message:
+    """Return a message in which each hint is replaced by one of its two wordings."""
+    pieces: list[Text] = []
+    for part in Message(text).parts:
+        if isinstance(part, Hint):
+            wording = part.on_pages if on_pages else part.wording
+            pieces.append(without_hints(wording, on_pages=on_pages))
+        else:
+            pieces.append(part)
+    return Message(*pieces)
 
 
-def with_hint(statement: str, hint: Hinted) -> Hinted:
-    """Return a statement and its hint as one text, for a warning or an explanation."""
-    on_pages = "; ".join(filter(None, (_statement_of(statement), hint.statement)))
-    return _hinted(f"{statement}; {hint}", hint.code, on_pages, hint.subjects)
+def advising_hint(text: Written) -> Hint | None:
+    """Return the first hint of a message that leads to a control; None = it has none."""
+    for part in Message(text).parts:
+        if isinstance(part, Hint):
+            is_advising = part.code is not HintCode.NONE_ON_PAGES
+            if hint := part if is_advising else advising_hint(part.wording):
+                return hint
+    return None
 
 
-def joined_text(*parts: str) -> str:
-    """Return the parts as one text, with the first of their codes that advises something."""
-    hints = [part for part in parts if isinstance(part, Hinted)]
-    if not hints:
-        return "".join(parts)
-    first = next((hint for hint in hints if hint.code is not HintCode.NONE_ON_PAGES), hints[0])
-    statement = "".join(map(_statement_of, parts))
-    return _hinted("".join(parts), first.code, statement, first.subjects)
+def with_command(text: Written, old: Do, new: Do) -> Message:
+    """Return a message with another command in place of one, also inside its hints."""
+    pieces: list[Text] = []
+    for part in Message(text).parts:
+        if isinstance(part, Hint):
+            wording = with_command(part.wording, old, new)
+            pieces.append(Hint(wording, part.on_pages, part.code, part.subjects))
+        else:
+            pieces.append(new if isinstance(part, Do) and part == old else part)
+    return Message(*pieces)
 
 
-def replaced_text(text: str, old: str, new: str) -> str:
-    """Return a text with the first ``old`` replaced, and with its code."""
-    replaced = text.replace(old, new, 1)
-    if not isinstance(text, Hinted):
-        return replaced
-    return _hinted(replaced, text.code, text.statement.replace(old, new, 1), text.subjects)
-
-
-def see_run(run_id: str) -> Hinted:
+def see_run(run_id: str) -> Hint:
     """Return the hint to look at a run."""
-    return coded_hint(HintCode.OPEN_RUN, f"see `everbell run get {run_id}`", run_id)
-
-
-def _statement_of(text: str) -> str:
-    return text.statement if isinstance(text, Hinted) else text
-
-
-def _hinted(text: str, code: HintCode, statement: str, subjects: tuple[int | str, ...]) -> Hinted:
-    hinted = Hinted(text)
-    hinted.code = code
-    hinted.statement = statement
-    hinted.subjects = subjects
-    return hinted
+    return coded_hint(HintCode.OPEN_RUN, t"see `{Do(f'run get {run_id}')}`", run_id)
 
 
 STORE_AS_SECRET = restated(
-    "store it with `everbell secret set NAME`, and write ${secret.NAME}",
+    t"store it with `{Do('secret set NAME')}`, and write ${{secret.NAME}}",
     "store it as a secret, and write ${secret.NAME}",
     HintCode.LIST_SECRETS,
 )

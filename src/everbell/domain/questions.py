@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from everbell.domain.errors import ConflictError, FieldProblem
+from everbell.domain.messages import Text
 
 ACCEPTED_HEADER = "x-everbell-accepted"
 """Says that a person can answer. It has the accepted tokens with spaces between, or ``none``."""
@@ -21,7 +22,7 @@ class Doubt(NamedTuple):
     subject: str
     """Identifies the doubt, such as ``misses 7``. An answer holds while this stays the same, so it
     must not have a count or a time that grows while the person reads."""
-    text: str
+    text: Text
 
     @property
     def token(self) -> str:
@@ -29,7 +30,7 @@ class Doubt(NamedTuple):
         return hashlib.blake2b(self.subject.encode(), digest_size=4).hexdigest()
 
 
-def undone_slot_doubt(job_id: int, text: str = "") -> Doubt:
+def undone_slot_doubt(job_id: int, text: Text = "") -> Doubt:
     """Return the doubt about a manual run that may be meant as the retry of a slot."""
     return Doubt(f"undone slot {job_id}", text)
 
@@ -40,7 +41,7 @@ class Question(ConflictError):
     code = "confirmation_needed"
 
     def __init__(self, verb: str, what: str, doubts: Sequence[Doubt]) -> None:
-        problems = tuple(FieldProblem("", str(doubt.text), code=doubt.token) for doubt in doubts)
+        problems = tuple(FieldProblem("", doubt.text, code=doubt.token) for doubt in doubts)
         super().__init__(f"{verb} {what}?", problems=problems)
         self.verb = verb
         self.doubts = doubts

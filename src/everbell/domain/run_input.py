@@ -9,21 +9,22 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, FieldProblem, LimitError, ValidationError
 from everbell.domain.finite import non_finite_places
-from everbell.domain.hint_codes import joined_text, restated
+from everbell.domain.hint_codes import restated
 from everbell.domain.jobs import shell_arguments
 from everbell.domain.jobs.action_rules import METHODS_WITH_BODY
 from everbell.domain.jobs.actions import ContainerAction, HttpAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.containers import OWNER_PREFIX
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.record import Record
 from everbell.domain.runs.states import State
 
 MAX_BYTES = 262_144
 """Maximum length of a run's input, as JSON."""
-_HOW_TO_READ = joined_text(
+_HOW_TO_READ = Message(
     'a shell line receives arguments as "$@", so add that ',
-    restated("with `everbell job edit`", "to the job"),
+    restated(t"with `{Do('job edit')}`", "to the job"),
     ", as in",
     """ sh -c 'backup "$@" | gzip' sh (keep the last word: the shell takes it as its own name)""",
 )
@@ -167,14 +168,12 @@ def delivery_of(definition: Definition, run_input: RunInput) -> shell_arguments.
     return shell_arguments.deliver(getattr(definition.action, "argv", ()), run_input.args)
 
 
-def input_warnings(definition: Definition, run_input: RunInput) -> Iterator[str]:
+def input_warnings(definition: Definition, run_input: RunInput) -> Iterator[Text]:
     """Yield a warning if a shell line reads only some of the arguments."""
     if unread := delivery_of(definition, run_input).unread:
         argument = unread[0]
         why = "the job's shell line doesn't read it"
-        yield joined_text(
-            f"the argument `{argument:.80}` has no effect, because {why}; ", _HOW_TO_READ
-        )
+        yield Message(t"the argument `{argument:.80}` has no effect, because {why}; {_HOW_TO_READ}")
 
 
 def data_problems(definition: Definition, run_input: RunInput) -> Iterator[FieldProblem]:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from everbell.compat.crontab.occurrences import LineLocation, State
 from everbell.domain.cluster.node import LIVING
 from everbell.domain.jobs.tags import tag_facts
+from everbell.domain.messages import Do, Message, Text
 from everbell.importing import locations, record
 from everbell.importing.record import MovedJob, context_of, work_of
 from everbell.importing.sources import Table
@@ -48,7 +49,7 @@ class Earlier:
     def __init__(
         self,
         jobs: Mapping[str, JobJson],
-        warn: Callable[[str, str], None],
+        warn: Callable[[Text, Text], None],
         note: Callable[[str], None],
     ) -> None:
         """``warn`` receives each warning with its hint, and ``note`` each note."""
@@ -177,7 +178,7 @@ class Earlier:
             self._warn(
                 f"`{name}` doesn't get the changed variables or time zone of its crontab, because"
                 " it keeps its edits",
-                "set them with `everbell job edit`",
+                Message(t"set them with `{Do('job edit')}`"),
             )
         else:
             self._note(f"`{name}` keeps its edits, because its original is as it was")

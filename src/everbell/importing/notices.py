@@ -20,6 +20,7 @@ from everbell.compat.crontab import Finding
 from everbell.compat.crontab.differences import MAIL_HINT, OVERLAP
 from everbell.domain.amounts import some
 from everbell.domain.jobs.tags import tag_facts
+from everbell.domain.messages import Message
 from everbell.domain.shell.lines import read_line
 from everbell.importing.batches import MovePlan
 
@@ -56,7 +57,7 @@ def of_single_lines(plan: MovePlan) -> Iterator[Finding]:
             subjects.setdefault(kind, []).append(job_names.get(origin, origin))
 
     for kind, names in subjects.items():
-        yield replace(kind, message=f"{', '.join(names)}: {kind.message}")
+        yield replace(kind, message=Message(t"{', '.join(names)}: {kind.message}"))
 
 
 def of_plan(plan: MovePlan) -> Iterator[Finding]:

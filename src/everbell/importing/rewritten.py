@@ -58,4 +58,4 @@ def refuse_stopped_lines(plan: MovePlan) -> None:
     """Raise ConflictError if a move would stop lines that stay in a crontab."""
     for problem in problems(plan):
         if problem.code == _STOPS_LINES:
-            raise ConflictError(f"{problem.message}; nothing was moved", hint=problem.hint)
+            raise ConflictError(t"{problem.message}; nothing was moved", hint=problem.hint)

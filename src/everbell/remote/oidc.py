@@ -18,6 +18,7 @@ from everbell.config.sign_in import is_protected
 from everbell.core.libraries import untraced
 from everbell.domain.client_login import ClientLogin, client_logins, is_provider_outage
 from everbell.domain.errors import AuthenticationError
+from everbell.domain.messages import Do
 from everbell.domain.rights.claims import Identity, identity_of
 from everbell.domain.times import US
 from everbell.ports.clock import Clock
@@ -287,5 +288,5 @@ class OidcProvider:
     def _unavailable(self, reason: str) -> ProviderUnavailable:
         return ProviderUnavailable(
             f"the provider {self._settings.issuer} is unavailable: {reason:.300}",
-            hint="try again later, or get a link with `everbell open` on a node's machine",
+            hint=t"try again later, or get a link with `{Do('open')}` on a node's machine",
         )

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from starlette.requests import Request
 
 from everbell.domain.errors import AuthenticationError
+from everbell.domain.messages import Do, Message
 from everbell.serving.refusals import Refusals
 from everbell.usecases.context import LOCAL, Actor, Services
 from everbell.usecases.rights.credentials import authenticate
@@ -18,9 +19,9 @@ LOCAL_FLAG = "everbell.local"
 LOCAL_USER = "everbell.user"
 """Key of the ASGI scope with the name of an in-process caller's user, for the audit log."""
 
-_HINT = (
-    "send x-api-key and x-secret-key, or 'Authorization: Bearer <api_key>:<secret>'; "
-    "`everbell credential create` creates them"
+_HINT = Message(
+    t"send x-api-key and x-secret-key, or 'Authorization: Bearer <api_key>:<secret>';"
+    t" `{Do('credential create')}` creates them"
 )
 
 

@@ -8,5 +8,5 @@ def event(name: str, data: object, position: str | None = None) -> bytes:
     head = f"event: {name}\n"
     if position:
         head += f"id: {position}\n"
-    text = str(data) if isinstance(data, str) else data  # msgspec refuses subclasses, like HTML
-    return head.encode() + b"data: " + msgspec.json.encode(text) + b"\n\n"
+    # `str` makes plain text of HTML and of messages.
+    return head.encode() + b"data: " + msgspec.json.encode(data, enc_hook=str) + b"\n\n"

@@ -15,8 +15,10 @@ from everbell.domain.errors import (
     StoreError,
     UserError,
 )
+from everbell.domain.messages import Message
 from everbell.domain.questions import Question
 from everbell.serving.limits import RateLimited, retry_after
+from everbell.shapes.message_parts import encode_with_parts
 from everbell.shapes.records import Problem, ProblemField
 
 _log = logging.getLogger("everbell.api")
@@ -136,7 +138,7 @@ def answer_error(
             error = type(error)("the database could not complete the request", hint=hint)
     problem = _problem(error, instance, request_id)
     return Response(
-        msgspec.json.encode(problem),
+        encode_with_parts(problem),
         status_code=error.status,
         headers=_headers(error),
         media_type="application/problem+json",
@@ -150,31 +152,31 @@ def _problem(error: EverbellError, instance: str, request_id: str) -> Problem:
         position = error.position
         text = error.text
     problems = getattr(error, "problems", ())
-    detail = error.message
-    hint = error.hint
+    detail = error.statement
+    hint = error.advice
     if problems:
         # Include the first problem, so that the detail alone is enough for a log line or a
         # terminal.
         first = problems[0]
-        is_included = first.message in detail or isinstance(error, ScheduleError | Question)
+        is_included = str(first.message) in detail or isinstance(error, ScheduleError | Question)
         if not is_included:
-            detail = f"{detail}: {first.pointer} {first.message}"
+            detail = Message(t"{detail}: {first.pointer} {first.message}")
         hint = hint or first.hint
     return Problem(
         type=TYPE + error.code,
         title=TITLES.get(error.code, "The request failed"),
         status=error.status,
         code=error.code,
-        detail=str(detail),
-        hint=str(hint),
+        detail=detail,
+        hint=hint,
         instance=instance,
         request_id=request_id,
         errors=tuple(
             ProblemField(
                 pointer=problem.pointer,
                 code=problem.code,
-                message=str(problem.message),
-                hint=str(problem.hint),
+                message=problem.message,
+                hint=problem.hint,
             )
             for problem in problems
         ),

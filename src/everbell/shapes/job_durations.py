@@ -59,5 +59,5 @@ def in_seconds(body: dict[str, Any], pointer: str) -> dict[str, Any]:
         converted[name] = inside(at, value, names) if names else seconds(at, value)
     if problems:
         first = problems[0]
-        raise ValidationError(f"{first.pointer} {first.message}", problems=tuple(problems))
+        raise ValidationError(t"{first.pointer} {first.message}", problems=tuple(problems))
     return converted

@@ -1,6 +1,6 @@
 """The public form of a job's status."""
 
-from everbell.shapes.forms import Out, Time
+from everbell.shapes.forms import Out, Sentence, Time
 
 
 class JobStatusOut(Out, frozen=True, kw_only=True):
@@ -24,7 +24,7 @@ class JobStatusOut(Out, frozen=True, kw_only=True):
 
     state: str
     needs_attention: bool  # the job counts as a problem in the server's status, metrics and alerts
-    cause: str
+    cause: Sentence
     failures: int  # how many runs have failed in a row
     copy: str
     last_at: Time | None  # when the last run started, or the last attempt of a waiting retry

@@ -9,6 +9,7 @@ import msgspec
 from everbell.domain.errors import FieldProblem, ValidationError, invalid_fields_text
 from everbell.domain.hint_codes import STORE_AS_SECRET, not_on_pages
 from everbell.domain.jobs.actions import Action
+from everbell.domain.messages import Message, Text
 from everbell.domain.spelling import similar_names
 
 Key = int | str
@@ -28,7 +29,7 @@ _HTTP_ACTION = '{"kind": "http", "url": "https://example.com/callback"}'
 _COMMAND_ACTION = '{"kind": "command", "argv": ["echo", "hello"]}'
 _ACTION_FOR = {"argv": _COMMAND_ACTION, "command": _COMMAND_ACTION, "url": _HTTP_ACTION}
 """A whole action for each word that people write in its place."""
-_EXAMPLES = {
+_EXAMPLES: dict[str, Text] = {
     "action": f"such as {_HTTP_ACTION} or {_COMMAND_ACTION}",
     "argv": 'the program and its arguments, such as ["echo", "hello"]',
     "name": "a human-readable name",
@@ -96,7 +97,7 @@ def convert[T: msgspec.Struct](
         detail = invalid_fields_text(len(problems))
         first = problems[0]
         raise ValidationError(
-            f"{detail}: {first.pointer} {first.message}",
+            t"{detail}: {first.pointer} {first.message}",
             hint=first.hint,
             problems=tuple(problems),
             suggestions=tuple(suggestions),
@@ -128,11 +129,11 @@ def closest(name: str, known_names: list[str]) -> tuple[str, ...]:
 def unknown_field(name: str, known_names: list[str], pointer: str) -> FieldProblem:
     """Return the problem for an unknown field, with the closest name as a hint."""
     similar = closest(name, known_names)
-    hint = f"did you mean {similar[0]!r}?" if similar else f"known: {', '.join(known_names)}"
+    hint: Text = f"did you mean {similar[0]!r}?" if similar else f"known: {', '.join(known_names)}"
     if similar == ("action",) and name in _ACTION_FOR:
         hint += f' For example, "action": {_ACTION_FOR[name]}'
     elif name == "command" and "argv" in known_names:
-        hint = f"did you mean 'argv'? It has {_EXAMPLES['argv']}"
+        hint = Message(t"did you mean 'argv'? It has {_EXAMPLES['argv']}")
     return FieldProblem(f"{pointer}/{escape(name)}", "is unknown", hint=hint, code="unknown_field")
 
 
@@ -178,7 +179,7 @@ def _problem(message: str, pointer: str, kind: Any, value: Any) -> FieldProblem:
         name = unknown.group(1)
         known_names = _names_below(_type_at(given_kind, steps) or given_kind)
         if not steps and name in _names_below(kind):
-            hint = f"known: {', '.join(known_names)}"
+            hint: Text = f"known: {', '.join(known_names)}"
             return FieldProblem(f"{pointer}/{escape(name)}", "belongs to another kind", hint=hint)
         return unknown_field(name, known_names, pointer)
     absent = _ABSENT.match(message)
@@ -195,12 +196,12 @@ def _problem(message: str, pointer: str, kind: Any, value: Any) -> FieldProblem:
     if message.startswith("Expected `object") and len(structs_in(field_type)) == 1:
         hint = f"an object with the fields {', '.join(_names_below(field_type))}"
     elif message.startswith("Expected `object") and pointer in {"/action", "/check"}:
-        hint = f"an object {_EXAMPLES['action']}"
+        hint = Message(t"an object {_EXAMPLES['action']}")
     elif message.startswith("Expected `array") and steps == ["argv"]:
-        hint = f"an array with {_EXAMPLES['argv']}"
+        hint = Message(t"an array with {_EXAMPLES['argv']}")
     if message.endswith("got `null`"):  # in YAML, a key with nothing after its colon
         example_if_required = _EXAMPLES.get(pointer.rpartition("/")[2])
-        hint = example_if_required or f"remove it, or write {hint}"
+        hint = example_if_required or Message(t"remove it, or write {hint}")
         return FieldProblem(pointer, "has no value", hint=hint)
     return FieldProblem(pointer, message[:1].lower() + message[1:200], hint=hint)
 
@@ -234,7 +235,7 @@ def _out_of_bounds(pointer: str, match: re.Match[str]) -> FieldProblem:
     return FieldProblem(pointer, message, hint=f"{limit} {float(bound):.12g}{unit}")
 
 
-def _pattern_in_words(kind: Any) -> str:
+def _pattern_in_words(kind: Any) -> Text:
     """Return the description next to the pattern in a type."""
     for annotation in getattr(kind, "__metadata__", ()):
         if isinstance(annotation, msgspec.Meta) and annotation.pattern and annotation.description:
@@ -246,7 +247,7 @@ def _pattern_in_words(kind: Any) -> str:
     return _DESCRIBED
 
 
-def _words(message: str) -> str:
+def _words(message: str) -> Text:
     """Return the types that a message of msgspec expects, in words."""
     expected = _EXPECTED.match(message)
     names = expected.group(1).split(" | ") if expected else []

@@ -272,7 +272,7 @@ class Time:
         for template, _, error in await update_copies(self._services):
             if template.id == original.id:
                 message = f"the test kit can't run {original.name!r}: {error.message}"
-                raise UserError(message, hint=error.hint)
+                raise UserError(message, hint=error.advice)
         return await jobs.find(self._services, LOCAL, f"{original.name}@{HOST}", self._app.project)
 
     async def _keep_copies(self) -> None:

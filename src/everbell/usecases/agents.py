@@ -41,9 +41,10 @@ from everbell.domain.errors import (
     StoreConflict,
     ValidationError,
 )
-from everbell.domain.hint_codes import HintCode, coded_hint, joined_text, restated
+from everbell.domain.hint_codes import HintCode, coded_hint, restated
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import CONTAINER_JOBS_LABEL, label_wanted, matches
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.record import Record
 from everbell.domain.rights.credentials import AgentCredential
 from everbell.domain.secrets.secrets import hash_secret
@@ -92,7 +93,7 @@ async def add(
         container_project_id = (await projects.find(services, actor, container_jobs)).id
         if project_id not in {None, container_project_id}:
             message = "is not the project of the agent"
-            hint = "give the same one"
+            hint: Text = "give the same one"
             raise ValidationError.of(FieldProblem("/container_jobs", message, hint=hint))
         labels = (*labels, f"{CONTAINER_JOBS_LABEL}={container_project_id}")
     store = services.store
@@ -104,9 +105,9 @@ async def add(
     # The name must be free. An agent that was invited but never joined gives it up.
     nodes = await store.list_nodes()
     if any(name in {node.host, node.name} for node in nodes if not node.is_agent):
-        hint = joined_text(
+        hint = Message(
             "choose another name; if that node is gone, ",
-            restated("see `everbell node remove`", "remove it", HintCode.LIST_NODES),
+            restated(t"see `{Do('node remove')}`", "remove it", HintCode.LIST_NODES),
         )
         raise ConflictError(f"a node already has the name {name!r}", hint=hint)
     for other in existing:
@@ -142,9 +143,9 @@ async def add(
 
 
 def _name_taken(name: str) -> ConflictError:
-    hint = joined_text(
+    hint = Message(
         "choose another name, or remove that agent first, which kills its commands",
-        coded_hint(HintCode.LIST_NODES, f": everbell agent remove {name}"),
+        coded_hint(HintCode.LIST_NODES, t": {Do(f'agent remove {name}')}"),
     )
     return ConflictError(f"there is already an agent named {name!r}", hint=hint)
 
@@ -259,7 +260,7 @@ async def join(services: Services, key: str, token_secret: str, secret: str, add
     if is_repeated and credential is not None and has_joined(credential):
         return agent_of(credential)
 
-    hint = "get a new one on the server: everbell agent add NAME"
+    hint = Message(t"get a new one on the server: {Do('agent add NAME')}")
     refusal = AuthenticationError(
         "this token was used already, has expired, or is wrong", hint=hint
     )

@@ -9,6 +9,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
 from functools import partial
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
@@ -148,7 +149,7 @@ class _Request:
         loop = asyncio.get_running_loop()
         async with self._caller:
             return await loop.run_in_executor(
-                self._pool, self._measured, partial(work, *args, **kwargs)
+                self._pool, self._measured, partial(copy_context().run, work, *args, **kwargs)
             )
 
     def _measured[T](self, work: Callable[[], T]) -> T:

@@ -53,12 +53,11 @@ async def list_changes(visit: Visit) -> Response:
         except UserError as error:
             # The name is only wrong if it must be a job's, and no deleted job had it either.
             if kind and not ids:
-                visit.errors["target"] = sentences(error.message)
+                visit.errors["target"] = sentences(error.statement)
         filters += [AuditFilter(who=who, kind="job", target=str(job_id)) for job_id in ids]
     matching = set()
     for where in filters:
-        found = await audit.search(services, actor, SHOWN + 1, before, where, completes_names=True)
-        matching.update(found)
+        matching.update(await audit.search(services, actor, SHOWN + 1, before, where))
     entries = sorted(matching, key=lambda entry: -entry.id)
     return await show_list(
         visit,

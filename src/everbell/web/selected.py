@@ -9,7 +9,6 @@ from starlette.responses import Response
 from everbell.domain.errors import NotFoundError
 from everbell.domain.holds import ReleaseChoice
 from everbell.domain.job import Job
-from everbell.domain.jobs.declared import deletion_warning
 from everbell.domain.remembered import FOREVER_US
 from everbell.ports.store import Page, RunFilter
 from everbell.usecases import holds
@@ -20,6 +19,7 @@ from everbell.usecases.runs import future_runs
 from everbell.web.jobs.job_actions import offer_undo
 from everbell.web.jobs.job_names import all_names, done_message
 from everbell.web.jobs.jobs import job_filter
+from everbell.web.shared.hints import worded
 from everbell.web.shared.render import page
 from everbell.web.shared.selection import MAX_JOBS, refuse_too_many
 from everbell.web.shared.sheets import Field, Sheet, ask
@@ -61,7 +61,7 @@ def _done(visit: Visit, verb: str, results: Sequence[Result]) -> Response:
         if len(failed) == len(results):
             raise error
         others = f" and {len(failed) - 1} more" if len(failed) > 1 else ""
-        why = error.problems[0].message if error.problems else error.message
+        why = worded(error.problems[0].message if error.problems else error.statement)
         visit.warnings.append(f"not {verb}: {name:.80}{others}: {why}")
     return visit.done(done_message(verb, done) if done else "", "jobs")
 
@@ -93,8 +93,6 @@ async def delete_jobs(visit: Visit) -> Response:
         text += (
             f" These jobs and alerts refer to them: {await all_names(visit, staying[:MAX_JOBS])}."
         )
-    if warning := deletion_warning(selected_jobs):
-        text += f" {warning}."
     label = f"Delete {count(len(selected_jobs), 'job')}"
     return await ask(visit, _sheet(visit, (f"{label}?", text, label)), delete)
 

@@ -21,6 +21,7 @@ from everbell.config.secrets import load_secrets, secrets_path
 from everbell.domain.database.migration import setting_for
 from everbell.domain.database.upgrade import needs_upgrade
 from everbell.domain.errors import UsageError
+from everbell.domain.messages import Do, Message
 from everbell.domain.secrets.secrets import key_check
 from everbell.ports.migration import Source, TargetState
 from everbell.shapes.times import iso
@@ -187,9 +188,12 @@ def _secrets(loaded: Loaded, check: str) -> str:
 
 
 def _show_next_in_django(loaded: Loaded, target_url: str) -> None:
-    start = "manage.py migrate; then manage.py scheduled_jobs_runner. Keep the same SECRET_KEY"
+    start = Message(
+        t"{Do('migrate', 'manage.py')}; then {Do('scheduled_jobs_runner', 'manage.py')}. Keep the"
+        t" same SECRET_KEY"
+    )
     if target_url == loaded.settings.database.url:
-        say(f"next: {start}")
+        say(t"next: {start}")
         return
     url = without_password(target_url)
     # With `follows_django`, database.url is derived from Django's DATABASES.
@@ -197,7 +201,7 @@ def _show_next_in_django(loaded: Loaded, target_url: str) -> None:
         say(f"next: name {url} in DATABASES; your project's own tables weren't copied")
     else:
         say(f'next: set "database.url": "{url}" in EVERBELL')
-    say(f"      {start}")
+    say(t"      {start}")
 
 
 def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: str) -> None:
@@ -221,10 +225,10 @@ def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: s
     if "?" in target_url:  # `target` lacks the URL's parameters, such as `host` and `sslmode`
         setting = f'database.url = "{without_password(target_url)}"'
     if "://" not in target:  # not a URL, but "the cluster of A, B, C"
-        say("next: on each machine, everbell stop")
+        say(t"next: on each machine, {Do('stop')}")
     elif loaded.settings.cluster.members:
-        say(f"next: on each machine, everbell stop; replace [cluster] with {setting}")
+        say(t"next: on each machine, {Do('stop')}; replace [cluster] with {setting}")
     else:
         say(f"next: {setting}")
-    say(f"      everbell start{WITH_APP}; then everbell verify")
+    say(t"      {Do('start')}{WITH_APP}; then {Do('verify')}")
     say("      every machine needs the same .everbell file")

@@ -52,6 +52,7 @@ from everbell.domain.errors import (
     StoreError,
     UsageError,
 )
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.secrets.secrets import key_check, key_id
 from everbell.shapes.times import iso
 from everbell.system import SystemClock
@@ -154,7 +155,7 @@ def restore(file: str | None, *, after_pg_restore: bool, with_secrets: bool, **g
 def _activate(options: _Options) -> None:
     """Let nodes start on the copy that an earlier restore has left."""
     if options.held or options.skip:
-        hint = "to pause the jobs of a copy, run `everbell hold all` first"
+        hint = Message(t"to pause the jobs of a copy, run `{Do('hold all')}` first")
         raise UsageError("--hold and --skip need FILE or --after-pg-restore", hint=hint)
     loaded = state().load_here("restore", own=True)
     secrets = _program_secrets(loaded) or require_secrets(loaded.secrets_home, os.environ)
@@ -179,14 +180,14 @@ def _activate(options: _Options) -> None:
     say("database activated")
     if previous is None:
         note("access that the original has revoked since the backup may work again")
-    say(f"next: everbell start{WITH_APP}")
+    say(t"next: {Do('start')}{WITH_APP}")
 
 
 def _prepare_postgres(options: _Options) -> None:
     """Prepare a restored PostgreSQL database for nodes, after showing what they would start."""
     loaded = state().load_here("restore", own=True)
     if not loaded.settings.database.url.startswith("postgres"):
-        raise UsageError("the database isn't PostgreSQL", hint="use `everbell restore FILE`")
+        raise UsageError("the database isn't PostgreSQL", hint=t"use `{Do('restore FILE')}`")
     secrets = _program_secrets(loaded) or require_secrets(loaded.secrets_home, os.environ)
     with progress("checking that no node is running"):
         restarts = asyncio.run(restoring.examine_postgres(loaded, secrets))
@@ -365,12 +366,14 @@ def _skipped_ids(of_backup: Loaded, restarts: Restarts, skip: Sequence[str]) -> 
 
 def _show_next_step(*, needs_start: bool, held: bool, is_copy: bool) -> None:
     if is_copy:
-        say(f"{COPY_PROBLEM}; `everbell job list` reads it")
+        say(t"{COPY_PROBLEM}; `{Do('job list')}` reads it")
         say(f"next: {COPY_HINT.format('')}")
         return
-    text = f"next: everbell start{WITH_APP}" if needs_start else "the nodes continue with it"
+    text = (
+        Message(t"next: {Do('start')}{WITH_APP}") if needs_start else "the nodes continue with it"
+    )
     if held:
-        text += ", then `everbell hold list`"
+        text += Message(t", then `{Do('hold list')}`")
     say(text)
 
 
@@ -410,7 +413,7 @@ def _show_missing_key(*, is_djangos: bool) -> None:
         say("hint: add the SECRET_KEY from the time of the backup to SECRET_KEY_FALLBACKS")
     else:
         note("this .everbell can't decrypt all secrets in the backup, so their jobs will fail")
-        say("hint: use the .everbell from after the last `everbell secret rekey`")
+        say(t"hint: use the .everbell from after the last `{Do('secret rekey')}`")
 
 
 def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool) -> Secrets:
@@ -422,7 +425,7 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, with_secrets: bool
     if with_secrets:
         secrets = read_secrets_file(secrets_copy)
         if secrets is None:
-            hint = "`everbell backup --with-secrets` creates it"
+            hint: Text = Message(t"`{Do('backup --with-secrets')}` creates it")
             raise ConfigError(f"{secrets_copy} is missing", hint=hint)
         # The variable overrides the file's key, so the backup may have been made with it instead.
         overriding_key = read_variable(os.environ, "EVERBELL_SECRET_KEY")
@@ -492,7 +495,7 @@ def _show_plan(
             say(f"  {waiting}: each starts, even if it has run or was cancelled since")
         else:
             say(f"  {waiting}: each starts unless it has run since, even if it was cancelled")
-        say("hint: with --hold, you can cancel them first: `everbell run list --state queued`")
+        say(t"hint: with --hold, you can cancel them first: `{Do('run list --state queued')}`")
     _show_done_work(outlook, held=held)
     _show_restarts(_remaining(content.restarts, outlook), skipped_ids)
 
@@ -519,7 +522,7 @@ def _show_done_work(outlook: Outlook | None, *, held: bool) -> None:
     say("the runs that have started since the backup are kept, and not repeated")
     if names := [f"`{plain(job.name)}`" for job in outlook.deleted]:
         say(f"deleted jobs skip the work that was due before their deletion: {some(names, _NAMED)}")
-        say("hint: to retry what hadn't run, see `everbell run list --state cancelled` afterwards")
+        say(t"hint: to retry what hadn't run, see `{Do('run list --state cancelled')}` afterwards")
 
 
 def _show_restarts(restarts: Restarts, skipped_ids: set[int]) -> None:
@@ -598,7 +601,7 @@ def _carry_work(loaded: Loaded, secrets: Secrets, source: Loaded) -> None:
         with progress("keeping the runs since the backup"):
             asyncio.run(restoring.carry_work(loaded, secrets, source))
     except StoreCorrupt as error:  # damage is the usual reason for a restore, and mustn't stop it
-        warn(f"some runs since the backup can't be read, and may be repeated: {error.message}")
+        warn(t"some runs since the backup can't be read, and may be repeated: {error.statement}")
 
 
 def _examine_replaced(loaded: Loaded, backup: Path, database: RestoreTarget) -> Replaced:

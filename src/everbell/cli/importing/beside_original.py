@@ -4,6 +4,7 @@ import click
 
 from everbell.cli.messages import can_ask, plain, say
 from everbell.domain.errors import UsageError
+from everbell.domain.messages import Text
 
 # --yes doesn't imply it: scripts pass that for other questions, and would double their work.
 beside_original_option = click.option(
@@ -13,7 +14,7 @@ beside_original_option = click.option(
 )
 
 
-def confirm_beside_original(message: str, hint: str, *, allowed: bool) -> None:
+def confirm_beside_original(message: str, hint: Text, *, allowed: bool) -> None:
     """Return if --beside-original was given (``allowed``), or if the person agrees.
 
     ``message`` says what would run twice, and ``hint`` how to avoid that. Raises UsageError if
@@ -27,6 +28,6 @@ def confirm_beside_original(message: str, hint: str, *, allowed: bool) -> None:
     click.confirm("Import anyway, so that both run?", default=False, abort=True, err=True)
 
 
-def warn_beside_original(message: str, hint: str) -> None:
+def warn_beside_original(message: str, hint: Text) -> None:
     """Print the problem without asking, as a dry run does."""
     say(f"warning: {plain(message)}\n  hint: {plain(hint)}")

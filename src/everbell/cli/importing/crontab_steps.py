@@ -21,7 +21,7 @@ from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.importing import importing
 from everbell.cli.importing.beside_original import confirm_beside_original, warn_beside_original
-from everbell.cli.messages import can_ask, caret_lines, confirm, note, plain, say, say_verbatim
+from everbell.cli.messages import can_ask, caret_lines, confirm, note, plain, say
 from everbell.cli.output import count
 from everbell.cli.values import field_type
 from everbell.client.errors import Forbidden, Invalid
@@ -33,6 +33,7 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.jobs.tags import MOVED_TAG, tag_facts
 from everbell.domain.machines.machines import commands_user
+from everbell.domain.messages import Do, Message, Text, joined
 lazy from everbell.bootstrap.local_mail import can_mail_local_users
 lazy from everbell.compat.crontab.live import OWN_CRONTAB
 lazy from everbell.compat.crontab.reimport import follow_renames, renames_of
@@ -165,7 +166,7 @@ def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool)
     doubled = doubled_lines(fitted)
     if doubled is None:
         return False
-    hint = f"{_how_to_move(file, doubled.places)}; to run both, add --beside-original"
+    hint = Message(t"{_how_to_move(file, doubled.places)}; to run both, add --beside-original")
     if dry_run:
         warn_beside_original(doubled.message, hint)
     else:
@@ -173,21 +174,23 @@ def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool)
     return True
 
 
-def _how_to_move(file: str, places: Sequence[str]) -> str:
+def _how_to_move(file: str, places: Sequence[str]) -> Text:
     """Return the steps with which the lines in ``places`` leave cron, and none is lost."""
-    move = "everbell import machine --move"
+    move = Do("import machine --move")
     if os.geteuid() == 0:
-        return f"`{move}` imports this machine's crontabs, and switches their lines off"
+        return Message(t"`{move}` imports this machine's crontabs, and switches their lines off")
     if list(places) != [OWN_CRONTAB]:
-        return f"as root, `{move}` imports this machine's crontabs, and switches their lines off"
+        return Message(
+            t"as root, `{move}` imports this machine's crontabs, and switches their lines off"
+        )
     if file != "-":
         return "remove these lines with `crontab -e`, and then run this command again"
     # In a file that was imported before, the lines would count as edits of that file's jobs.
     names = chain(["my.crontab"], (f"my-{number}.crontab" for number in numbers(2)))
     name = next(name for name in names if not os.path.lexists(name))
-    return (
-        f"save the lines with `crontab -l > {name}`, remove them with `crontab -r`, and then run"
-        f" `everbell import crontab {name}` with the same options"
+    return Message(
+        t"save the lines with `crontab -l > {name}`, remove them with `crontab -r`, and then run"
+        t" `{Do(f'import crontab {name}')}` with the same options"
     )
 
 
@@ -266,13 +269,13 @@ def add_alerts(api: Api, alerts: Sequence[dict[str, Any]], body: Mapping[str, An
 def say_remarks(*remarks: Remark) -> None:
     """Print remarks with their hints."""
     for remark in remarks:
-        text = "; ".join(filter(None, (remark.message, remark.option)))
+        text = joined("; ", filter(None, (remark.message, remark.option)))
         if remark.level == "note":
             note(text)
         else:
-            say(f"warning: {text}")
+            say(t"warning: {text}")
         if remark.hint:
-            say(f"  hint: {remark.hint}")
+            say(t"  hint: {remark.hint}")
 
 
 def report(
@@ -283,9 +286,9 @@ def report(
     ``skipped`` are the files that cron ignores because of their names. Without ``notes``, only
     warnings and errors are printed. ``general`` adds the findings that are true of every crontab.
     """
-    printed: set[str] = set()
+    printed: set[Text] = set()
     for crontab in crontabs:
-        groups: dict[tuple[str, str, str], list[Finding]] = {}
+        groups: dict[tuple[str, Text, str], list[Finding]] = {}
         for notice in crontab.findings:
             is_specific = notice.line or notice.level == "error"
             is_new = is_specific or (general and notice.message not in printed)
@@ -304,12 +307,12 @@ def _say_findings(crontab: Crontab, equal_findings: Sequence[Finding]) -> None:
     first = equal_findings[0]
     line_numbers = ",".join(str(notice.line) for notice in equal_findings)
     origin = f"{crontab.source.name}:{line_numbers}: " if first.line else ""
-    say(f"{first.level}: {origin}{first.message}")
+    say(t"{first.level}: {origin}{first.message}")
     if first.text:
         for line in caret_lines(first.text, first.column - 1):
-            say_verbatim(f"  {line}")
+            say(f"  {line}")
     if first.hint:
-        say(f"  hint: {first.hint}")
+        say(t"  hint: {first.hint}")
 
 
 def finding(crontab: Crontab, notice: Finding) -> dict[str, Any]:

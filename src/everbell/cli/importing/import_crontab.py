@@ -277,7 +277,7 @@ def _import_spool(directory: str) -> int | None:
         try:
             codes.append(context.invoke(crontab, **context.params | {"file": str(path)}))
         except _NoLines as error:
-            note(error.message)
+            note(error.statement)
     if not codes:
         raise UsageError(f"{directory} has no lines to import")
     return next(filter(None, codes), None)

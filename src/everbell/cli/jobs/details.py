@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from everbell.cli.advice import as_typed, explanation_as_typed
+from everbell.cli.advice import as_typed
 from everbell.cli.base import (
     Command,
     job_argument,
@@ -29,11 +29,11 @@ from everbell.cli.output import (
     cell,
     count,
     print_record,
-    with_short_times,
 )
 from everbell.domain.jobs.actions import HOME
 from everbell.domain.jobs.field_table import JOB_FIELDS
 from everbell.domain.jobs.policies import Misfire
+from everbell.domain.messages import Do
 from everbell.domain.times import duration_text
 lazy from everbell.cli.api import Api
 lazy from everbell.compat.systemd.conditions import tested_by
@@ -100,7 +100,7 @@ def _print_for_people(api: Api, job: JobJson) -> None:
     zone = job["timezone"]
     holds = relevant_holds(api, job, status)
     data = {**job, **_status_in_words(api, job, status), **_settings_in_words(job)}
-    data["now"] = explanation_as_typed(with_short_times(now_text(status), zone))
+    data["now"] = now_text(status, zone)
     data["holds"] = "; ".join(hold_text(hold, zone) for hold in holds)
     data["words"] = job.get("schedule_words")
 
@@ -131,7 +131,7 @@ def _status_in_words(api: Api, job: JobJson, status: JobStatusJson) -> dict[str,
         words["last_run"] = status["last_at"]
         words["last_status"] = status["state"] if status["copy"] else "retrying"
     if job["parked"]:
-        resolve = as_typed(f"everbell job resolve {job_in_hint(api, job)}")
+        resolve = as_typed(Do(f"job resolve {job_in_hint(api, job)}"))
         words["parked"] = f"{job['parked']}; it runs again after: {resolve}"
     if job["quarantined"]:
         words["quarantined"] = f"{job['quarantined']}; it runs on any node that can read it"

@@ -10,6 +10,7 @@ from everbell.cli.jobs.full_paths import home_for, runs_here
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain, say, warn
 from everbell.domain.errors import UsageError
 from everbell.domain.jobs.actions import HOME
+from everbell.domain.messages import Do, Message
 
 
 @click.command("expand-homes", cls=Command)
@@ -40,6 +41,6 @@ def expand_homes() -> int:
         changed_count += 1
     say(f"jobs changed: {changed_count}")
     if remaining:
-        advice = "use `everbell job edit ID --cwd DIR`"
-        warn(f"jobs of other machines still have `~`: {', '.join(remaining)}; {advice}")
+        advice = Message(t"use `{Do('job edit ID --cwd DIR')}`")
+        warn(t"jobs of other machines still have `~`: {', '.join(remaining)}; {advice}")
     return EXIT_FAILED if remaining else EXIT_OK

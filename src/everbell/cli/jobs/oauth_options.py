@@ -5,6 +5,7 @@ from typing import Any
 import click
 
 from everbell.domain.errors import UsageError
+from everbell.domain.messages import Do, Message
 
 OAUTH_OPTIONS = (
     click.option(
@@ -48,7 +49,9 @@ def oauth_settings(options: dict[str, Any], *, partial: bool) -> dict[str, Any]:
         return {"oauth": None}
     # The value may be the secret itself, so it is neither sent nor repeated.
     if "client_secret" in given and not given["client_secret"].startswith("${"):
-        hint = "store it with `everbell secret set NAME`, then write '${secret.NAME}', in quotes"
+        hint = Message(
+            t"store it with `{Do('secret set NAME')}`, then write '${{secret.NAME}}', in quotes"
+        )
         raise UsageError("--oauth-client-secret takes a reference to a secret", hint=hint)
     missing = [f"--oauth-{name.replace('_', '-')}" for name in _REQUIRED if name not in given]
     if missing and not partial:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from everbell.cli.advice import explanation_as_typed
+from everbell.cli.advice import as_typed
 from everbell.cli.base import (
     Command,
     job_argument,
@@ -22,6 +22,7 @@ from everbell.cli.output import (
 )
 from everbell.cli.values import DURATION, for_server, read_data, read_pairs, time_in
 from everbell.domain.errors import UsageError
+from everbell.domain.messages import Do
 from everbell.domain.questions import undone_slot_doubt
 from everbell.domain.runs.states import WAITING
 from everbell.system import SystemClock
@@ -106,10 +107,10 @@ def run(
         return None
     if "at" in body:
         click.echo(f"run {run_id} queued for {local_time(answer['data']['slot'], job['timezone'])}")
-        say(f"cancel it with: everbell run cancel {run_id}")
+        say(t"cancel it with: {Do(f'run cancel {run_id}')}")
         return None
     show_run(api.call("runs_get", run_id)["data"])
-    say(f"follow it with: everbell run logs -f {run_id}")
+    say(t"follow it with: {Do(f'run logs -f {run_id}')}")
     return None
 
 
@@ -155,5 +156,5 @@ def _run_body(options: dict[str, Any], kind: str) -> dict[str, Any]:
 
 def show_run(run: RunJson) -> None:
     """Print the state of a run that was just requested."""
-    why = f": {run['why']}" if run["why"] and run["state"] == "queued" else ""
-    click.echo(f"run {run['id']} {run['state']}{explanation_as_typed(why)}")
+    why = f": {as_typed(run['why'])}" if run["why"] and run["state"] == "queued" else ""
+    click.echo(f"run {run['id']} {run['state']}{why}")

@@ -14,7 +14,7 @@ from everbell.cli.base import (
 )
 from everbell.cli.connection import connect, get_job
 from everbell.cli.health.status import stall_text
-from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain, say, say_verbatim
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain, say
 from everbell.cli.output import (
     Column,
     count,
@@ -29,6 +29,7 @@ from everbell.cli.values import (
     ExistingFile,
 )
 from everbell.domain.errors import UsageError
+from everbell.domain.messages import Do
 lazy from everbell.bootstrap.standalone import open_backup_api
 lazy from everbell.cli.api import Api, in_process
 
@@ -129,10 +130,10 @@ def verify(
         hint = "" if explained else " (--explained lists them)"
         say(f"  {count(total['explained'], 'finding')} with an explanation{hint}")
     for stall in stalled:
-        say_verbatim(f"warning: {plain(stall_text(stall))}")
+        say(f"warning: {plain(stall_text(stall))}")
     if total["unexplained"]:
         say(f"error: {count(total['unexplained'], 'unexplained finding')}")
-        say("hint: `everbell why JOB --at TIME` shows what is known about a time")
+        say(t"hint: `{Do('why JOB --at TIME')}` shows what is known about a time")
         return EXIT_FAILED
     if state().form == "table":
         click.echo(_verdict(from_, period_start or part["from"], part["to"]))

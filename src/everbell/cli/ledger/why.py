@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from everbell.cli.advice import as_typed, explanation_as_typed
+from everbell.cli.advice import as_typed
 from everbell.cli.base import (
     Command,
     job_argument,
@@ -25,7 +25,7 @@ from everbell.cli.values import (
 )
 from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.reasons import ReasonCode
-from everbell.domain.runs.states import COMPLETED, FAILED
+from everbell.domain.runs.states import COMPLETED
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import (
@@ -75,19 +75,17 @@ def why(key: str, project: str | None, at: str | None) -> None:
     if run and data["state"] == "succeeded" and not run["started_at"]:
         opening = "is done for {at}"  # a person has marked it, so it never ran
     opening = opening.format(at=_time_of_verdict(data, run, zone))
-    # What a failed run has printed stays as it is, so that people can search for it.
-    has_printed = data["state"] in FAILED and run and run["started_at"]
-    detail = data["detail"] if has_printed else _for_people(data["detail"], zone)
+    detail = with_short_times(data["detail"], zone)
     print_wrapped(f"`{data['job']}` {opening}{detail}")
     for fact in data["relevant_facts"]:
-        print_wrapped(_for_people(fact, zone), indent=2)
+        print_wrapped(with_short_times(fact, zone), indent=2)
     _show_backlog(backlog)
     # What blocks the job now, such as a hold, has been printed above, so don't repeat it.
-    blocked = data["blocked"]
+    blocked = with_short_times(data["blocked"], zone)
     for name in ("before", "after"):
         if slot := data[name]:
-            words = slot["words"].replace(blocked, "see above") if blocked else slot["words"]
-            words = _for_people(words, zone)
+            words = with_short_times(slot["words"], zone)
+            words = words.replace(blocked, "see above") if blocked else words
             print_wrapped(f"{name:<6}  {short_time(slot['at'], zone)}  {words}", indent=0, hang=8)
     if at is None:
         _show_next_start(data)
@@ -113,10 +111,6 @@ def _time_of_verdict(data: WhyJson, run: RunJson | None, zone: str) -> str:
     if run["trigger"] in {"retry", "backfill"}:
         return f"{started} (planned for {short_time(data['at'], zone)})"
     return started
-
-
-def _for_people(explanation: str, zone: str) -> str:
-    return explanation_as_typed(with_short_times(explanation, zone))
 
 
 def _explain_unstored(name: str, backlog: dict[str, Any] | None) -> None:

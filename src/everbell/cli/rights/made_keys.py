@@ -8,6 +8,7 @@ import click
 from everbell.cli.messages import can_ask, say, show_notes
 from everbell.client.errors import Conflict
 from everbell.domain.errors import MadeKeysRemain
+from everbell.domain.messages import Do, Message
 from everbell.domain.rights.creators import MADE_KEYS_CHOICES
 
 made_keys_option = click.option(
@@ -42,9 +43,9 @@ def remove_and_decide(
 
 def _ask(message: str, command: str) -> str:
     if not can_ask():
-        hint = (
-            f"revoke them with `everbell {command} --made-keys revoke --yes`,"
-            f" or take them over with `everbell {command} --made-keys keep --yes`"
+        hint = Message(
+            t"revoke them with `{Do(f'{command} --made-keys revoke --yes')}`, or take them over"
+            t" with `{Do(f'{command} --made-keys keep --yes')}`"
         )
         raise MadeKeysRemain(message, hint=hint)
     say(message)

@@ -26,7 +26,7 @@ def retried_while_booting() -> Iterator[None]:
         yield
     except ConfigError as error:
         if _may_appear(error) and _is_service_of_booting_machine():
-            raise StoreUnavailable(error.message, hint=error.hint) from error
+            raise StoreUnavailable(error.statement, hint=error.advice) from error
         raise
 
 

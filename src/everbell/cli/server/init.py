@@ -30,6 +30,7 @@ from everbell.config.secrets import (
 )
 from everbell.config.template import switch_reminders_on, write_config, write_database
 from everbell.domain.errors import ConfigError, ConflictError
+from everbell.domain.messages import Message
 from everbell.system import SystemEntropy
 lazy from everbell.bootstrap.first_admin import ADMIN_SCOPES, create_first_admin
 lazy from everbell.bootstrap.known_databases import database_exists
@@ -121,8 +122,8 @@ def _set_up_config(cli_state: State, home: Path) -> _ConfigFile:
         if has_database and load_secrets(home, os.environ) is not None:
             say("using the settings in the environment")
             return _ConfigFile(None, is_new=False)
-        hint = f"{error.hint}, or set EVERBELL_DATABASE_URL and EVERBELL_SECRET_KEY"
-        raise ConfigError(error.message, hint=hint) from error
+        hint = Message(t"{error.advice}, or set EVERBELL_DATABASE_URL and EVERBELL_SECRET_KEY")
+        raise ConfigError(error.statement, hint=hint) from error
     say(f"{'wrote' if is_written else 'kept'} {path}")
     return _ConfigFile(path, is_written)
 

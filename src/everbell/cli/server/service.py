@@ -6,7 +6,7 @@ import click
 
 from everbell.cli.agents import JOIN, allow_http_option
 from everbell.cli.base import LazyGroup
-from everbell.cli.messages import confirm, note, say, say_verbatim
+from everbell.cli.messages import confirm, note, say
 from everbell.cli.server import service_host as host
 from everbell.cli.server import service_unit
 from everbell.cli.server.service_host import StepKind
@@ -83,7 +83,7 @@ def _print_plan(plan: InstallPlan) -> None:
             " add these lines with `systemctl edit everbell`, and start it again:"
         )
         for line in plan.missing_restart_lines:
-            say_verbatim(f"    {line}")
+            say(f"    {line}")
     if plan.stops_node:
         say(
             "warning: the node must stop once to get the new unit; jobs that are still running"

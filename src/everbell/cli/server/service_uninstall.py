@@ -23,6 +23,7 @@ from everbell.cli.server.service_uninstall_plan import (
 )
 from everbell.cli.server.service_unit import Service
 from everbell.domain.errors import ConflictError, UsageError
+from everbell.domain.messages import Do
 from everbell.importing import record
 
 
@@ -99,7 +100,7 @@ def _print_effects(effects: JobEffects) -> None:
     if not effects.stopped:
         say(f"no {other}job will stop")
     if effects.edited or effects.stops_scheduled_job:
-        say("  hint: `everbell export --crontab --system` writes jobs as a crontab;")
+        say(t"  hint: `{Do('export --crontab --system')}` writes jobs as a crontab;")
         say("  after the uninstall, call the program by its full path")
 
 
@@ -126,7 +127,7 @@ def _carry_out(plan: UninstallPlan) -> None:
 def _print_result(service: Service) -> None:
     say(f"{service.unit.name} is uninstalled")
     if service.is_agent:
-        note("on the server, `everbell agent remove NAME` revokes its credential")
+        note(t"on the server, `{Do('agent remove NAME')}` revokes its credential")
     if service.home.exists():
         note(
             f"{service.home} is kept; `service install` uses it again, and --delete-data deletes it"

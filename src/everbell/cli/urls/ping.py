@@ -16,6 +16,7 @@ from everbell.cli.messages import EXIT_OK, say
 from everbell.cli.takes_command import TakesCommand
 from everbell.cli.urls.ping_command import execute
 from everbell.domain.errors import EverbellError, UsageError
+from everbell.domain.messages import Do, Message
 from everbell.domain.urls.pings import MAX_TEXT
 from everbell.system import SystemEntropy
 lazy from everbell.client import wire
@@ -66,7 +67,7 @@ def _url(target: str, project: str | None) -> str:
             parts = urlsplit(target)
             if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
                 return target
-        hint = "`everbell job get NAME` shows it"
+        hint = Message(t"`{Do('job get NAME')}` shows it")
         raise UsageError(f"`{target}` is not a valid ping URL", hint=hint)
     if TOKEN.fullmatch(target):
         server = state().server_url or wire.DEFAULT_URL
@@ -76,7 +77,7 @@ def _url(target: str, project: str | None) -> str:
         return f"{server}/ping/{target}"
     job = get_job(connect(state(), reads=True), target, project)
     if "ping_url" not in job:
-        hint = f"`everbell job edit {target} --external` changes that"
+        hint = Message(t"`{Do(f'job edit {target} --external')}` changes that")
         raise UsageError(f"job `{target}` does not run elsewhere", hint=hint)
     return str(job["ping_url"])
 

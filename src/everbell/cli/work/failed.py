@@ -31,6 +31,7 @@ from everbell.cli.work.undone_slots import (
 )
 from everbell.client.errors import ClientError
 from everbell.domain.errors import ConflictError
+from everbell.domain.messages import Do
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.runs.states import FAILED
 from everbell.domain.times import iso
@@ -112,7 +113,7 @@ def retry_instead(api: Api, job: JobJson) -> str | None:
     if not wanted:
         raise ConflictError(
             f"`{job['name']}` has no slot that a retry would do",
-            hint=f"see `everbell why {job_in_hint(api, job)}`",
+            hint=t"see `{Do(f'why {job_in_hint(api, job)}')}`",
         )
     ids = [work["id"] for work in wanted]
     options = dict.fromkeys(("job_key", "project", "from", "to")) | {"ids": ids, "include": ()}
@@ -177,8 +178,8 @@ def _mention_manual_runs(api: Api, options: dict[str, Any]) -> None:
         for job in api.call("jobs_list", query=query)["data"]:
             is_selected = options["job_key"] in {None, job["name"], str(job["id"])}
             if is_selected and _has_failed_manually(api, job):
-                again = f"everbell job run {job_in_hint(api, job)}"
-                note(f"a manual run without parameters isn't listed; to repeat it: `{again}`")
+                again = Do(f"job run {job_in_hint(api, job)}")
+                note(t"a manual run without parameters isn't listed; to repeat it: `{again}`")
                 return
 
 

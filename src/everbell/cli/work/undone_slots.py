@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 from everbell.cli.messages import plain
 from everbell.cli.output import count, local_time
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.runs.states import NOT_RUN
 from everbell.domain.work.counts import UndoneSlots, replaceable_text
 from everbell.domain.work.slots import EARLIER, earlier_text
@@ -113,16 +114,16 @@ class SlotReport:
             lines.append(f"  requests and one-time jobs: {count(others, 'run')}")
         return lines
 
-    def left_out_lines(self) -> list[str]:
+    def left_out_lines(self) -> list[Text]:
         """Return each reason to leave slots out, with its jobs and what to type for them."""
-        lines = []
+        lines: list[Text] = []
         for obstacle, why in OBSTACLES.items():
             groups = [group for group in self._groups if group.left_out == obstacle]
             if amount := sum(group.count for group in groups):
                 lines.append(f"{count(amount, 'slot')} left out: {why}")
             for group in groups:
                 lines.append(f"  {self._text(group)}")
-                lines.append(f"    {self._advice(group, obstacle)}")
+                lines.append(Message(t"    {self._advice(group, obstacle)}"))
         return lines
 
     def earlier_lines(self) -> list[str]:
@@ -153,7 +154,7 @@ class SlotReport:
         project = f" in `{place.project}`" if self._has_several_projects else ""
         return plain(f"`{group.job}`{project}: {count(group.count, 'slot')}, {period}")
 
-    def _advice(self, group: OwedSlots, obstacle: str) -> str:
+    def _advice(self, group: OwedSlots, obstacle: str) -> Text:
         """Return what to type for slots that were left out because of this obstacle."""
         project = self._places[group.job_id].project  # another may have a job of the same name
         options = dict(self._options)
@@ -166,15 +167,15 @@ class SlotReport:
         if obstacle == "stopped" and self._places[group.job_id].is_parked:
             # After `--include stopped`, the job would stay parked, and catch up again later.
             retry = typed_command("retry", options)
-            return f"first `everbell job resolve {job}`, then `{retry}`"
+            return Message(t"first `{Do(f'job resolve {job}')}`, then `{retry}`")
         if obstacle in get_args(Risk):
             return f"to run anyway: `{typed_command('retry', options, obstacle)}`"
         if obstacle == "overlap_replace":
             retry = typed_command("retry", options)
-            return f"first `everbell job edit {job} --overlap queue`, then `{retry}`"
+            return Message(t"first `{Do(f'job edit {job} --overlap queue')}`, then `{retry}`")
         if obstacle == "unmet_need":
-            return f"see `everbell why {job} --at {group.first_slot.isoformat()}`"
-        return f"see `everbell job get {job}`"
+            return Message(t"see `{Do(f'why {job} --at {group.first_slot.isoformat()}')}`")
+        return Message(t"see `{Do(f'job get {job}')}`")
 
 
 def _read_places(api: Api, groups: Sequence[OwedSlots | EarlierSlots]) -> dict[int, _Place]:

@@ -2,7 +2,7 @@
 
 import re
 
-from everbell.domain.hint_codes import command_only
+from everbell.domain.messages import Do, Message, Text
 
 GUIDE = "docs/reference/other-schedulers.md"
 _START = 20_000
@@ -30,12 +30,12 @@ _FORMATS = (
         (r"^[ \t]*(?:\d+|@[a-z]+)[ \t]+\d+[ \t]+[A-Za-z][\w.-]*[ \t]+\S",),
     ),
 )
-_IMPORTS = {"systemd timers": "use `everbell import systemd FILE`; "}
+_IMPORTS = {"systemd timers": Message(t"use `{Do('import systemd FILE')}`; ")}
 
 
-def foreign_format(text: str) -> tuple[str, str] | None:
+def foreign_format(text: str) -> tuple[str, Text] | None:
     """Return the name of another scheduler's format and a hint, or None if the text has none."""
     for name, section, patterns in _FORMATS:
         if all(re.search(pattern, text[:_START], re.MULTILINE) for pattern in patterns):
-            return name, command_only(f'{_IMPORTS.get(section, "")}see "{section}" in {GUIDE}')
+            return name, (Message(t'{_IMPORTS.get(section, "")}see "{section}" in {GUIDE}'))
     return None

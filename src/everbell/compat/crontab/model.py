@@ -5,6 +5,7 @@ from typing import Literal
 
 import msgspec
 
+from everbell.domain.messages import Text
 from everbell.domain.schedule.base import LINT_FROM_US
 
 Level = Literal["error", "warning", "note"]
@@ -58,11 +59,11 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
     level: Level
     code: str
-    message: str
+    message: Text
     line: int = 0
     column: int = 0
     text: str = ""
-    hint: str = ""
+    hint: Text = ""
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):

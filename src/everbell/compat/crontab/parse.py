@@ -26,8 +26,9 @@ from everbell.compat.crontab.names import Names
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_TEXT
-from everbell.domain.hint_codes import joined_text, not_on_pages, restated
+from everbell.domain.hint_codes import not_on_pages, restated
 from everbell.domain.jobs.tags import AT_BOOT
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.parse import added_syntax
 
@@ -123,7 +124,7 @@ def _name_and_value(setting: re.Match[str]) -> tuple[str, str]:
 class _Refused(Exception):
     """A line that can't be imported; ``column`` counts from 1."""
 
-    def __init__(self, code: str, message: str, column: int, hint: str) -> None:
+    def __init__(self, code: str, message: Text, column: int, hint: Text) -> None:
         super().__init__(message)
         self.code = code
         self.message = message
@@ -185,7 +186,7 @@ class _Reader:
         self._comments: list[str] = []
         self._names = names
 
-    def report(self, level: Level, code: str, message: str, *, line: int, hint: str = "") -> None:
+    def report(self, level: Level, code: str, message: str, *, line: int, hint: Text = "") -> None:
         """Add a finding about a line."""
         self._add_finding(Finding(level=level, code=code, message=message, line=line, hint=hint))
 
@@ -305,7 +306,9 @@ class _Reader:
             parse_schedule("@hourly", zone)
         except ScheduleError as error:
             self._bad_zone_line = number
-            raise _Refused("bad_zone", error.message, setting.start(4) + 1, error.hint) from None
+            raise _Refused(
+                "bad_zone", error.statement, setting.start(4) + 1, error.advice
+            ) from None
         self._zone = zone
         self._bad_zone_line = 0
         self._has_cron_tz = bool(value.strip())
@@ -425,8 +428,8 @@ class _Reader:
             )
         user = word[1].partition(":")[0]
         if not _USER.match(user):
-            hint = joined_text(
-                "a line has 5 time fields, a user and a command; without a user, ", _OMIT_SYSTEM
+            hint: Text = Message(
+                t"a line has 5 time fields, a user and a command; without a user, {_OMIT_SYSTEM}"
             )
             if "*" in user:
                 hint = "a crontab has 5 time fields, no seconds and no year"
@@ -439,7 +442,7 @@ class _Reader:
                 "six_fields",
                 "more than 5 time fields",
                 at + 1,
-                joined_text(
+                Message(
                     "cron has no seconds and no year; remove a field",
                     not_on_pages(", or add --dialect supercronic"),
                 ),
@@ -457,7 +460,7 @@ class _Reader:
         command = line[at:].rstrip()
         if not command:
             message = "no command after the user" if self.source.system else "no command"
-            hint = joined_text("a user's crontab has no user column: ", _OMIT_SYSTEM)
+            hint: Text = Message(t"a user's crontab has no user column: {_OMIT_SYSTEM}")
             raise _Refused("no_command", message, len(line) + 1, hint if self.source.system else "")
         first_word, *rest = command.split(None, 1)
         if not self.source.system and first_word in _SYSTEM_USERS and rest:
@@ -479,8 +482,8 @@ class _Reader:
         # No cron runs such a line, so importing it would start a command that has never run.
         if syntax := added_syntax(text):
             message = f"cron doesn't support a schedule with {syntax[0]}"
-            hint = joined_text(
-                "import a plain schedule, then change it", not_on_pages(" with `everbell job edit`")
+            hint = Message(
+                "import a plain schedule, then change it", not_on_pages(t" with `{Do('job edit')}`")
             )
             raise _Refused("bad_schedule", message, when.start(1) + 1, hint)
         # Parse the fields with their original spacing, so that an error's column fits the line.
@@ -491,7 +494,7 @@ class _Reader:
             )
         except ScheduleError as error:
             column = when.start(1) + max(error.position - len(added), 0) + 1
-            raise _Refused("bad_schedule", error.message, column, error.hint) from None
+            raise _Refused("bad_schedule", error.statement, column, error.advice) from None
 
 
 def split_percent(text: str) -> tuple[str, str | None]:

@@ -3,20 +3,25 @@
 from collections.abc import Iterator
 
 from everbell.compat.systemd.units import Unit
+from everbell.domain.messages import Do, Message
 
 VALUE_SHOWN = 60
 _WITHOUT_EFFECT = {"Documentation", "AccuracySec", "FixedRandomDelay", "SyslogIdentifier"}
 _TO_LOG = {"journal", "syslog", "inherit", "null"}
 _STARTS_OTHERS = ("Wants", "Requires", "BindsTo", "Upholds")
 _CONSEQUENCES = {
-    ("OnFailure",): "it isn't started; use `everbell alert create`, or `--then JOB:failure`",
+    ("OnFailure",): Message(
+        t"it isn't started; use `{Do('alert create')}`, or `--then JOB:failure`"
+    ),
     ("OnSuccess",): "it isn't started; use `--then JOB`",
     ("ExecStop",): "it isn't run; use `--then JOB:always`",
     ("Restart",): "a failed run isn't repeated; use `--retries` with `--delivery at-least-once`",
     ("Assert", "Requisite"): "the job runs without that test; use `--check`",
     ("RequiresMountsFor", "WantsMountsFor"): "the job doesn't wait for that mount; use `--check`",
     _STARTS_OTHERS: "that service no longer starts with the job; give it a job, and use `--then`",
-    ("LoadCredential", "SetCredential", "ImportCredential"): "it is missing; use `everbell secret`",
+    ("LoadCredential", "SetCredential", "ImportCredential"): Message(
+        t"it is missing; use `{Do('secret')}`"
+    ),
     ("Group", "SupplementaryGroups"): "the job has only the groups of its user",
     ("StandardOutput", "StandardError"): "the output is stored with the run instead",
     ("StandardInput",): "the program's input is empty",

@@ -6,6 +6,7 @@ import re
 
 from everbell.compat.systemd.units import Unit
 from everbell.domain.jobs.memory import BYTES_IN, MAX_BYTES, MIN_BYTES
+from everbell.domain.messages import Text
 
 _BYTES_IN = {"E": 2**60, "P": 2**50, **BYTES_IN, "B": 1, "": 1}
 # systemd adds up several parts, such as `1G 512M`. Its units are upper case, so it ignores `512m`.
@@ -14,7 +15,7 @@ _SHARE = re.compile(r"([0-9]{1,5}(?:\.[0-9]{1,2})?)([%‰‱])")
 _WHOLE = {"%": 100, "‰": 1000, "‱": 10_000}
 
 
-def memory_limit(unit: Unit, warnings: list[str], *, is_local: bool) -> str | None:
+def memory_limit(unit: Unit, warnings: list[Text], *, is_local: bool) -> str | None:
     """Return the limit for the service's job; None = it has none, or ``warnings`` gets the reason.
 
     ``is_local``: the job will run on this machine, so a percentage refers to its memory.

@@ -23,6 +23,7 @@ from everbell.compat.systemd import syntax
 from everbell.compat.systemd.accounts import account_of
 from everbell.compat.systemd.conditions import ANALYZE
 from everbell.compat.systemd.units import Directories, Unit
+from everbell.domain.messages import Do, Message, Text
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _STEPS = ("ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost")
@@ -127,7 +128,7 @@ class Service:
     def __init__(self, unit: Unit, manager: Manager) -> None:
         self._unit = unit
         self._manager = manager
-        self.warnings: list[str] = []
+        self.warnings: list[Text] = []
         words = " ".join(unit.all("SuccessExitStatus")).split()
         self.codes = sorted({_EXIT_CODES[word] for word in words if word in _EXIT_CODES} - {0})
         """The exit codes besides 0 that are success. A script tests them itself."""
@@ -260,8 +261,12 @@ class Service:
                 if re.search("[\udc80-\udcff]", text):
                     raise NotImported(f"{file} is not UTF-8 text")
                 env |= syntax.variables(text)
-                advice = "import again when it changes, and move passwords to `everbell secret`"
-                self.warnings.append(f"the variables of {file} are copied into the job; {advice}")
+                advice = Message(
+                    t"import again when it changes, and move passwords to `{Do('secret')}`"
+                )
+                self.warnings.append(
+                    Message(t"the variables of {file} are copied into the job; {advice}")
+                )
         return env
 
     def _program(self, env: Mapping[str, str]) -> dict[str, Any]:

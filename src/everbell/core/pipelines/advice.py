@@ -24,6 +24,7 @@ from everbell.core.projects import read_hint_project
 from everbell.core.work.runs import with_replacements, work_key
 from everbell.core.work.slots import incident_start_us, origin_of
 from everbell.domain.job import Job
+from everbell.domain.messages import Do, Message, Text, joined
 from everbell.domain.pipelines.needs import BROKEN, Need, has_given_up, has_waited
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import PLANNED, Run, RunKey
@@ -49,7 +50,7 @@ class Remedies(NamedTuple):
 
     project: str | None = None
     """The project to name in the commands; None or "" = they name none."""
-    commands: tuple[str, ...] = ()
+    commands: tuple[Text, ...] = ()
     """The commands for single slots that `failed retry` wouldn't repeat, oldest slot first."""
     selection: Selection | None = None
     """The options of the one `failed retry` for all other slots; None = there are none."""
@@ -58,16 +59,16 @@ class Remedies(NamedTuple):
     causes: tuple[Need, ...] = ()
     """The slots at which the problem began."""
 
-    def line(self) -> str:
+    def line(self) -> Text:
         """Return all commands as one line for a shell; "" = there are none."""
-        commands = list(self.commands[:COMMANDS_MAX])
+        commands: list[Text] = list(self.commands[:COMMANDS_MAX])
         # `failed retry` leaves out a slot whose need is cancelled or has no run. It therefore comes
         # after the commands that repeat those needs.
         if self.selection is not None:
             commands.append(self.selection.command(self.project))
-        return " && ".join(commands)
+        return joined(" && ", commands)
 
-    def mark_commands(self) -> list[str]:
+    def mark_commands(self) -> list[Text]:
         """Return the commands that mark the first causes as done, after a repair by hand."""
         return [
             mark_command(self.project, cause.job, RunKey(cause.slot_us, cause.job_id))
@@ -76,11 +77,11 @@ class Remedies(NamedTuple):
         ]
 
     @property
-    def hint(self) -> str:
+    def hint(self) -> Text:
         """The line with its purpose; "" = there is nothing to do."""
         if line := self.line():
-            return f"to continue: {line}"
-        return f"for its reason: everbell why {self.obstacle}" if self.obstacle else ""
+            return Message(t"to continue: {line}")
+        return Message(t"for its reason: {Do(f'why {self.obstacle}')}") if self.obstacle else ""
 
 
 class Blocked(NamedTuple):
@@ -229,7 +230,7 @@ class _Findings:
 
     def __init__(self, project: str) -> None:
         self._project = project
-        self._slot_by_command: dict[str, int] = {}
+        self._slot_by_command: dict[Text, int] = {}
         self._selections: list[Selection] = []
         self._series_starts_us: list[int] = []
         self._needs_since = False
@@ -250,7 +251,7 @@ class _Findings:
         """Note a broken slot. Only the first of each job is reported."""
         self._cause_by_job.setdefault(need.job_id, need)
 
-    def add_single_command(self, command: str, slot_us: int) -> None:
+    def add_single_command(self, command: Text, slot_us: int) -> None:
         """Add the command for a slot that the shared `failed retry` won't repeat."""
         self._slot_by_command.setdefault(command, slot_us)
 

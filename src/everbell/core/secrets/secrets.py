@@ -21,6 +21,7 @@ from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.messages import Do
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.projects.project import Project
 from everbell.domain.secrets.references import as_plain_text, fill, names_in, recipients, refusal
@@ -84,7 +85,7 @@ def _require_usable(
         raise RefusedError(
             f"there is no secret {missing[0]!r} in project {project.name!r}",
             # This is stored with the run, and may be read when there are more projects.
-            hint=f"everbell secret set {missing[0]}{project_flag(project.name)}",
+            hint=Do(f"secret set {missing[0]}{project_flag(project.name)}"),
         )
     for _, action, names_in_action in recipients(definition):
         for name in sorted(names_in_action):

@@ -10,7 +10,7 @@ from django.utils.html import format_html
 from django.utils.timezone import get_current_timezone_name, localtime
 
 from everbell.client.records import Job
-from everbell.django.advice import advised, explained, with_code
+from everbell.django.advice import advised, with_code
 from everbell.django.conf import local_now
 from everbell.django.job_facts import UNREADABLE, is_unreadable
 from everbell.domain.errors import ScheduleError
@@ -20,7 +20,6 @@ from everbell.domain.schedule.own_bounds import BoundedText, split_bounds
 
 register = template.Library()
 register.filter(advised)
-register.filter(explained)
 register.filter(with_code)
 
 ARGUMENT_CHARS = 300

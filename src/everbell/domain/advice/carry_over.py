@@ -8,11 +8,12 @@ from shlex import quote
 from zoneinfo import ZoneInfo
 
 from everbell.domain.errors import ConflictError
-from everbell.domain.hint_codes import HintCode, coded_hint, joined_text, with_hint
+from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Pin
 from everbell.domain.jobs.edited_job import Moment, Times, readable_schedule, with_fields
 from everbell.domain.jobs.edits import reschedules
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import US, local_text, time_text
@@ -24,7 +25,7 @@ def _the(job: Job) -> str:
     return f"job `{job.name:.80}`"
 
 
-def limited_notes(job: Job, notes: Iterable[str]) -> list[str]:
+def limited_notes(job: Job, notes: Iterable[Text]) -> list[Text]:
     """Return the first few notes, and one that counts the rest."""
     listed = list(notes)
     if (more := len(listed) - _NOTES_MAX) > 1:
@@ -34,7 +35,7 @@ def limited_notes(job: Job, notes: Iterable[str]) -> list[str]:
 
 def pin_notes(
     job: Job, calendar: Schedule, pins: Sequence[Pin], moment: Moment, project: str
-) -> Iterator[str]:
+) -> Iterator[Text]:
     """Yield a warning for each of these pins of ``job`` that changes which runs are to come."""
     zone = ZoneInfo(calendar.tz)
     name = quote(job.name) + project_flag(project)
@@ -54,12 +55,12 @@ def pin_notes(
                 f"{_the(job)} doesn't run on {other}: that run was already decided on {stays}"
                 f"{_next_run(job, moment, zone)}"
             )
-            advice = f"for another run: `everbell job run {name}`"
+            advice: Text = Message(t"for another run: `{Do(f'job run {name}')}`")
             yield with_hint(statement, coded_hint(HintCode.RUN_LATER, advice, job.id))
         elif moment.is_open(pin.at_us):  # otherwise it passed while the job was disabled
             cause = f"{other} has passed" if pin.calendar_us <= now_us else "it is due"
             advice = _advice_for_kept_run(job, name, pin.at_us) if pin.at_us > now_us else ""
-            yield joined_text(f"the run of {_the(job)} stays on {stays}, because {cause}", advice)
+            yield Message(t"the run of {_the(job)} stays on {stays}, because {cause}{advice}")
 
 
 def _next_run(job: Job, moment: Moment, zone: ZoneInfo) -> str:
@@ -73,11 +74,11 @@ def _next_run(job: Job, moment: Moment, zone: ZoneInfo) -> str:
     return ""
 
 
-def _advice_for_kept_run(job: Job, name: str, slot_us: int) -> str:
+def _advice_for_kept_run(job: Job, name: str, slot_us: int) -> Text:
     slot = f"{name} --slot {time_text(slot_us)}"
-    advice = (
-        f"; to run it now: `everbell job run-instead {slot}`;"
-        f" to leave it out: `everbell job skip-next {slot}`"
+    advice = Message(
+        t"; to run it now: `{Do(f'job run-instead {slot}')}`; to leave it out:"
+        t" `{Do(f'job skip-next {slot}')}`"
     )
     return coded_hint(HintCode.SKIP_RUN, advice, job.id)
 
@@ -120,7 +121,7 @@ def forgotten_pin(
         if is_wanted and needs_pin:
             return ConflictError(
                 f"{_the(new)} would lose the run that had stayed on {stayed}",
-                hint=joined_text(
+                hint=Message(
                     "make this change after that time",
                     _advice_for_kept_run(old, str(old.id), pin.at_us),
                 ),
@@ -130,7 +131,7 @@ def forgotten_pin(
 
 def forgotten_notes(
     old: Job, new: Job, skipped: Collection[int], now_us: int, *, project: str
-) -> list[str]:
+) -> list[Text]:
     """Return a warning for each skipped slot that an edit makes ineffective.
 
     For example, a user has skipped tomorrow's 09:00 run, and then moves the job to 10:00.
@@ -143,7 +144,7 @@ def forgotten_notes(
         return []
     zone = ZoneInfo(after.tz)
     name = quote(new.name) + project_flag(project)
-    skip = coded_hint(HintCode.SKIP_RUN, f"see `everbell job skip-next {name}`", new.id)
+    skip = coded_hint(HintCode.SKIP_RUN, t"see `{Do(f'job skip-next {name}')}`", new.id)
     notes = [
         with_hint(
             f"the run of {local_text(at_us, zone)} was skipped or moved, which doesn't apply to"
@@ -203,7 +204,7 @@ def dropped_notes(
 
 def moved_notes(
     job: Job, calendar: Schedule | None, gone: Sequence[int], moved: Mapping[int, int]
-) -> list[str]:
+) -> list[Text]:
     """Return a warning for each of the due slots in ``gone`` that gets a new time."""
     if calendar is None:
         return []

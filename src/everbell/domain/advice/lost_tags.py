@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from shlex import quote
 
 from everbell.domain.alerts.alerts import reports
-from everbell.domain.hint_codes import joined_text, restated
+from everbell.domain.hint_codes import restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.tags import (
@@ -20,12 +20,13 @@ from everbell.domain.jobs.tags import (
     runs_at_boot,
     tag_facts,
 )
+from everbell.domain.messages import Do, Message, Text
 
-LOSSES = {
+LOSSES: dict[str, Text] = {
     AT_BOOT: "no longer runs when its machine starts",
     MAILTO_PREFIX: "no longer mails its output and failures, as its MAILTO says",
     OUTPUT_TAG: "no longer mails its output",
-    MOVED_TAG: joined_text(
+    MOVED_TAG: Message(
         "can be removed by ",
         restated("`import crontab --prune`", "the next import of its crontab"),
         ", although cron no longer runs it",
@@ -48,9 +49,9 @@ def removed_tags(old: Job, new: Job) -> list[str]:
     return [tag for tag in old.definition.tags if kind_of_tag(tag) not in ignored]
 
 
-def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[str]:
+def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[Text]:
     """Yield a warning for each tag whose effect ends; alerts can select jobs by any tag."""
-    losses: dict[str, str] = {}
+    losses: dict[str, Text] = {}
     for alert in alerts:
         action = alert.definition.action
         if isinstance(action, NotifyAction) and reports(alert, old) and not reports(alert, new):
@@ -60,9 +61,11 @@ def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[str]:
     if not runs_at_boot(old.definition):
         del losses[AT_BOOT]
     elif tag_facts(new.definition.tags).at_boot and not runs_at_boot(new.definition):
-        yield f"job `{new.name:.80}` {LOSSES[AT_BOOT]}: `{AT_BOOT}` is for jobs without a schedule"
+        yield Message(
+            t"job `{new.name:.80}` {LOSSES[AT_BOOT]}: `{AT_BOOT}` is for jobs without a schedule"
+        )
     for tag in removed_tags(old, new):
         if loss := losses.get(kind_of_tag(tag)):
-            undo = f"everbell job edit {new.id} --add-tag {quote(tag)}"
-            hint = restated(f"; to restore it: `{undo}`", "; you can add the tag again")
-            yield joined_text(f"without the tag `{tag}`, job `{new.name:.80}` ", loss, hint)
+            undo = Do(f"job edit {new.id} --add-tag {quote(tag)}")
+            hint = restated(t"; to restore it: `{undo}`", "; you can add the tag again")
+            yield Message(t"without the tag `{tag}`, job `{new.name:.80}` {loss}{hint}")

@@ -15,12 +15,13 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import DAY_S
-from everbell.domain.hint_codes import joined_text, restated
+from everbell.domain.hint_codes import restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.holidays import day_of, last_day
 from everbell.domain.jobs.run_values import depends_on_schedule
+from everbell.domain.messages import At, Do, Message, Text
 from everbell.domain.pipelines.needs import wait_us
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.zones import get_zone
@@ -55,7 +56,7 @@ class _Around(NamedTuple):
     gap_us: int
 
 
-def warnings_of(job: Job, name: str, needed: Job | None, now_us: int) -> Iterator[str]:
+def warnings_of(job: Job, name: str, needed: Job | None, now_us: int) -> Iterator[Text]:
     """Yield the warnings about a job and one that it needs."""
     if needed is None:
         yield f"job `{name:.80}`, which `{job.name:.80}` needs, doesn't exist yet"
@@ -68,7 +69,7 @@ def warnings_of(job: Job, name: str, needed: Job | None, now_us: int) -> Iterato
             f" it uses an earlier run of `{name:.80}`"
         )
     if _catches_up_alone(job, needed):
-        yield joined_text(
+        yield Message(
             f"`{job.name:.80}` runs for each date after an outage, but `{name:.80}` doesn't; if"
             f" each run of `{name:.80}` covers its own day, ",
             restated("give it `--misfire all`", "let it run all missed runs"),
@@ -97,7 +98,7 @@ def _extra_exclusion(needed: Job, job: Job, now_us: int) -> str:
     return ""
 
 
-def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[str]:
+def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[Text]:
     schedule = _schedule(job, job.definition)
     # A needed run counts at its written time.
     written = replace(needed.definition, jitter_s=0.0, pins=())
@@ -122,13 +123,15 @@ def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[str]:
         pins = needed.definition.pins
         counts = any(pin.names_occurrence and pin.at_us == overtaken.meant_us for pin in pins)
         effect = "give up waiting for" if counts else "use an earlier run of"
-        yield joined_text(
-            f"{waiting} at {time_text(overtaken.slot_us)} will {effect} {name}, whose"
-            f" run had to stay on {pinned_time} when its calendar changed; to do that run first",
-            restated(f": `everbell job run-instead {needed.id} --slot {pinned_time}`", ", move it"),
+        yield Message(
+            (
+                t"{waiting} at {At(overtaken.slot_us)} will {effect} {name}, whose run had to stay"
+                t" on {pinned_time} when its calendar changed; to do that run first"
+            ),
+            restated(t": `{Do(f'job run-instead {needed.id} --slot {pinned_time}')}`", ", move it"),
         )
     elif early := _first_early(schedule, needed_schedule, gapless, now_us):
-        used = f"the run of {time_text(early.used_us)}" if early.used_us else "an earlier run"
+        used = Message(t"the run of {At(early.used_us)}") if early.used_us else "an earlier run"
         # A meant slot that isn't later would have counted, had the clock change not dropped it.
         if early.meant_us <= early.slot_us:
             why = f"skips a run when the clocks change; set `dst.gap` of {name} to `run_after`"
@@ -137,7 +140,7 @@ def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[str]:
             why = f"runs again {later} later; schedule {waiting} at or after that time"
             if schedule.tz != needed_schedule.tz:
                 why += f", in its time zone ({needed_schedule.tz})"
-        yield f"{waiting} at {time_text(early.slot_us)} will use {used} of {name}, which {why}"
+        yield Message(t"{waiting} at {At(early.slot_us)} will use {used} of {name}, which {why}")
 
 
 def _overtaken(job: Job, schedule: Schedule, needed: Job, now_us: int) -> _Early | None:

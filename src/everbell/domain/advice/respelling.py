@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from everbell.domain.fields import WEEKDAYS
-from everbell.domain.hint_codes import with_options
+from everbell.domain.messages import Message, Options, Text
 from everbell.domain.schedule.fields import MONTHS
 from everbell.domain.schedule.typed_start import day_in_words
 from everbell.domain.schedule.words import join_words
@@ -364,7 +364,7 @@ def as_two_parts(text: str) -> Iterator[str]:
         yield "; ".join(parts)
 
 
-def general_hint(text: str) -> str:
+def general_hint(text: str) -> Text:
     """Return the hint for an exception, a start or an "and" that no row translates; "" = none."""
     if not re.search(_NEEDS_OPTIONS, text.lower()):
         if len(text) > TEXT_MAX or ";" in text or not re.search(_TWO_SCHEDULES, text.lower()):
@@ -373,7 +373,8 @@ def general_hint(text: str) -> str:
             "join two schedules with `;` instead of `and`, as in `weekdays at 07:00; saturday at"
             " 11:15`; each part needs its days and times"
         )
-    return with_options(
-        "a schedule names only the days and times to run, as in every hour from 08:00 to 18:00 on"
-        " weekdays; `--exclude` leaves out calendar days or hours, and `--start-at` sets a start"
+    return Message(
+        t"a schedule names only the days and times to run, as in every hour from 08:00 to 18:00 on"
+        t" weekdays; `{Options('--exclude')}` leaves out calendar days or hours, and"
+        t" `{Options('--start-at')}` sets a start"
     )

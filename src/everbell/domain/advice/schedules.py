@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.hint_codes import joined_text, not_on_pages, restated, with_options
+from everbell.domain.hint_codes import not_on_pages, restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import ExternalAction
 from everbell.domain.jobs.carry_over import kept_first_day
@@ -29,6 +29,7 @@ from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.own_start import is_from_run_time
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.jobs.typed_schedule import bare_schedule
+from everbell.domain.messages import Message, Options, Text, Written
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.base import MAX_US, aware, to_us
 from everbell.domain.schedule.intervals import EverySchedule
@@ -42,7 +43,7 @@ from everbell.domain.times import DAY_US, US, iso, local_text
 from everbell.domain.work.each_slot import can_choose_latest
 
 
-def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
+def schedule_notes(old: Definition | None, new: Definition) -> list[Text]:
     """Return the notes about what differs from ``old``; None = the job is new.
 
     Notes about clock changes are left to ``schedule explain``: each nightly job would get them.
@@ -50,13 +51,13 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
     text = new.override or split_bounds(new.schedule).times
     if not text:
         return []
-    notes = []
+    notes: list[Text] = []
     if old is not None and _is_change_overridden(old, new):
         note = (
             f"job `{new.name:.80}` still follows its override `{text:.80}`; the change of its"
             " schedule takes effect when you remove the override"
         )
-        notes.append(joined_text(note, not_on_pages(" (--no-override)")))
+        notes.append(Message(note, not_on_pages(" (--no-override)")))
     has_new_text = old is None or text != (old.override or split_bounds(old.schedule).times)
     # The import of a crontab has the same notes, with the numbers of their lines.
     is_imported = old is None and new.owner.startswith("crontab:")
@@ -67,7 +68,7 @@ def schedule_notes(old: Definition | None, new: Definition) -> list[str]:
         warnings = (
             _warnings(bare_schedule(new)) if counts_from_start(text) else _text_warnings(text)
         )
-        notes += [joined_text(f"{subject}: ", warning) for warning in warnings]
+        notes += [Message(t"{subject}: {warning}") for warning in warnings]
     if not is_from_run_time(new):  # a program may set thousands, each with its own start
         notes += _changed_starting_notes(old, new)
     zone = _fixed_zone(new)
@@ -124,7 +125,7 @@ def _is_change_overridden(old: Definition, new: Definition) -> bool:
     return split_bounds(old.schedule).times != split_bounds(new.schedule).times
 
 
-def start_notes(old: Definition | None, new: Definition, now_us: int) -> list[str]:
+def start_notes(old: Definition | None, new: Definition, now_us: int) -> list[Text]:
     """Return a note if an interval job won't run at its start time, unless ``old`` was the same.
 
     ``--every 24h`` with a start on Monday at 09:00 first runs on Tuesday. Intervals count from the
@@ -133,11 +134,12 @@ def start_notes(old: Definition | None, new: Definition, now_us: int) -> list[st
     anchor_us = _missing_anchor_us(new, now_us)
     if anchor_us is None or (old is not None and anchor_us == _missing_anchor_us(old, now_us)):
         return []
-    advice = f"count intervals from an earlier anchor: `--anchor-at {iso(anchor_us)}`"
+    anchor = Options(f"--anchor-at {iso(anchor_us)}")
+    advice: Written = t"count intervals from an earlier anchor: `{anchor}`"
     if phrase := _as_days_at_a_time(new):
         advice = f"and at the same local time all year, use the schedule `{phrase}`"
     problem = f"job `{new.name:.80}` first runs one interval after its start"
-    return [with_options(f"{problem}; for a run at the start, {advice}")]
+    return [Message(t"{problem}; for a run at the start, {advice}")]
 
 
 def _as_days_at_a_time(job: Definition) -> str:
@@ -233,7 +235,7 @@ def _fixed_zone(job: Definition) -> str:
 
 
 @lru_cache(maxsize=2048)  # enough for a job at each minute of the day
-def _text_warnings(text: str) -> tuple[str, ...]:
+def _text_warnings(text: str) -> tuple[Text, ...]:
     try:
         core, _ = parse_schedule(text, hash_key="-", start_us=0).core()
     except ScheduleError:
@@ -241,7 +243,7 @@ def _text_warnings(text: str) -> tuple[str, ...]:
     return _warnings(core)
 
 
-def _warnings(core: Schedule | None) -> tuple[str, ...]:
+def _warnings(core: Schedule | None) -> tuple[Text, ...]:
     parts = () if core is None else wall_parts(core)
     return tuple(dict.fromkeys(text for part in parts for text in part.text_warnings()))
 
@@ -261,7 +263,7 @@ def unaligned_ping_notes(old: Definition | None, new: Definition) -> list[str]:
     return [note]
 
 
-def misfire_notes(old: Definition | None, new: Definition) -> list[str]:
+def misfire_notes(old: Definition | None, new: Definition) -> list[Text]:
     """Return a note if a change gives a job a window that its policy ignores."""
     if old is None:
         return []
@@ -271,9 +273,8 @@ def misfire_notes(old: Definition | None, new: Definition) -> list[str]:
     remedy = restated("set `--misfire latest`", "let it run the latest under “Missed runs”")
     if can_choose_latest(new):  # that would stop its slots from counting
         remedy = restated("set `--misfire all`", "let it run all under “Missed runs”")
-    note = joined_text(
-        f"job `{new.name:.80}` skips missed runs, so its misfire window has no effect; to catch"
-        " up within the window, ",
-        remedy,
+    note = Message(
+        t"job `{new.name:.80}` skips missed runs, so its misfire window has no effect; to catch up"
+        t" within the window, {remedy}"
     )
     return [note]

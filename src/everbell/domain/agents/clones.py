@@ -9,8 +9,9 @@ admitted process (its *session*) keeps sending requests.
 from everbell.domain.agents.agents import is_online
 from everbell.domain.cluster.node import Node
 from everbell.domain.health.server import ServerProblem
+from everbell.domain.messages import At, Do, Message
 from everbell.domain.record import Record
-from everbell.domain.times import US, time_text
+from everbell.domain.times import US
 
 REPORTED_US = 900 * US
 """How long a second instance is reported after its last attempt to connect."""
@@ -43,10 +44,9 @@ def second_instance(refusal: Refusal, session: Node, now_us: int) -> ServerProbl
     is_shutting_down = session.state == "draining" and (not session.drained or may_still_leave)
     if not has_continued or is_shutting_down or not is_online(session, now_us):
         return None
-    detail = (
-        f"the instance at {session.address or 'an unknown address'} runs the jobs, and another at"
-        f" {refusal.address or 'an unknown address'} tried to connect at"
-        f" {time_text(refusal.last_us)}; stop the wrong one, and give each machine its own"
-        " `everbell agent add`"
+    detail = Message(
+        t"the instance at {session.address or 'an unknown address'} runs the jobs, and another at"
+        t" {refusal.address or 'an unknown address'} tried to connect at {At(refusal.last_us)};"
+        t" stop the wrong one, and give each machine its own `{Do('agent add')}`"
     )
     return ServerProblem("second_instance", session.name, detail)

@@ -10,11 +10,12 @@ from collections.abc import Collection, Iterator
 from msgspec.structs import fields, replace
 
 from everbell.domain.errors import FieldProblem
-from everbell.domain.hint_codes import joined_text, not_on_pages
+from everbell.domain.hint_codes import not_on_pages
 from everbell.domain.jobs.actions import Action, ExternalAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.policies import Expect
+from everbell.domain.messages import Message, Text
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Outcome
 from everbell.domain.times import duration_text, rough_duration
@@ -152,13 +153,13 @@ def _text_problems(pointer: str, text: str) -> Iterator[FieldProblem]:
         yield FieldProblem(pointer, "refers to a secret", hint=hint)
 
 
-def expect_warnings(job: Definition, timeout_s: float) -> Iterator[str]:
+def expect_warnings(job: Definition, timeout_s: float) -> Iterator[Text]:
     """Yield what may surprise the author. ``timeout_s``: the job's own, or the node's default."""
     if job.expect is None:
         return
     name = f"job `{job.name:.80}`"
     if job.expect.codes and 0 not in job.expect.codes:
-        yield joined_text(
+        yield Message(
             f"{name} fails with exit code 0; to accept it too, add 0 to its codes",
             not_on_pages(" (--ok-code 0)"),
         )
@@ -168,7 +169,7 @@ def expect_warnings(job: Definition, timeout_s: float) -> Iterator[str]:
             " give each text on its own"
         )
     if (job.expect.min_duration_s or 0) >= timeout_s:
-        yield joined_text(
+        yield Message(
             f"{name} can't succeed: its min_duration is not below the default timeout of"
             f" {duration_text(timeout_s)}; give it a longer one",
             not_on_pages(" (--timeout)"),

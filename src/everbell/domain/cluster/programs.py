@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import PROGRAM_LABEL
+from everbell.domain.messages import AboutApp, Do, Message, Text
 
 _ANY_PROGRAM = f"{PROGRAM_LABEL}="
 
@@ -36,7 +37,7 @@ def may_have_function(labels: Iterable[str], action: PythonAction) -> bool:
     return any(label.startswith(prefix) for label in labels)
 
 
-def start_for_job(definition: Definition, *, quote: str = "`") -> str:
+def start_for_job(definition: Definition, *, quote: str = "`") -> Text:
     """Return how to start a node that can run a job, with ``quote`` around the command."""
     action = program_action(definition)
     if action is not None and _is_django(action):
@@ -44,17 +45,19 @@ def start_for_job(definition: Definition, *, quote: str = "`") -> str:
     return _start_advice(quote, needs_program=action is not None)
 
 
-def start_like(labels_of_nodes: Iterable[Iterable[str]], *, quote: str = "`") -> str:
+def start_like(labels_of_nodes: Iterable[Iterable[str]], *, quote: str = "`") -> Text:
     """Return how to start a node like the known ones, with ``quote`` around the command."""
     labels = (label for of_node in labels_of_nodes for label in of_node)
     needs_program = any(label.startswith(_ANY_PROGRAM) for label in labels)
     return _start_advice(quote, needs_program=needs_program)
 
 
-def _start_advice(quote: str, *, needs_program: bool) -> str:
+def _start_advice(quote: str, *, needs_program: bool) -> Text:
     if needs_program:
-        return f"{quote}everbell start --app MODULE:NAME{quote}, or start your application"
-    return f"{quote}everbell start{quote}"
+        return Message(
+            quote, Do("start --app MODULE:NAME"), quote, AboutApp(", or start your application")
+        )
+    return Message(quote, Do("start"), quote)
 
 
 def _is_django(action: PythonAction) -> bool:

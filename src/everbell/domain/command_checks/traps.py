@@ -12,12 +12,13 @@ from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.command_checks.directory_needs import directory_need
 from everbell.domain.command_checks.pipes import BASH_WITH_PIPEFAIL, corrected, storing_pipes
 from everbell.domain.errors import FieldProblem
-from everbell.domain.hint_codes import joined_text, not_on_pages, restated
+from everbell.domain.hint_codes import not_on_pages, restated
 from everbell.domain.jobs.actions import Action, ScriptAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.program_defaults import accepts_errors, has_first_line
 from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.secrets.command_passwords import without_passwords
 from everbell.domain.shell.calls import shell_calls
@@ -48,17 +49,20 @@ class Trap(NamedTuple):
             hint += f"\n{_WITHOUT_BASH}. {_ACCEPTING}"
         return FieldProblem(self.pointer, self.problem, hint=hint)
 
-    def fix(self, job_name: str, project: str) -> str:
+    def fix(self, job_name: str, project: str) -> Text:
         """Return what to do about a stored job. ``project`` is a ``hint_project``."""
-        edit = f"everbell job edit {shlex.quote(job_name)}{project_flag(project)}"
+        edit = Do(f"job edit {shlex.quote(job_name)}{project_flag(project)}")
         if self.kind == "directory" and self.pointer.startswith("/action"):
-            return joined_text("give it a directory", not_on_pages(f" with `{edit} --cwd DIR`"))
+            return Message(
+                "give it a directory", not_on_pages(t" with `{edit.plus(' --cwd DIR')}`")
+            )
         command = shlex.join(self.command or ())
         # People paste such advice into bug reports. And its own backticks must enclose it.
         is_showable = without_passwords(command) == command and not set("`\n") & set(command)
         if not (command and is_showable):
             return self.advice
-        return restated(f"fix it with `{edit} -- {command}`", f"change its command to `{command}`")
+        fix = edit.plus(f" -- {command}")
+        return restated(t"fix it with `{fix}`", f"change its command to `{command}`")
 
 
 def new_traps(

@@ -14,6 +14,7 @@ from everbell.domain.health.finished_work import (
 )
 from everbell.domain.health.stalls import as_parked_or_quarantined
 from everbell.domain.ledger.why import reason_text
+from everbell.domain.messages import Do, Message
 
 
 def find_failure(facts: Facts) -> Problem | None:
@@ -30,7 +31,7 @@ def find_failure(facts: Facts) -> Problem | None:
         code="failed",
         since_us=run_end_us(failed[-1]) if failed else job.updated_us,
         cause="its last run failed" if count == 1 else f"its last {count} runs failed",
-        hint=f"everbell logs {quote(job.name)}",
+        hint=Do(f"logs {quote(job.name)}"),
         is_stall=False,
         failures=count,
         run=None if last is None or last.key in facts.deleted else last,
@@ -44,11 +45,13 @@ def find_failure(facts: Facts) -> Problem | None:
     if last.key in facts.deleted:
         problem = replace(problem, hint=repeat_hint(facts, last))
     elif any(run.key > last.key for run in facts.results):  # `logs` would show that one
-        problem = replace(problem, hint=f"everbell run logs {last.id}")
+        problem = replace(problem, hint=Do(f"run logs {last.id}"))
     if is_counted(last):
         reason = reason_text(last)
-        return replace(problem, cause=f"{problem.cause}: {reason}") if reason else problem
-    problem = replace(problem, hint=f"everbell why {quote(job.name)}")
+        return replace(problem, cause=Message(t"{problem.cause}: {reason}")) if reason else problem
+    problem = replace(problem, hint=Do(f"why {quote(job.name)}"))
     if last.state == "lost":
-        return replace(problem, code="lost", cause=f"its last run was lost: {reason_text(last)}")
-    return replace(problem, code="gave_up", cause=f"its last run {reason_text(last)}")
+        return replace(
+            problem, code="lost", cause=Message(t"its last run was lost: {reason_text(last)}")
+        )
+    return replace(problem, code="gave_up", cause=Message(t"its last run {reason_text(last)}"))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from everbell.domain.health.facts import Facts
 from everbell.domain.health.long_run import is_long
 from everbell.domain.job import Job
+from everbell.domain.messages import Do, Text
 from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
@@ -139,7 +140,7 @@ def abandoned_slot(facts: Facts, replaced: Collection[RunKey], now_us: int) -> S
     return SkippedSlot(slot=slot, behind=manual)
 
 
-def repeat_hint(facts: Facts, run: Run) -> str:
+def repeat_hint(facts: Facts, run: Run) -> Text:
     """Return the command that does the work of a dropped or deleted run."""
     slot_us = slot_in_key(run.key)
     origin: Origin = "manual" if slot_us is None else "slot"
@@ -151,7 +152,7 @@ def repeat_hint(facts: Facts, run: Run) -> str:
     if success is not None and slot_us is not None:
         since_us = min(success.key.slot_us + US, slot_us)
     advice = advise(facts.job, run, origin, since_us=since_us)
-    return advice.command or f"everbell why {quote(facts.job.name)}"
+    return advice.command or Do(f"why {quote(facts.job.name)}")
 
 
 def replaced_keys(facts: Facts) -> set[RunKey]:

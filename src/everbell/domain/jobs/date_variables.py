@@ -10,10 +10,11 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem
-from everbell.domain.hint_codes import joined_text, restated
+from everbell.domain.hint_codes import restated
 from everbell.domain.jobs.actions import Action, CommandAction, ContainerAction, ScriptAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.run_values import NAMES, VALUE_OF_VARIABLE
+from everbell.domain.messages import Do, Message, Text
 
 SLOT_VARIABLE = "EVERBELL_SLOT"
 
@@ -79,14 +80,14 @@ def set_variable_problems(new: Definition, stored: Definition | None) -> Iterato
 
 def run_variable_problems(definition: Definition, env: Mapping[str, str]) -> Iterator[FieldProblem]:
     """Yield the variables of one run that would replace its slot or its date."""
-    hint = joined_text(
+    hint = Message(
         "to run the job for another time, use ",
-        restated("`everbell backfill JOB --from TIME --to TIME`", "“Catch up on past runs…”"),
+        restated(t"`{Do('backfill JOB --from TIME --to TIME')}`", "“Catch up on past runs…”"),
     )
     return _reserved(env.keys() - _own_variables(definition.action), "/env", hint)
 
 
-def _reserved(names: set[str], pointer: str, hint: str) -> Iterator[FieldProblem]:
+def _reserved(names: set[str], pointer: str, hint: Text) -> Iterator[FieldProblem]:
     for name in sorted(names & {SLOT_VARIABLE, *VALUE_OF_VARIABLE}):
         message = f"can't set {name}, because Everbell sets it for each run"
         yield FieldProblem(pointer, message, hint=hint)

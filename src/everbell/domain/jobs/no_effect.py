@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from pathlib import PurePosixPath
 
 from everbell.domain.errors import FieldProblem
-from everbell.domain.hint_codes import joined_text, not_on_pages, restated
+from everbell.domain.hint_codes import not_on_pages, restated
 from everbell.domain.jobs.actions import Action, CommandAction, ExternalAction, HttpAction
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.run_values import names_in
+from everbell.domain.messages import Message, Text
 from everbell.domain.times import duration_text
 
 _OPERATORS = frozenset({"&&", "||"})
@@ -46,13 +47,13 @@ def _unfilled_names(action: Action | None) -> set[str]:
 
 
 def _unfilled_problem(pointer: str, name: str) -> FieldProblem:
-    switch = "set `check.template` in a file"
+    switch: Text = "set `check.template` in a file"
     if pointer == "/action":
         switch = restated(
             "add `--template`, or `template: true` in a file",
             "choose “Fill them in” under “References in the URL, headers and body”",
         )
-    hint = joined_text(switch, f"; to send the text itself, also write `${{run.!{name}}}`")
+    hint = Message(t"{switch}; to send the text itself, also write `${{run.!{name}}}`")
     message = f"is off, so `${{run.{name}}}` would be sent as plain text"
     return FieldProblem(f"{pointer}/template", message, hint=hint)
 
@@ -74,7 +75,7 @@ def _operator_problems(argv: tuple[str, ...]) -> Iterator[FieldProblem]:
 def _unwatched_problem(grace_s: float) -> FieldProblem:
     period = duration_text(grace_s, days=False)
     message = "counts from a scheduled time, but the job has no schedule, so no alert would come"
-    hint = joined_text(
+    hint = Message(
         f"give it the schedule of the watched job, or `@every {period}` if pings have no set times",
         not_on_pages(f" (`--every {period}`)"),
         "; to only record its pings, leave the grace out; if another job starts it with `then`,"

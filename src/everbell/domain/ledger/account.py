@@ -18,6 +18,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.ledger.rewind import AHEAD_US
+from everbell.domain.messages import Text
 from everbell.domain.record import Record
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
@@ -47,7 +48,7 @@ class Finding(Record, frozen=True):
     run: str = ""
     """The id of the run; "" = the finding is about slots without one."""
     detail: str = ""
-    why: str = ""
+    why: Text = ""
     """A known cause, such as a hold; "" = the finding is unexplained."""
 
 

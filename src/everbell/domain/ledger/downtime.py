@@ -8,11 +8,12 @@ we say nothing if a record may be missing.
 from collections.abc import Sequence
 
 from everbell.domain.cluster.node import Node
+from everbell.domain.messages import At, Message, Text
 from everbell.domain.stored_sentences import is_from_before_restore
-from everbell.domain.times import DAY_US, time_text
+from everbell.domain.times import DAY_US
 
 
-def downtime_text(nodes: Sequence[Node], *, slot_us: int, recorded_us: int, now_us: int) -> str:
+def downtime_text(nodes: Sequence[Node], *, slot_us: int, recorded_us: int, now_us: int) -> Text:
     """Return the period without a node around a slot; "" = one was up, or the records can't tell.
 
     ``recorded_us``: when a node recorded that the slot was missed.
@@ -36,8 +37,8 @@ def downtime_text(nodes: Sequence[Node], *, slot_us: int, recorded_us: int, now_
         return ""
 
     # A return to a provider's snapshot loses records without a trace, so the text names its source.
-    period = f"from {time_text(gone_us)} to {time_text(back_us)}"
-    return f"as far as the database knows, no node was up {period}"
+    period = Message(t"from {At(gone_us)} to {At(back_us)}")
+    return Message(t"as far as the database knows, no node was up {period}")
 
 
 def _alive_until_us(node: Node) -> int:

@@ -12,6 +12,7 @@ from everbell.domain.ledger.why import (
     policies_at,
     refusal_advice,
 )
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_replacement
@@ -110,18 +111,18 @@ def result_facts(
     return facts
 
 
-def run_hint(state: str, run: Run, retry: Run | None, repeat: Advice, name: str) -> str:
+def run_hint(state: str, run: Run, retry: Run | None, repeat: Advice, name: str) -> Text:
     """Return the command that helps most with a run. ``name``: its job, as commands take it."""
     if state in FAILED:
-        return f"see its output: everbell run logs {run.id}"
+        return Message(t"see its output: {Do(f'run logs {run.id}')}")
     if retry is not None:
-        return f"see the run that stands in for it: everbell run get {retry.id}"
+        return Message(t"see the run that stands in for it: {Do(f'run get {retry.id}')}")
     if state == "skipped" and run.reason_code == ReasonCode.RESCHEDULED:
         # It may still come, at another time.
-        return f"see what is planned: everbell job next {name}"
+        return Message(t"see what is planned: {Do(f'job next {name}')}")
     if state == "skipped" and run.reason_code == ReasonCode.OVERLAP:
-        return f"to queue such runs instead: everbell job edit {name} --overlap queue"
-    return f"to run it now: {repeat.command}" if repeat.command else ""
+        return Message(t"to queue such runs instead: {Do(f'job edit {name} --overlap queue')}")
+    return Message(t"to run it now: {repeat.command}") if repeat.command else ""
 
 
 def run_name(run: Run) -> str:
@@ -129,9 +130,10 @@ def run_name(run: Run) -> str:
     return "an expired run" if run.has_expired else f"run {run.id}"
 
 
-def with_list(count_text: str, command: str, job: Job) -> str:
+def with_list(count_text: str, command: Do, job: Job) -> Text:
     """Return a count of a job's failed work, with the hint to list that work."""
-    hint = coded_hint(HintCode.LIST_FAILED_WORK, f"see `{command} --job {job.id}`", job.id)
+    of_job = command.plus(f" --job {job.id}")
+    hint = coded_hint(HintCode.LIST_FAILED_WORK, t"see `{of_job}`", job.id)
     return with_hint(count_text, hint)
 
 

@@ -8,7 +8,8 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Literal
 
 from everbell.domain.amounts import count
-from everbell.domain.hint_codes import joined_text, not_on_pages
+from everbell.domain.hint_codes import not_on_pages
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.rights.credentials import ApiKey, Creator, PersonCredential
 
 NAMED_KEYS = 8
@@ -97,7 +98,7 @@ def made_keys_message(source: Creator, keys: Collection[ApiKey]) -> str:
     return f"{done}, but {remaining}: {', '.join(named)}"
 
 
-def remaining_keys_note(person: str, names_by_id: Mapping[int, str]) -> str:
+def remaining_keys_note(person: str, names_by_id: Mapping[int, str]) -> Text:
     """Return a note that names a person's working keys, and says how to revoke them."""
     named = [f"{name[:NAME_LENGTH]} (id {key_id})" for key_id, name in names_by_id.items()]
     if len(named) > NAMED_KEYS:
@@ -105,20 +106,18 @@ def remaining_keys_note(person: str, names_by_id: Mapping[int, str]) -> str:
     keys = count(len(names_by_id), "API key")
     verb = "works" if len(names_by_id) == 1 else "work"
     which = "it" if len(names_by_id) == 1 else "each"
-    command = not_on_pages(" with `everbell credential revoke ID`, or")
-    how = joined_text(f"revoke {which}", command, " on the page API keys")
-    return joined_text(f"{keys} from {person[:80]} still {verb} (", how, f"): {', '.join(named)}")
+    command = not_on_pages(t" with `{Do('credential revoke ID')}`, or")
+    how = Message(t"revoke {which}{command} on the page API keys")
+    return Message(t"{keys} from {person[:80]} still {verb} ({how}): {', '.join(named)}")
 
 
-def open_invitations_note(person: str, invited: Collection[PersonCredential]) -> str:
+def open_invitations_note(person: str, invited: Collection[PersonCredential]) -> Text:
     """Return a note that names a person's open invitations, and says how to revoke them."""
     named = [guest.name[:NAME_LENGTH] for guest in invited]
     if len(named) > NAMED_KEYS:
         named[NAMED_KEYS:] = [f"and {len(named) - NAMED_KEYS:,} more in the list of people"]
     invitations = count(len(invited), "invitation")
     verb = "works" if len(invited) == 1 else "work"
-    command = not_on_pages(" with `everbell person reset NAME`, or")
-    how = joined_text("replace a link", command, " on the page People")
-    return joined_text(
-        f"{invitations} from {person[:80]} still {verb} (", how, f"): {', '.join(named)}"
-    )
+    command = not_on_pages(t" with `{Do('person reset NAME')}`, or")
+    how = Message(t"replace a link{command} on the page People")
+    return Message(t"{invitations} from {person[:80]} still {verb} ({how}): {', '.join(named)}")

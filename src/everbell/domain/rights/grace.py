@@ -7,18 +7,19 @@ another rotation with a grace is refused, and only one without a grace ends both
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import HintCode, coded_hint
+from everbell.domain.messages import Message, Text
 from everbell.domain.times import duration_text, iso
 
 
-def still_running(until_us: int, if_lost: str) -> ConflictError:
+def still_running(until_us: int, if_lost: Text) -> ConflictError:
     """Return the refusal of a second rotation. ``if_lost``: what to do without the new secret."""
     message = (
         f"the secret that the last rotation replaced is valid until {iso(until_us)},"
         " and another rotation would end it"
     )
-    hint = (
-        f"if the new secret was lost, {if_lost}; otherwise rotate after that time,"
-        " or end both secrets at once with a grace of 0"
+    hint = Message(
+        t"if the new secret was lost, {if_lost}; otherwise rotate after that time, or end both"
+        t" secrets at once with a grace of 0"
     )
     return ConflictError(message, hint=coded_hint(HintCode.NONE_ON_PAGES, hint))
 

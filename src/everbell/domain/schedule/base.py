@@ -7,6 +7,7 @@ from zoneinfo import ZoneInfo
 
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import UserError
+from everbell.domain.messages import Text
 from everbell.domain.times import US
 
 DAY_S = 86_400
@@ -89,7 +90,7 @@ class Schedule(ABC):
         """Return the schedule in words."""
 
     @abstractmethod
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:
         """Return warnings about texts that are valid, but often not what was meant.
 
         They include clock changes within ten years after ``after_us``.
@@ -227,7 +228,7 @@ class BoundedSchedule(Schedule):
             words += f", until {bound_text(self._end, self._tz)}"
         return words
 
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:
         """Return the warnings of the inner schedule, and one if the bounds leave no slot."""
         warnings = self._inner.lint(after_us)
         if self.next_us(MIN_S * US) is None:

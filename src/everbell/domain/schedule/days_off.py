@@ -12,7 +12,8 @@ from functools import lru_cache
 from zoneinfo import ZoneInfo
 
 from everbell.domain.fields import WEEKDAYS
-from everbell.domain.hint_codes import joined_text, restated
+from everbell.domain.hint_codes import restated
+from everbell.domain.messages import Message, Text
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, Schedule, aware, to_us
 from everbell.domain.schedule.days import DayTable
 from everbell.domain.schedule.excluding import ExcludingSchedule
@@ -94,7 +95,7 @@ def too_far_warning(schedule: Schedule, after_us: int) -> str:
     return f"the run of {_day_text(day, year=True)} is dropped: {why}"
 
 
-def excluded_warning(schedule: Schedule, after_us: int) -> str:
+def excluded_warning(schedule: Schedule, after_us: int) -> Text:
     """Return a warning if a monthly or rarer slot of the next year is excluded; "" = none is."""
     if not isinstance(schedule, ExcludingSchedule):
         return ""
@@ -113,7 +114,7 @@ def excluded_warning(schedule: Schedule, after_us: int) -> str:
             "on_day_off (--on-day-off previous, or next)",
             "“If a run is on a weekend or one of these days”",
         )
-        return joined_text(text, "; to move such runs, set ", how)
+        return Message(t"{text}; to move such runs, set {how}")
     return text
 
 

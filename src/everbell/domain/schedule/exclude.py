@@ -14,7 +14,8 @@ from typing import NoReturn
 from everbell.domain.advice.typos import corrected
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_EXCLUSIONS, WEEKDAYS
-from everbell.domain.hint_codes import HintCode, joined_text, not_on_pages, restated, with_hint
+from everbell.domain.hint_codes import not_on_pages, with_hint
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, MAX_S, to_us
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.fields import WEEKDAY
@@ -53,7 +54,7 @@ Stretch = tuple[int, int]
 class ExclusionError(ScheduleError):
     """An invalid entry of an exclusion calendar; ``index`` is its position."""
 
-    def __init__(self, message: str, *, text: str, position: int, hint: str, index: int) -> None:
+    def __init__(self, message: str, *, text: str, position: int, hint: Text, index: int) -> None:
         super().__init__(message, text=text, position=position, hint=hint)
         self.index = index
 
@@ -205,9 +206,8 @@ class _Entry:
         body = text.strip()
         at = len(text) - len(text.lstrip())
         if body.startswith("@"):
-            command = "everbell job edit NAME --exclude @FILE"
-            shown = restated(command, f"`{command}`", HintCode.COMMAND_ONLY)
-            hint = joined_text("only the command line reads calendars: ", shown)
+            command = Do("job edit NAME --exclude @FILE")
+            hint = Message(t"only the command line reads calendars: {command}")
             self.fail(at, "a file can't be read here", hint)
         first, dots, last = body.partition("..")
         if dots:
@@ -221,7 +221,7 @@ class _Entry:
         else:
             self._window(body, at)
 
-    def fail(self, position: int, message: str, hint: str) -> NoReturn:
+    def fail(self, position: int, message: str, hint: Text) -> NoReturn:
         """Raise an error at a position of the entry."""
         # Weekdays can be listed, as in `sat,sun`, so people list dates too.
         if hint == _HINT and _LISTED_DATE.search(self.text):

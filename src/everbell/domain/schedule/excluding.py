@@ -3,6 +3,7 @@
 import re
 
 from everbell.domain.budget import check_budget
+from everbell.domain.messages import Text
 from everbell.domain.schedule.base import DAY_S, LINT_FROM_US, MAX_US, MIN_S, Schedule
 from everbell.domain.schedule.exclude import Calendar
 from everbell.domain.schedule.words import join_words
@@ -91,7 +92,7 @@ class ExcludingSchedule(Schedule):
         shown = entries if more <= 1 else [*entries[:_SHOWN], f"{more} more"]
         return f"{self.inner.describe()}, except {join_words(shown)}"
 
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:
         """Return the warnings of the inner schedule, and those about the exclusions."""
         warnings = [*self.inner.lint(after_us), *self.calendar.warnings[:_SHOWN]]
         if self.inner.next_us(MIN_S * US) is not None and not self._has_slots():

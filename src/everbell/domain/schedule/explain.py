@@ -13,6 +13,7 @@ from typing import Literal
 import msgspec
 
 from everbell.domain.budget import check_budget
+from everbell.domain.messages import Text
 from everbell.domain.schedule.base import DAY_S, Schedule
 from everbell.domain.schedule.days_off import moved_note, too_far_warning
 from everbell.domain.schedule.excluding import ExcludingSchedule
@@ -57,7 +58,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     """The explanation of a schedule."""
 
     words: str
-    warnings: tuple[str, ...]
+    warnings: tuple[Text, ...]
     slots: tuple[Slot, ...]
     excluded: tuple[Slot, ...]
     changes: tuple[ClockChange, ...]

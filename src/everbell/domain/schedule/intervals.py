@@ -4,6 +4,7 @@ from bisect import bisect_left, bisect_right
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from everbell.domain.messages import Text
 from everbell.domain.schedule.base import LINT_FROM_US, MAX_US, Schedule, aware
 from everbell.domain.schedule.words import duration_words
 from everbell.domain.times import DAY_US, US
@@ -47,7 +48,7 @@ class EverySchedule(Schedule):
         # "Every day" would promise a local time. But beyond a week, hours are too hard to read.
         return f"every {duration_words(self._interval, days=self._interval > 7 * DAY_US)}"
 
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:  # noqa: ARG002
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:  # noqa: ARG002
         """Return a warning about very short intervals."""
         if self._interval <= US:
             return [f"runs every {duration_words(self._interval)}: is this intended?"]
@@ -86,6 +87,6 @@ class AtSchedule(Schedule):
         shown = " and ".join(f"{moment:%Y-%m-%d %H:%M:%S%z}" for moment in local)
         return f"once, at {shown} ({self._tz})"
 
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:  # noqa: ARG002
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:  # noqa: ARG002
         """Return no warnings: whether the time has passed depends on the clock."""
         return []

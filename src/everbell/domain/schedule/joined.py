@@ -2,6 +2,7 @@
 
 from typing import Any, NamedTuple
 
+from everbell.domain.messages import Text
 from everbell.domain.schedule.base import LINT_FROM_US, MAX_US, Schedule
 from everbell.domain.schedule.wall import WallSchedule
 
@@ -51,7 +52,7 @@ class JoinedSchedule(Schedule):
         zone = f" ({self.tz})"
         return "; ".join(part.describe().removesuffix(zone) for part in self.parts) + zone
 
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:
         """Return the warnings of all parts."""
         return list(dict.fromkeys(text for part in self.parts for text in part.lint(after_us)))
 

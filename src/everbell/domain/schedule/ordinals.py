@@ -8,7 +8,7 @@ weekday and last weekday of the month``.
 
 import re
 
-from everbell.domain.hint_codes import with_options
+from everbell.domain.messages import Message, Options, Text
 
 _END = r"(?:first|1st|last)"
 _AND = r"(?:\s*+,\s*+(?:and\s++)?|\s++and\s++)(?:the\s++)?"
@@ -51,7 +51,7 @@ def date_warnings(days: str) -> tuple[str, ...]:
     return tuple(_date_warning(word) for word in dict.fromkeys(dates))
 
 
-def working_day_warnings(days: str) -> tuple[str, ...]:
+def working_day_warnings(days: str) -> tuple[Text, ...]:
     """Warn that the 15th in ``15th and last business day`` counts working days.
 
     A payroll usually means the date. ``days`` must be in lower case.
@@ -60,9 +60,10 @@ def working_day_warnings(days: str) -> tuple[str, ...]:
     if match is None:
         return ()
     word = match[1]
-    warning = with_options(
-        f"{word} counts working days here, and is not a date: write `{word} working day` to"
-        f" confirm that; for the date, write `{word} and last day` and add `--on-day-off previous`"
+    warning = Message(
+        t"{word} counts working days here, and is not a date: write `{word} working day` to"
+        t" confirm that; for the date, write `{word} and last day` and add"
+        t" `{Options('--on-day-off previous')}`"
     )
     return (warning,)
 

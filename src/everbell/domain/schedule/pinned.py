@@ -11,6 +11,7 @@ from bisect import bisect_left, bisect_right
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
+from everbell.domain.messages import Text
 from everbell.domain.schedule.base import LINT_FROM_US, Schedule
 from everbell.domain.times import local_text
 
@@ -75,7 +76,7 @@ class PinnedSchedule(Schedule):
         """Return the schedule in words."""
         return self.calendar.describe()
 
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:
         """Return the warnings of the calendar."""
         return self.calendar.lint(after_us)
 

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
+from everbell.domain.messages import Text
 from everbell.domain.schedule.base import DAY_S, LINT_FROM_US, MAX_US, MIN_S, Schedule
 from everbell.domain.schedule.clock_times import ClockTimes
 from everbell.domain.schedule.days import DayTable, Window
@@ -49,7 +50,7 @@ class WallSchedule(Schedule):
         gap: bool,
         overlap: str,
         words: Callable[[], str],
-        lint: Callable[[], tuple[str, ...]] = tuple,
+        lint: Callable[[], tuple[Text, ...]] = tuple,
     ) -> None:
         """Combine days and times. ``identity`` is the text, zone name and key of a ``Schedule``.
 
@@ -81,12 +82,12 @@ class WallSchedule(Schedule):
         """Return the schedule in words."""
         return f"{self._words()} ({self._tz})"
 
-    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
+    def lint(self, after_us: int = LINT_FROM_US) -> list[Text]:
         """Return warnings about texts that are valid, but often not what was meant."""
         coming = self._upcoming_changes(after_us // US)
         return [*self._lint(), *self._gap_warning(coming), *self._overlap_warning(coming)]
 
-    def text_warnings(self) -> tuple[str, ...]:
+    def text_warnings(self) -> tuple[Text, ...]:
         """Return those warnings of ``lint`` that don't depend on the time zone."""
         return self._lint()
 
@@ -94,7 +95,7 @@ class WallSchedule(Schedule):
         self,
         days: DayTable,
         words: Callable[[str], str],
-        lint: Callable[[], tuple[str, ...]] | None = None,
+        lint: Callable[[], tuple[Text, ...]] | None = None,
     ) -> WallSchedule:
         """Return a schedule with the same times on other days.
 
@@ -293,7 +294,7 @@ class WallSchedule(Schedule):
         until_s = after_s + _LINT_YEARS * _YEAR_S
         return [change for change in changes if after_s < change.start <= until_s]
 
-    def _gap_warning(self, changes: list[Segment]) -> list[str]:
+    def _gap_warning(self, changes: list[Segment]) -> list[Text]:
         """Return a warning if a clock change skips a slot."""
         for segment in changes:
             start = segment.start + segment.before
@@ -305,7 +306,7 @@ class WallSchedule(Schedule):
                 return [self._gap_text(local)]
         return []
 
-    def _overlap_warning(self, changes: list[Segment]) -> list[str]:
+    def _overlap_warning(self, changes: list[Segment]) -> list[Text]:
         """Return a warning if a clock change repeats the time of a slot."""
         for segment in changes:
             start = segment.start + segment.offset

@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo
 
 from everbell.domain.job import Job
 from everbell.domain.jobs.obstacles import has_no_code
+from everbell.domain.messages import Do, Text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import slot_in_key
@@ -52,7 +53,7 @@ class Selection(NamedTuple):
     may_miss_older: bool = False
     """Whether the problem may have begun before ``since_us``."""
 
-    def command(self, project: str | None = None, zone: ZoneInfo | None = None) -> str:
+    def command(self, project: str | None = None, zone: ZoneInfo | None = None) -> Text:
         """Return the command that repeats this work."""
         return retry_command(
             project, self.job, since_us=self.since_us, zone=zone, never_ran=self.never_ran
@@ -71,11 +72,11 @@ class SlotRetry(NamedTuple):
     job: str
     slot_us: int
 
-    def command(self, project: str | None = None, zone: ZoneInfo | None = None) -> str:
+    def command(self, project: str | None = None, zone: ZoneInfo | None = None) -> Text:
         """Return the command that repeats only this slot."""
         # Round the end up, because a follower's slot can have a fraction of a second.
-        return (
-            "everbell failed retry --include at_most_once"
+        return Do(
+            "failed retry --include at_most_once"
             f" --job {quote(self.job)} --since {_whole_second(self.slot_us, zone)}"
             f" --until {_whole_second(self.slot_us + US - 1, zone)}{project_flag(project)}"
         )
@@ -84,7 +85,7 @@ class SlotRetry(NamedTuple):
 class Advice(NamedTuple):
     """A command that repeats work, and its parts for callers that merge several."""
 
-    command: str = ""
+    command: Text = ""
     """Empty if no command helps."""
     selection: Selection | None = None
     """None unless the command is a `failed retry`."""
@@ -114,7 +115,7 @@ def advise(
     if not can_repeat(job):
         return Advice()
     job_argument = quote(job.name) + project_flag(project)
-    run_now = Advice(f"everbell job run {job_argument}")
+    run_now = Advice(Do(f"job run {job_argument}"))
     if origin == "expired":
         # No run is left to retry, so all we can advise is a manual run.
         return run_now if needed_us is None else Advice()
@@ -137,10 +138,10 @@ def advise(
     # Otherwise, name the work. A needed slot without its own row has no run id, so backfill it.
     if needed_us is not None and (run is None or _is_inside_range(needed_us, run)):
         slot_time = iso(needed_us)
-        return Advice(f"everbell backfill {job_argument} --from {slot_time} --to {slot_time}")
+        return Advice(Do(f"backfill {job_argument} --from {slot_time} --to {slot_time}"))
     if run is not None and (needed_us is not None or origin == "single"):
         option = " --downstream" if downstream else ""
-        return Advice(f"everbell run retry {run.id}{option}", has_downstream=downstream)
+        return Advice(Do(f"run retry {run.id}{option}"), has_downstream=downstream)
     return run_now
 
 
@@ -177,10 +178,10 @@ def covering(job: str | None, selections: Sequence[Selection]) -> Selection | No
     )
 
 
-def list_command(project: str, job: str | None) -> str:
+def list_command(project: str, job: str | None) -> Do:
     """Return the command that lists the undone work of one job, or with None of all."""
-    command = LIST_COMMAND if job is None else f"{LIST_COMMAND} --job {quote(job)}"
-    return command + project_flag(project)
+    option = "" if job is None else f" --job {quote(job)}"
+    return LIST_COMMAND.plus(option + project_flag(project))
 
 
 def retry_command(
@@ -190,13 +191,13 @@ def retry_command(
     since_us: int | None = None,
     zone: ZoneInfo | None = None,
     never_ran: bool = False,
-) -> str:
+) -> Text:
     """Return the command for one job, or with None for all jobs of the project.
 
     ``since_us`` is the earliest undone slot; earlier ones may have been repaired by hand.
     ``never_ran`` adds missed slots. Only ``SlotRetry`` adds ``at_most_once``.
     """
-    words = ["everbell failed retry"]
+    words = ["failed retry"]
     if job is None:  # otherwise, the command would leave out the slots in a script
         words.append("--include scheduled")
     if never_ran:
@@ -206,7 +207,7 @@ def retry_command(
     if since_us is not None:
         # This cuts a fraction of a second off, so the slot stays included.
         words.append(f"--since {_whole_second(since_us, zone)}")
-    return " ".join(words) + project_flag(project)
+    return Do(" ".join(words) + project_flag(project))
 
 
 def _whole_second(at_us: int, zone: ZoneInfo | None) -> str:

@@ -8,10 +8,11 @@ counting.
 from collections.abc import Awaitable, Callable, Sequence
 
 from everbell.domain.job import Job
+from everbell.domain.messages import Do
 from everbell.domain.record import Record
 from everbell.domain.work.slots import UndoneSlot
 
-LIST_COMMAND = "everbell failed list"
+LIST_COMMAND = Do("failed list")
 NOT_COUNTED = "scheduled runs that are not done weren't counted in time"
 
 

@@ -2,6 +2,7 @@
 
 from shlex import quote
 
+from everbell.domain.messages import Do, Text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run, RunKey
@@ -17,9 +18,9 @@ def is_mark(run: Run) -> bool:
     return run.state == "succeeded" and run.reason_code == ReasonCode.MARKED_DONE
 
 
-def mark_command(project: str | None, job: str, work: RunKey) -> str:
+def mark_command(project: str | None, job: str, work: RunKey) -> Text:
     """Return the command that marks work as done. A slot needs no run of its own for it."""
     if not is_of_slot(work):
-        return f"everbell run mark-done {work.id}"
+        return Do(f"run mark-done {work.id}")
     options = f"--job {quote(job)} --slot {iso(work.slot_us)}{project_flag(project)}"
-    return f"everbell run mark-done {options}"
+    return Do(f"run mark-done {options}")

@@ -22,6 +22,7 @@ from everbell.domain.agents.clones import Refusal
 from everbell.domain.cluster.node import AGENT_ROLES, Node, name_scope
 from everbell.domain.errors import ConflictError, StoreConflict, StoreError, StoreUnavailable
 from everbell.domain.health.crashed_tasks import crashes_text
+from everbell.domain.messages import Do, Message
 from everbell.domain.remembered import topic
 from everbell.domain.times import US
 from everbell.engine.cluster.heartbeat import Heartbeat
@@ -178,7 +179,7 @@ class AgentSessions:
         other_session = Session.of(other)
         clone_topic = topic("clone", session.agent_id)
         problem = f"another process is running as agent {node.name} (at {other.address or '?'})"
-        advice = "each machine needs its own `everbell agent add`"
+        advice = Message(t"each machine needs its own `{Do('agent add')}`")
         stop_hint = f"stop it, or wait for agents.lease if it has crashed; {advice}"
 
         # Two instances: the one that was there first stays.

@@ -155,7 +155,7 @@ def _commands(
         since_us = effect.first.key.slot_us
         if not _is_made_up_for(job, effect):
             selection = Selection(job.name, since_us, never_ran=True)
-            commands.append(("Retry", selection.command(project, zone)))
+            commands.append(("Retry", str(selection.command(project, zone))))
         if not each_slot_counts(job.definition):  # then a retry runs only the latest slot
             commands.append((IF_EACH_COUNTS, retry_each(job.name, since_us)))
     if len(owing) > 1:  # a full chat message loses the commands that repeat for each job

@@ -13,6 +13,7 @@ from everbell.core.pipelines.advice import Remedies
 from everbell.domain.alerts.alerts import AlertEvent, kind_of_event
 from everbell.domain.alerts.events import EventKind
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.messages import Text
 from everbell.domain.run import Run
 from everbell.domain.work.advice import Selection, SlotRetry
 from everbell.domain.work.counts import UndoneSlots
@@ -31,7 +32,7 @@ class Remedy(NamedTuple):
 
     Their command doesn't run them, but lists them and says how to.
     """
-    rerun: str = ""
+    rerun: Text = ""
     """The command for a run that ``repair`` can't repeat, such as a manual one."""
     is_parked: bool = False
     """Whether the job is switched off after its failures, so that the user must resolve it."""

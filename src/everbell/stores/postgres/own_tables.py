@@ -17,6 +17,7 @@ from weakref import WeakSet
 from everbell.domain import meta_keys
 from everbell.domain.cluster.node import Node
 from everbell.domain.errors import OlderDump, StoreCorrupt, StoreError, StoreUnavailable
+from everbell.domain.messages import Do, Message
 from everbell.stores.postgres.connection import QUICK_S, SCHEMA
 from everbell.stores.postgres.transaction import PostgresSql
 
@@ -44,8 +45,8 @@ _OBJECT_NAMES = f"""
     UNION SELECT proname::text FROM pg_proc WHERE pronamespace = to_regnamespace('{SCHEMA}')
 """
 _DATABASE_ID = f"SELECT value FROM {SCHEMA}.meta WHERE key = '{meta_keys.DATABASE_ID}'"
-_RESTORE_STEPS = (
-    "stop all nodes, run `everbell restore --after-pg-restore --activate`, and start them again"
+_RESTORE_STEPS = Message(
+    t"stop all nodes, run `{Do('restore --after-pg-restore --activate')}`, and start them again"
 )
 
 
@@ -117,11 +118,15 @@ class OwnTables:
         current = await _read_tables(sql)
         if own.database_id and current.database_id not in {None, own.database_id}:
             message = f"{self._where} now has the tables of another installation"
-            hint = f"to get the jobs back, load their dump in its place; then {_RESTORE_STEPS}"
+            hint = Message(
+                t"to get the jobs back, load their dump in its place; then {_RESTORE_STEPS}"
+            )
             return StoreCorrupt(message, hint=hint)
         if missing := own.object_names - current.object_names:
             message = f"the tables of {self._where} are missing or incomplete (no {min(missing)})"
-            hint = f"nodes continue after a current dump; after an older one, {_RESTORE_STEPS}"
+            hint = Message(
+                t"nodes continue after a current dump; after an older one, {_RESTORE_STEPS}"
+            )
             return StoreUnavailable(message, hint=hint)
         beat = self.last_heartbeat
         if beat is not None and not await _has_heartbeat(sql, beat):

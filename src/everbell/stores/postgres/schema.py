@@ -23,6 +23,7 @@ from everbell.domain.database.upgrade import (
     unannounced,
 )
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
+from everbell.domain.messages import Do, Message
 from everbell.stores import conditions
 from everbell.stores.postgres import ownership
 
@@ -158,7 +159,7 @@ async def prepare(
         check_newer_tables(where, version, newest, await read_oldest_format(con, where))
     if not version and not create:
         message = f"no Everbell database at {where}: it has no tables yet"
-        raise DatabaseMissing(message, hint="`everbell init` creates them")
+        raise DatabaseMissing(message, hint=t"`{Do('init')}` creates them")
     # An empty database has version 0. It needs the migrations, but has no upgrade to announce.
     if needs_upgrade(version, newest):
         live_nodes = [LiveNode(*row) for row in await con.fetch(_LIVE_NODES)]
@@ -299,7 +300,7 @@ async def _not_owner(con: Any, where: str) -> StoreUnavailable:
         return StoreUnavailable(message, hint=f"GRANT CREATE ON DATABASE {database} TO {role}")
     newest = migrations()[-1][0]
     message = f"{where} needs the tables of schema version {newest}; {role} may not change them"
-    hint = f"run `everbell init` once as {owner.name} (database.url)"
+    hint = Message(t"run `{Do('init')}` once as {owner.name} (database.url)")
     return StoreUnavailable(message, hint=hint)
 
 

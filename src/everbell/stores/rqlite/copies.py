@@ -10,6 +10,7 @@ from typing import NamedTuple
 import apsw
 
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt
+from everbell.domain.messages import Do
 from everbell.domain.times import US
 from everbell.stores import rows
 from everbell.stores.conditions import IS_RETIRED
@@ -67,7 +68,7 @@ async def download(client: Client, target: Path) -> int:
     """
     if await is_empty(client):
         message = f"no database in rqlite ({client.where})"
-        raise DatabaseMissing(message, hint="`everbell restore FILE` restores a backup")
+        raise DatabaseMissing(message, hint=t"`{Do('restore FILE')}` restores a backup")
     await client.download(target)
     with editing(target) as db:
         last_batch = int(db.execute(LAST_BATCH).get)

@@ -18,6 +18,7 @@ from everbell.domain.database.upgrade import (
     unannounced,
 )
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreCorrupt
+from everbell.domain.messages import Do, Message
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import GUARD, UNDO
 from everbell.stores.rqlite.statements import Statement
@@ -68,7 +69,7 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
         message = f"rqlite contains the database of another program ({where})"
         raise StoreCorrupt(message, hint="use a separate cluster for Everbell")
     if not tables and not create:
-        hint = "`everbell init` creates the tables"
+        hint = Message(t"`{Do('init')}` creates the tables")
         raise DatabaseMissing(f"no database in rqlite ({where})", hint=hint)
     newest = migrations()[-1][0]
     if version > newest:

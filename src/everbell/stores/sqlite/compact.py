@@ -13,6 +13,7 @@ import apsw
 
 from everbell.domain.database.stored import CURRENT, decode, encode
 from everbell.domain.errors import ConflictError
+from everbell.domain.messages import Do
 from everbell.stores.sqlite.connection import connect
 from everbell.stores.sqlite.errors import translated
 
@@ -64,7 +65,7 @@ def compact(path: Path, report: Callable[[int], None]) -> None:
             db.execute("BEGIN EXCLUSIVE; COMMIT")
         except apsw.BusyError:
             message = f"{path} is in use: a node runs, or another program has it open"
-            raise ConflictError(message, hint="stop every node with `everbell stop`") from None
+            raise ConflictError(message, hint=t"stop every node with `{Do('stop')}`") from None
         done = 0
         last_id = 0
         while job_rows := _jobs_after(db, last_id, BATCH):

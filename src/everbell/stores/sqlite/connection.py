@@ -33,6 +33,7 @@ from everbell.domain.database.upgrade import (
     unannounced,
 )
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
+from everbell.domain.messages import Do, Message
 from everbell.stores import conditions
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.errors import RESTORE, translated
@@ -175,7 +176,7 @@ def _keep_private(path: str, *, create: bool) -> None:
 
 
 def _missing(path: str) -> DatabaseMissing:
-    hint = "`everbell init` creates one; `everbell restore FILE` puts a backup there"
+    hint = Message(t"`{Do('init')}` creates one; `{Do('restore FILE')}` puts a backup there")
     return DatabaseMissing(f"no database at {path}", hint=hint)
 
 

@@ -15,8 +15,9 @@ from everbell.domain.errors import (
     StoreUnknownOutcome,
     UnstorableValue,
 )
+from everbell.domain.messages import Do, Message, Text
 
-_UNAVAILABLE: tuple[tuple[type[apsw.Error], str, str], ...] = (
+_UNAVAILABLE: tuple[tuple[type[apsw.Error], str, Text], ...] = (
     (
         apsw.BusyError,
         "the database is locked by another process",
@@ -53,7 +54,9 @@ _UNAVAILABLE: tuple[tuple[type[apsw.Error], str, str], ...] = (
     (
         apsw.IOError,
         "the disk that holds the database failed to read or write",
-        "check the free space on that disk, and the system log; then run `everbell doctor`",
+        Message(
+            t"check the free space on that disk, and the system log; then run `{Do('doctor')}`"
+        ),
     ),
     (apsw.NoMemError, "SQLite is out of memory", "free memory, then try again"),
     (apsw.InterruptError, "the database call was interrupted", "try again"),
@@ -71,9 +74,9 @@ _CONTENT_MESSAGES = (
 
 MOVED = "the database was moved"
 """The error of the triggers with which `everbell migrate` locks a cluster."""
-RESTORE = (
-    "restore the newest backup with `everbell restore FILE`; to start without"
-    " jobs, stop all nodes, move the file away, and run `everbell init --new`"
+RESTORE = Message(
+    t"restore the newest backup with `{Do('restore FILE')}`; to start without jobs, stop all nodes,"
+    t" move the file away, and run `{Do('init --new')}`"
 )
 
 

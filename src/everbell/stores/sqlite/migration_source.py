@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from everbell import presence
 from everbell.domain.database.migration import PARTS, Move, decode_move
 from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
+from everbell.domain.messages import Do, Message
 from everbell.ports.migration import Source
 from everbell.stores import rows
 from everbell.stores.sqlite import moved
@@ -139,7 +140,7 @@ class SqliteMigrationSource:
             mode = "busy"
         if mode != "delete":
             message = f"{path} is in use: a node runs, or another program has it open"
-            hint = "stop every node with `everbell stop`, then move"
+            hint = Message(t"stop every node with `{Do('stop')}`, then move")
             raise ConflictError(message, hint=hint)
         db.execute("PRAGMA synchronous = EXTRA")
 

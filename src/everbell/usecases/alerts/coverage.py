@@ -19,6 +19,7 @@ from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.selectors import COUNTED, split_tags
 from everbell.domain.jobs.tags import tag_facts
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.schedule.words import join_words
 from everbell.ports.needs import NeedsStore
@@ -45,7 +46,7 @@ class Gap(NamedTuple):
     """Why a failure could go unheard, and what to do about it."""
 
     text: str
-    hint: str
+    hint: Text
 
 
 def mails_through_this_machine(settings: Settings) -> bool:
@@ -188,7 +189,7 @@ async def find_gaps(store: Store, settings: Settings) -> list[Gap]:
     """Return why a failure on this server could go unheard. Raises StoreError."""
     alerts = await read_alerts(store, None)
     gaps = [await _uncovered_jobs(store, alerts), _only_local_mail(alerts, settings)]
-    hint = "change its jobs or tags with `everbell alert edit`"
+    hint = Message(t"change its jobs or tags with `{Do('alert edit')}`")
     gaps += [Gap(text, hint) for text in await empty_alerts(store, alerts[:ALERTS_MAX], beside=())]
     return [gap for gap in gaps if gap is not None]
 
@@ -220,7 +221,7 @@ async def _uncovered_jobs(store: Store, alerts: Iterable[Job]) -> Gap | None:
     return Gap(f"no alert reports the failures of {amount}: {listed}", hint)
 
 
-async def _new_alert_hint(store: Store, project_id: int) -> str:
+async def _new_alert_hint(store: Store, project_id: int) -> Text:
     """Return the command for an alert on a whole project, with a name that is free there."""
     name = "ops"
     number = 1
@@ -228,7 +229,9 @@ async def _new_alert_hint(store: Store, project_id: int) -> str:
         number += 1
         name = f"ops-{number}"
     in_project = project_flag(await read_hint_project(store, project_id))
-    return f"`everbell alert create {name} --to ADDRESS{in_project}` covers all jobs of a project"
+    return Message(
+        t"`{Do(f'alert create {name} --to ADDRESS{in_project}')}` covers all jobs of a project"
+    )
 
 
 def _only_local_mail(alerts: Iterable[Job], settings: Settings) -> Gap | None:

@@ -21,8 +21,8 @@ from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import SHARDS, capacities_of, ratio
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import ConflictError
-from everbell.domain.hint_codes import command_only
 from everbell.domain.machines.machines import given_labels
+from everbell.domain.messages import Message
 from everbell.domain.record import Record
 from everbell.ports.observer import Change
 from everbell.ports.store import ShardAssignment
@@ -215,7 +215,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
     actor.require_all_projects("drain a node")
     name = (await _find(services, key)).name
     services.confirm("drain", f"node {name}", drain_doubts(await current_nodes(services), name))
-    store = audited_store(services, actor, "node.drain", target=name, detail=reason.strip())
+    store = audited_store(services, actor, "node.drain", target=name)
     await store.drain(name, reason.strip() or f"by {actor.name}", services.clock.now_us())
     services.signals.changed(Change(nodes=True))
     return await _member(services, name)
@@ -253,7 +253,7 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
         store = audited_store(services, actor, "node.remove", target=node.name)
         await store.remove_node(node.id, services.clock.now_us())
     if warning := await reserve_warning(services.store):
-        services.warn(command_only(f"{warning.text}; {warning.hint}"))
+        services.warn(Message(t"{warning.text}; {warning.hint}"))
 
 
 async def check_store(services: Services) -> None:
@@ -269,12 +269,9 @@ def _as_seen(node: Node, now_us: int) -> Node:
     """
     if node.state in _GONE:
         return replace(node, reason="")
-    if node.lease_until_us < now_us:
-        return replace(node, reason="", state="dead", running=0, queued=0)
-    # After a resume, the last heartbeat still has the drain's reason. A shutdown gives none.
-    if node.state == "draining" and node.reason and node.is_up and not node.drained:
-        return replace(node, reason="", state="up")
-    return node
+    if node.lease_until_us >= now_us:
+        return node
+    return replace(node, reason="", state="dead", running=0, queued=0)
 
 
 def _notes(node: Node, nodes: Iterable[Node], now_us: int) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ from everbell.domain.amounts import count
 from everbell.domain.database.migration import Move, nodes_running
 from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import ConflictError
+from everbell.domain.messages import Do, Message
 from everbell.domain.record import Record
 from everbell.ports.clock import Clock
 from everbell.ports.migration import (
@@ -17,7 +18,7 @@ from everbell.ports.migration import (
     TargetState,
 )
 
-_FINISH = "finish it: run that `everbell migrate` again"
+_FINISH = Message(t"finish it: run that `{Do('migrate')}` again")
 
 
 class Plan(Record, frozen=True):
@@ -130,7 +131,7 @@ def _in_use(source: Source) -> ConflictError | None:
         if source.nodes:
             who = f"node {', '.join(dict.fromkeys(source.nodes))} is running; {who}"
         message = f"{source.where} is in use: {who}"
-        return ConflictError(message, hint="stop all nodes first: `everbell stop`")
+        return ConflictError(message, hint=t"stop all nodes first: `{Do('stop')}`")
     if source.users is None and source.nodes:
         return nodes_running(source.where, source.nodes)
     return None
@@ -144,7 +145,7 @@ def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> Con
         if move.id == move_id:
             return None
         message = f"{where} contains an unfinished move from {move.source}"
-        return ConflictError(message, hint=f"{_FINISH}, or use another database")
+        return ConflictError(message, hint=t"{_FINISH}, or use another database")
     if move is not None and move.state == "moved":
         message = f"{where} still contains the data that was moved to {move.target}"
     elif state.nodes:

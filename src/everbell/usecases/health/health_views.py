@@ -52,7 +52,7 @@ async def stalls(services: Services, found: Sequence[Problem]) -> tuple[StallOut
             project=_project_name(projects, problem.job.project_id),
             timezone=problem.job.definition.timezone,
             since=iso(problem.since_us) or "",
-            cause=str(problem.cause),
+            cause=problem.cause,
             hint=problem.hint,
             code=problem.code,
             last_line=line,

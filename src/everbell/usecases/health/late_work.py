@@ -13,7 +13,8 @@ from everbell.domain.agents.agents import is_online
 from everbell.domain.cluster.node import Node
 from everbell.domain.health.server import NO_ROLE, ServerProblem
 from everbell.domain.machines.takers import is_live_worker, missing_roles
-from everbell.domain.times import US, time_text
+from everbell.domain.messages import At, Message
+from everbell.domain.times import US
 from everbell.ports.store import RunStore, Store
 
 ON_TIME_US = 30 * US
@@ -42,7 +43,7 @@ async def _role_problems(
         else:
             due_us = await _late_since_us(store, now_us, queued=True, labels=set())
         if due_us is not None:
-            detail = f"work has been due since {time_text(due_us)}; start a node with that role"
+            detail = Message(t"work has been due since {At(due_us)}; start a node with that role")
             problems.append(ServerProblem(NO_ROLE[role], name, detail))
     return problems
 

@@ -6,7 +6,8 @@ from typing import NamedTuple
 from everbell.domain.amounts import count
 from everbell.domain.cluster.lost_machines import LOST_US, LostMachine
 from everbell.domain.health.server import ServerProblem
-from everbell.domain.hint_codes import joined_text, not_on_pages
+from everbell.domain.hint_codes import not_on_pages
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.times import time_text
 from everbell.ports.cluster import ClusterStore
 from everbell.usecases.context import Actor, Services
@@ -16,7 +17,7 @@ class ReserveWarning(NamedTuple):
     """Why the failure of one more machine can stop all jobs, and what to do about it."""
 
     text: str
-    hint: str
+    hint: Text
 
 
 async def of_cluster(services: Services, actor: Actor) -> list[ServerProblem]:
@@ -52,16 +53,16 @@ async def reserve_warning(store: ClusterStore) -> ReserveWarning | None:
     members = count(len(replication.members) - len(replication.unreachable), "reachable member")
     return ReserveWarning(
         f"rqlite has {members} and can survive no failure: if one fails, all jobs stop",
-        "add a member, for example with `everbell node join` on a new machine",
+        Message(t"add a member, for example with `{Do('node join')}` on a new machine"),
     )
 
 
-def _detail(machine: LostMachine) -> str:
+def _detail(machine: LostMachine) -> Text:
     since = time_text(machine.since_us)
     if machine.may_fail is None:  # it isn't a member of rqlite: the database runs elsewhere
-        remove = f"everbell node remove {quote(machine.name)}"
+        remove = Do(f"node remove {quote(machine.name)}")
         text = f"it died at {since}; start it again or start another node, or remove it"
-        return joined_text(text, not_on_pages(f": {remove}"))
+        return Message(text, not_on_pages(t": {remove}"))
     if machine.may_fail == 0:
         reserve = "no more members may fail, or all jobs stop"
     else:

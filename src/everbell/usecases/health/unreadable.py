@@ -20,6 +20,7 @@ from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.messages import Do, Message
 from everbell.domain.record import Record
 from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
 from everbell.usecases.offload import InPlace, Offload
@@ -27,7 +28,7 @@ from everbell.usecases.offload import InPlace, Offload
 ALWAYS_READ = 500
 """How many jobs, and how many alerts, each call reads. That is all of most installations."""
 RECORDED_MAX = 1000
-HINT = "upgrade Everbell, or replace each whole definition with `everbell apply`"
+HINT = Message(t"upgrade Everbell, or replace each whole definition with `{Do('apply')}`")
 
 
 class _Search(Record, frozen=True):

@@ -18,13 +18,13 @@ import msgspec
 
 from everbell.core.projects import read_hint_project
 from everbell.domain.errors import JOB_DELETED, FieldProblem, NotFoundError, StoreError
-from everbell.domain.hint_codes import HintCode, joined_text, restated
+from everbell.domain.hint_codes import HintCode, restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.messages import At, Do, Message, Text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.record import Record
 from everbell.domain.remembered import Topic, topic
-from everbell.domain.times import time_text
 from everbell.usecases.audit import keep_name, kept_until_us
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.jobs import kept_definitions
@@ -77,10 +77,10 @@ async def missing_job(
     if not deletions:
         return error
     last = max(deletions, key=lambda deletion: deletion.at_us)
-    message = f"{error.message}: it was deleted"
+    message: Text = Message(t"{error.statement}: it was deleted")
     if last.at_us:
-        message += f" on {time_text(last.at_us)} by {last.who}"
-    hint = _HINT
+        message += Message(t" on {At(last.at_us)} by {last.who}")
+    hint: Text = _HINT
     with suppress(StoreError, NotFoundError):
         hint = await _how_to_bring_back(services, key, last)
     problem = FieldProblem("", message, hint=hint, code=JOB_DELETED)
@@ -95,13 +95,13 @@ async def deleted_by(services: Services, actor: Actor, deleted: DeletedJob) -> s
     return deletions[0].who if deletions else ""
 
 
-async def _how_to_bring_back(services: Services, key: int | str, deletion: Deletion) -> str:
+async def _how_to_bring_back(services: Services, key: int | str, deletion: Deletion) -> Text:
     for deleted in await kept_definitions.find(services, as_key(key), deletion.project_id):
         if deleted.deleted_us == deletion.at_us:
             project = await read_hint_project(services.store, deleted.project_id)
-            command = f"everbell job undelete {quote(str(key))}{project_flag(project)}"
-            subject = restated(f"`{command}`", "“Undelete”", HintCode.LIST_DELETED_JOBS)
-            return joined_text(subject, " brings it back, without its versions and runs")
+            command = Do(f"job undelete {quote(str(key))}{project_flag(project)}")
+            subject = restated(t"`{command}`", "“Undelete”", HintCode.LIST_DELETED_JOBS)
+            return Message(t"{subject} brings it back, without its versions and runs")
     return _HINT
 
 

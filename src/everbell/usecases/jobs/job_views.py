@@ -105,7 +105,7 @@ def job_status(status: JobStatus, job: Job) -> JobStatusOut:
     return JobStatusOut(
         state=status.state,
         needs_attention=status.needs_attention,
-        cause=str(status.cause),
+        cause=status.cause,
         failures=status.failures,
         copy="" if status.job.id == job.id else status.job.name,
         last_at=iso(status.last_us),

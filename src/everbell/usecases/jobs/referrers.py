@@ -12,11 +12,10 @@ from msgspec.structs import replace
 from everbell.core.lookup import all_jobs, find_job, jobs_by_name
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import StoreError
-from everbell.domain.hint_codes import command_only
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import NotifyAction
-from everbell.domain.jobs.declared import deletion_warning
 from everbell.domain.jobs.definition import Definition, needed_names
+from everbell.domain.messages import Do, Message
 from everbell.domain.rights.levels import Rights
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.context import Actor, Services, require_on
@@ -127,16 +126,14 @@ async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[
 
 
 async def warn_after_deletion(services: Services, deleted: Sequence[Job]) -> None:
-    """Warn of the code and the jobs that still refer to deleted jobs, through ``services.warn``."""
-    if warning := deletion_warning(deleted):
-        services.warn(warning)
+    """Pass the jobs that still refer to deleted ones to ``services.warn``."""
     with suppress(StoreError):  # the deletion has succeeded
         notes = await removal_notes(services.store, deleted, ())
         for note in notes[:DELETION_NOTES_MAX]:
             services.warn(note)
         if len(notes) > DELETION_NOTES_MAX:
             services.warn(
-                command_only(f"{len(notes)} references are broken in all; see `everbell doctor`")
+                Message(t"{len(notes)} references are broken in all; see `{Do('doctor')}`")
             )
 
 

@@ -27,11 +27,11 @@ from everbell.domain.hint_codes import see_run, with_hint
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.jobs.slot_versions import schedule_of
+from everbell.domain.messages import At, Message, Text
 from everbell.domain.questions import Doubt
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.states import FINAL, UNFINISHED
-from everbell.domain.times import time_text
 from everbell.domain.work.slots import UndoneSlot
 from everbell.ports.cluster import ClusterStore
 from everbell.ports.store import RunFilter, RunStore, Store
@@ -57,11 +57,11 @@ class Cover(NamedTuple):
         return self.is_extended or self.is_catch_up
 
     @property
-    def warning(self) -> str:
+    def warning(self) -> Text:
         """What a person must know who runs the skipped slots anyway."""
-        return (
-            f"the run planned for {time_text(self.slot_us)} covers the time from"
-            f" {time_text(self.start_us)}, so the receiver can get that time twice"
+        return Message(
+            t"the run planned for {At(self.slot_us)} covers the time from {At(self.start_us)}, so"
+            t" the receiver can get that time twice"
         )
 
 
@@ -117,8 +117,10 @@ async def refuse_covered(
             continue  # a node of an old release has sent only the slot's own period
         state = "has succeeded" if run.state == "succeeded" else "hasn't ended yet"
         raise ConflictError(
-            f"an edit skipped the slot of {time_text(skipped_us)}, and run {run.id} covers its"
-            f" period; that run {state}",
+            (
+                t"an edit skipped the slot of {At(skipped_us)}, and run {run.id} covers its period;"
+                t" that run {state}"
+            ),
             hint=with_hint("this would send the period twice", see_run(run.id)),
         )
     return cover

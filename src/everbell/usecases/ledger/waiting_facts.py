@@ -1,7 +1,8 @@
 """Finds the older runs of a job that still wait for other jobs, which a later success hides."""
 
-from everbell.domain.hint_codes import joined_text, see_run, with_hint
+from everbell.domain.hint_codes import see_run, with_hint
 from everbell.domain.job import Job
+from everbell.domain.messages import Text
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import Run
 from everbell.ports.store import RunFilter, Store
@@ -11,7 +12,7 @@ SEARCHED_MAX = 100
 """How many of the job's oldest queued runs are searched."""
 
 
-async def waiting_facts(store: Store, job: Job, explained: Run | None, now_us: int) -> list[str]:
+async def waiting_facts(store: Store, job: Job, explained: Run | None, now_us: int) -> list[Text]:
     """Return a fact about the oldest such run other than ``explained``. Raises StoreError."""
     if job.definition.needs is None:
         return []
@@ -27,4 +28,4 @@ async def waiting_facts(store: Store, job: Job, explained: Run | None, now_us: i
     text = await waits_text(store, job, oldest, now_us)
     if not text:  # its wait has just ended
         return []
-    return [with_hint(joined_text(f"run {oldest.id} still ", text), see_run(oldest.id))]
+    return [with_hint(t"run {oldest.id} still {text}", see_run(oldest.id))]

@@ -32,6 +32,7 @@ from everbell.domain.machines.containers import (
     ContainerList,
     within_limits,
 )
+from everbell.domain.messages import Text
 from everbell.domain.projects.project import Project
 from everbell.domain.rights.levels import SCOPES
 from everbell.domain.times import US
@@ -98,13 +99,12 @@ async def update(services: Services, host: str, project: int | str, listed: Cont
         report = await _update(services, host, await _project(services, project), listed, report)
     except UserError as error:
         text = f"no job of a label is updated: {error.message}"
-        report = replace(report, problems=(Problem(text, str(error.hint)),))
+        report = replace(report, problems=(Problem(text, error.hint),))
     shown = (Problem(*map(_printable, problem)) for problem in report.problems[:MAX_PROBLEMS])
     report = replace(report, problems=tuple(shown))
     for problem in report.problems:
         if problem not in before.problems:
-            text, hint = problem
-            log.warning("containers on %s: %s%s", host, text, f"; {hint}" if hint else "")
+            log.warning("containers on %s: %s", host, "; ".join(filter(None, problem)))
     await services.store.overwrite_meta(key, msgspec.json.encode(report).decode())
 
 
@@ -290,7 +290,7 @@ async def _store(
     )
     await apply.apply(services, LABELS, request)
     if stored is None:
-        advice = await job_warnings.of_new(services, [draft.definition])
+        advice: list[Text] = await job_warnings.of_new(services, [draft.definition])
         advice += await job_warnings.of_traps(services, [Change(project.id, draft.definition)])
         for text in advice:
             log.warning("%s", text)

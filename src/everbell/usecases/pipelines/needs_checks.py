@@ -13,6 +13,7 @@ from everbell.domain.amounts import count
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition, needed_names
+from everbell.domain.messages import Text
 from everbell.domain.questions import Doubt
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import Services
@@ -157,7 +158,7 @@ def _refusal(draft: Draft, pointer: str, message: str, hint: str) -> ValidationE
     return ValidationError.of(draft.at(FieldProblem(pointer, message, hint=hint)))
 
 
-async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
+async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[Text]:
     """Return what may surprise about jobs that need or are needed. They needn't be stored yet."""
     links = [_Link(job, name) for job in jobs for name in needed_names(job.definition)]
     links += await _links_to(services, jobs)
@@ -169,12 +170,12 @@ async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
     jobs_by_name = {(job.project_id, job.name): job for job in (*stored_jobs, *jobs)}
     now_us = services.clock.now_us()
 
-    def all_warnings() -> Iterator[str]:
+    def all_warnings() -> Iterator[Text]:
         for job, name in links:
             needed_job = jobs_by_name.get((job.project_id, name))
             yield from warnings_of(job, name, needed_job, now_us)
 
-    def first_warnings() -> list[str]:
+    def first_warnings() -> list[Text]:
         return list(islice(all_warnings(), WARNINGS_MAX))
 
     return await services.offload.run(first_warnings)

@@ -19,6 +19,7 @@ from everbell.core.pipelines.dependents import dependent_runs
 from everbell.core.pipelines.needed import needing, needs_of, next_slot_us, read_needs, read_slots
 from everbell.core.work.runs import work_key
 from everbell.domain.job import Job
+from everbell.domain.messages import Text
 from everbell.domain.pipelines.needs import (
     IN_PROGRESS,
     Need,
@@ -194,7 +195,7 @@ def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:
     return f"{day}{moment:%H:%M}{seconds} {moment:%Z}"
 
 
-async def remedy_hint(store: Store, job: Job, run: Run) -> str:
+async def remedy_hint(store: Store, job: Job, run: Run) -> Text:
     """Return the command that unblocks a run that waits or gave up, or "" if there is none."""
     return (await remedies_of(store, job, run)).hint
 

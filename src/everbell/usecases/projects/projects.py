@@ -18,7 +18,6 @@ from everbell.domain.errors import (
 from everbell.domain.jobs.job_rules import description_problems, name_problems
 from everbell.domain.projects.hints import DEFAULT_PROJECT as DEFAULT_PROJECT  # noqa: PLC0414
 from everbell.domain.projects.project import Project
-from everbell.domain.questions import Doubt
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.observer import Change
@@ -94,7 +93,7 @@ async def change(
 ) -> Project:
     """Change name or description; with ``expected_us`` only if that was the last change.
 
-    Raises NotFoundError, ForbiddenError, ValidationError, ConflictError, VersionMismatch, Question.
+    Raises NotFoundError, ForbiddenError, ValidationError, ConflictError, VersionMismatch.
     """
     actor.require("write")
     for _ in range(TRIES):
@@ -112,16 +111,13 @@ async def change(
             actor.require_all_projects("rename it")
             _require_for_rules(services, actor, project.name, changed.name)
         _check(changed.name, changed.description)
-        if is_renamed and project.name == DEFAULT_PROJECT:
-            text = f"new jobs that name no project will go to a new, empty project `{project.name}`"
-            services.confirm("rename", "the default project", [Doubt("renames default", text)])
         store = audited_store(services, actor, "project.change", project)
         known_us = project.updated_us if expected_us is None else expected_us
         try:
             stored = await store.change_project(changed, known_us)
         except StoreConflict as error:
             if expected_us is not None:
-                raise VersionMismatch(error.message, hint=error.hint) from error
+                raise VersionMismatch(error.statement, hint=error.advice) from error
         else:
             services.signals.changed(Change())  # nodes cache the name
             return stored
@@ -153,7 +149,7 @@ async def delete(
         await store.delete_project(project.id, expected_us)
         await keep_name(services, "project", project.id, project.name)
     except StoreConflict as error:
-        raise VersionMismatch(error.message, hint=error.hint) from error
+        raise VersionMismatch(error.statement, hint=error.advice) from error
     # The store has archived the credentials with the project. To give each an entry in the audit
     # log, write it again unchanged. With the target "", that entry has the credential's id.
     for credential in credentials:

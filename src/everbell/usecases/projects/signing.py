@@ -7,6 +7,7 @@ replacing it means storing a new salt. A project has no salt until its first rot
 from msgspec.structs import replace
 
 from everbell.domain.errors import DatabaseOutdated, StoreConflict
+from everbell.domain.messages import Do, Message
 from everbell.domain.rights import grace
 from everbell.domain.secrets.secrets import webhook_secret_text
 from everbell.domain.secrets.signing import SALT_BYTES, signing_secrets
@@ -62,7 +63,7 @@ async def rotate(
         await store.replace_salt(project.id, salt, until_us, now_us if grace_s else None)
     except StoreConflict:
         salts = (await services.store.signing_salts() or {})[project.id]
-        if_lost = f"read it with `everbell project secret {project.id}`"
+        if_lost = Message(t"read it with `{Do(f'project secret {project.id}')}`")
         raise grace.still_running(salts.old_until_us, if_lost) from None
     services.signals.changed(Change())  # nodes cache the salts
     return await get(services, actor, project.id)

@@ -136,7 +136,7 @@ def require_rights(actor: Actor, definition: Definition, needed: Rights) -> None
         if own_rights(definition) >= needed:
             raise
         why = f"the output of job {definition.name!r:.80} can reach a command through `then`"
-        raise ForbiddenError(f"{why}, and {error.message}", hint=error.hint) from None
+        raise ForbiddenError(t"{why}, and {error.statement}", hint=error.advice) from None
 
 
 async def stopped_links(store: Store, jobs: Sequence[Job]) -> list[str]:

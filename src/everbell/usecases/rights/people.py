@@ -17,6 +17,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.hint_codes import not_on_pages
 from everbell.domain.jobs.job_rules import looks_like_id, name_problems
+from everbell.domain.messages import Do
 from everbell.domain.questions import Doubt
 from everbell.domain.remembered import topic
 from everbell.domain.rights import passwords
@@ -126,8 +127,7 @@ async def invite(
     new = PersonCredential(0, uuid, name, key, "", scopes, project_id, now_us, session_stamp=uuid)
     person, path = await _invited(services, actor, new)
     try:
-        audited = audited_store(services, actor, "person.invite", detail=f"role {role}")
-        person = await audited.add_credential(person)
+        person = await audited_store(services, actor, "person.invite").add_credential(person)
     except ConflictError:
         hint = "to give them a new link, reset their password"
         raise ConflictError(f"there is already a person named {name!r}", hint=hint) from None
@@ -151,7 +151,7 @@ async def get(services: Services, actor: Actor, key: int | str) -> PersonCredent
         person = None
     if person is None or person.kind != "person" or person.archived:
         raise NotFoundError(
-            f"no person {str(key)[:80]!r}", hint=not_on_pages("see `everbell person list`")
+            f"no person {str(key)[:80]!r}", hint=not_on_pages(t"see `{Do('person list')}`")
         )
     return person
 
@@ -173,10 +173,8 @@ async def _change(
     # The person may still know URLs of jobs from their old role. Later checks must know that role.
     await users.remember(services.store, was)
     new = replace(new, session_stamp=uuid7(services.clock, services.entropy))
-    detail = "" if new.scopes == was.scopes else f"role {role_of(new)}"
-    audited = audited_store(services, actor, what, was, detail=detail)
     try:
-        stored = await audited.change_credential(new, was)
+        stored = await audited_store(services, actor, what, was).change_credential(new, was)
     except StoreConflict:
         raise ConflictError(f"{was.name} was changed meanwhile", hint="try again") from None
     if stored.archived:
@@ -212,14 +210,11 @@ async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:
 
 
 async def set_role(services: Services, actor: Actor, key: int | str, role: str) -> PersonCredential:
-    """Give a person another role. Raises Question if that is the actor."""
+    """Give a person another role."""
     was = await get(services, actor, key)
     new = replace(was, scopes=await _scopes(services, role, was.project_id))
     if new == was:
         return was
-    if (await origins.of_actor(services, actor)).key == was.id:
-        text = "this is your own account, and only another administrator can restore your role"
-        services.confirm("change", "your own role", [Doubt(f"demotes own account {was.id}", text)])
     return await _change_as_administrator(services, actor, "person.change", new, was)
 
 

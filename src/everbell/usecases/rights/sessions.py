@@ -30,7 +30,7 @@ from everbell.domain.errors import (
     NotFoundError,
     StoreConflict,
 )
-from everbell.domain.hint_codes import command_only
+from everbell.domain.messages import Do
 from everbell.domain.rights.access import ROLES, AccessRule, Person, rules_for
 from everbell.domain.rights.credentials import PersonCredential, SessionCredential
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
@@ -290,7 +290,7 @@ async def start_with_link(services: Services, caller: Actor, token: str) -> str:
     if link is None or person is None or not await _archive(services, _from(caller, person), link):
         raise AuthenticationError(
             "this link was already used, or has expired",
-            hint=command_only("`everbell open` prints a new one"),
+            hint=(t"`{Do('open')}` prints a new one"),
         )
     origin = origins.of_session(link)
     return await _add(services, _from(caller, person), "session", origin)

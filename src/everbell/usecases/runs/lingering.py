@@ -2,8 +2,9 @@
 
 from msgspec.structs import replace
 
-from everbell.domain.hint_codes import command_only, with_hint
+from everbell.domain.hint_codes import with_hint
 from everbell.domain.job import Job
+from everbell.domain.messages import Do, Message
 from everbell.domain.run import Run
 from everbell.domain.runs.waiting import Lingering
 from everbell.ports.observer import Change
@@ -41,8 +42,8 @@ async def warn_after_deletion(services: Services, job: Job) -> None:
     started = [work for work in await of_job(services, job) if work.started_us <= now_us]
     if run_ids := [work.key.id for work in started if work.cause == "job_deleted"]:
         # The runs of a deleted job have no page.
-        hint = command_only(
-            "`everbell status` lists the runs that continue, and"
-            f" `everbell run cancel {run_ids[0]}` stops one"
+        hint = Message(
+            t"`{Do('status')}` lists the runs that continue, and"
+            t" `{Do(f'run cancel {run_ids[0]}')}` stops one"
         )
         services.warn(with_hint(f"`{job.name}` was deleted while it was running", hint))

@@ -13,6 +13,7 @@ from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.run_values import has_periods
+from everbell.domain.messages import Do, Message
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.questions import Doubt, undone_slot_doubt
@@ -77,9 +78,9 @@ async def period_doubts(services: Services, job: Job) -> list[Doubt]:
     if not has_periods(job.definition):
         return []
     project = await read_hint_project(services.store, job.project_id)
-    advice = (
-        f"to fill a gap, use `{retry_command(project, job.name)}`, or for times that you choose,"
-        f" `everbell backfill {quote(job.name)} --from TIME{project_flag(project)}`"
+    advice = Message(
+        t"to fill a gap, use `{retry_command(project, job.name)}`, or for times that you choose,"
+        t" `{Do(f'backfill {quote(job.name)} --from TIME{project_flag(project)}')}`"
     )
     statement = (
         f"the period of a manual run of `{job.name:.80}` overlaps that of the next scheduled run"
@@ -107,7 +108,7 @@ async def _still_undone(services: Services, job: Job) -> list[Doubt]:
         return []
     project = await read_hint_project(services.store, job.project_id)
     statement = f"a manual run doesn't count for a slot of `{job.name:.80}`, and {undone.problem}"
-    advice = f"to retry instead: `{retry_command(project, job.name)}`"
+    advice = Message(t"to retry instead: `{retry_command(project, job.name)}`")
     text = with_hint(statement, coded_hint(HintCode.RETRY_FAILED_WORK, advice, job.id))
     return [undone_slot_doubt(job.id, text)]
 
@@ -139,7 +140,7 @@ async def _still_blocked(services: Services, job: Job) -> list[Doubt]:
     )
 
     advice = (await remedies_for(services.store, job, blocked)).hint
-    if need.run is not None and need.run.state in FINAL and need.has_own_run:
+    if need.run is not None and need.run.state in FINAL and need.run.key.slot_us == need.slot_us:
         hint = coded_hint(HintCode.RETRY_SCHEDULED_RUN, advice, need.run.id)
     else:  # the slot has no run of its own that could be retried
         hint = coded_hint(HintCode.BACKFILL, advice, job.id)

@@ -13,4 +13,4 @@ def after_storing() -> Iterator[None]:
         yield
     except StoreError as error:
         hint = "check the runs before you repeat the request"
-        raise StoreUnknownOutcome(error.message, hint=hint) from error
+        raise StoreUnknownOutcome(error.statement, hint=hint) from error

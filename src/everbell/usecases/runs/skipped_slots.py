@@ -7,6 +7,7 @@ from everbell.domain.errors import ConflictError, FieldProblem, ScheduleError, V
 from everbell.domain.hint_codes import HintCode, coded_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_replacement, slot_in_key
 from everbell.domain.runs.states import FINAL
@@ -127,9 +128,9 @@ def _undecided(ahead: SlotsAhead, slot_us: int) -> PlannedRun:
 
 def too_late(run: Run) -> ConflictError:
     """Return the error for a slot whose run, or whose replacement, a node has already taken."""
-    hint = ""
+    hint: Text = ""
     if run.state not in FINAL:
-        text = f"cancel it with `everbell run cancel {run.id}`"
+        text = Message(t"cancel it with `{Do(f'run cancel {run.id}')}`")
         hint = coded_hint(HintCode.CANCEL_RUN, text, run.id)
     return ConflictError(f"it is too late to change this run: {run.id} is {run.state}", hint=hint)
 
@@ -144,7 +145,7 @@ def planned_schedule(job: Job) -> Schedule:
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     except ScheduleError as error:
-        raise ConflictError(f"job {job.id}: {error.message}", hint=error.hint) from error
+        raise ConflictError(t"job {job.id}: {error.statement}", hint=error.advice) from error
     if reason or schedule is None or job.next_slot_us is None:
         raise ConflictError(f"job {job.id} {reason or 'has no planned run'}; nothing to skip")
     return schedule

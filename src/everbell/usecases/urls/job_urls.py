@@ -6,6 +6,7 @@ from typing import Literal
 from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
+from everbell.domain.messages import Do
 from everbell.domain.urls.job_urls import ping_token, start_token
 from everbell.usecases.context import Services
 
@@ -29,4 +30,4 @@ async def find_job(services: Services, token: str, purpose: Purpose) -> Job:
         expected = _TOKENS[purpose](services.secret_key, job)
         if expected and hmac.compare_digest(expected.encode(), token.encode()):
             return job
-    raise NotFoundError(f"no job has this {purpose} URL", hint="`everbell job get NAME` shows it")
+    raise NotFoundError(f"no job has this {purpose} URL", hint=t"`{Do('job get NAME')}` shows it")

@@ -8,7 +8,8 @@ from everbell.domain import meta_keys
 from everbell.domain.errors import StoreError
 from everbell.domain.fields import DAY_S
 from everbell.domain.job import Job
-from everbell.domain.times import US, time_text
+from everbell.domain.messages import At, Message, Text
+from everbell.domain.times import US
 from everbell.usecases.context import Services
 
 log = logging.getLogger(__name__)
@@ -27,7 +28,7 @@ async def note_refusal(services: Services, job: Job, reason: str) -> None:
         log.warning("could not store the refusal: %s", error)
 
 
-async def last_refusal(services: Services, job: Job) -> str:
+async def last_refusal(services: Services, job: Job) -> Text:
     """Return a sentence about the last refusal; "" if there is none as recent as the history."""
     if not job.definition.start_by_url:
         return ""
@@ -37,4 +38,4 @@ async def last_refusal(services: Services, job: Job) -> str:
     at_us, reason = msgspec.json.decode(stored, type=tuple[int, str])
     if services.clock.now_us() - at_us > services.settings.engine.history_days * DAY_S * US:
         return ""
-    return f"its start URL refused a request at {time_text(at_us)}: {reason}"
+    return Message(t"its start URL refused a request at {At(at_us)}: {reason}")

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Job
+from everbell.domain.messages import Do, Message
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import RunInput, encode_input
@@ -63,12 +64,12 @@ async def start(services: Services, actor: Actor, job: Job, delivery: Delivery) 
 async def _refuse_stopped(services: Services, job: Job) -> None:
     """Raise ConflictError. Unlike a person, a sender can't know that the job was stopped."""
     if not job.enabled:
-        raise ConflictError("the job is disabled", hint="`everbell job enable NAME` enables it")
+        raise ConflictError("the job is disabled", hint=t"`{Do('job enable NAME')}` enables it")
     if job.parked or job.quarantined:
         state = "parked" if job.parked else "quarantined"
-        raise ConflictError(f"the job is {state}", hint="`everbell job get NAME` shows why")
+        raise ConflictError(f"the job is {state}", hint=t"`{Do('job get NAME')}` shows why")
     now_us = services.clock.now_us()
     queued = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=now_us)
     if len(await services.store.list_runs(queued, MAX_WAITING)) >= MAX_WAITING:
-        hint = "send it again later; `everbell why NAME` shows what the runs wait for"
+        hint = Message(t"send it again later; `{Do('why NAME')}` shows what the runs wait for")
         raise ConflictError(f"{MAX_WAITING} runs of the job are already waiting", hint=hint)

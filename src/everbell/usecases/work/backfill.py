@@ -28,18 +28,18 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.fields import BACKFILL_RUNS, BackfillPart
-from everbell.domain.hint_codes import joined_text, restated
+from everbell.domain.hint_codes import restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.edits import reschedules
 from everbell.domain.jobs.run_values import has_periods
+from everbell.domain.messages import At, Do, Message
 from everbell.domain.reasons import Reason
 from everbell.domain.record import Record
 from everbell.domain.run import BackfillPass, Run, RunKey
 from everbell.domain.runs.keys import backfill_id, is_of_slot, origin_of
 from everbell.domain.runs.states import FINAL
 from everbell.domain.schedule import Schedule
-from everbell.domain.times import time_text
 from everbell.domain.work.results import deciding_run, is_done, replacement_in_note
 from everbell.ports.store import NewRun, RunFilter
 from everbell.usecases.context import Services
@@ -251,8 +251,7 @@ def _classify(
             done += 1
         elif deciding and _has_expired_replacement(deciding, runs):
             raise ConflictError(
-                f"the run of {time_text(slot_us)} was moved and has expired, so its result is"
-                " unknown",
+                t"the run of {At(slot_us)} was moved and has expired, so its result is unknown",
                 hint="leave that slot out of the range, or include `succeeded` to run it anyway",
             )
         elif deciding and deciding.state not in FINAL:
@@ -329,7 +328,7 @@ async def _refuse_or_warn_of_repeats(
     If a nightly job is moved from 02:00 to 03:00, no earlier night has a run at 03:00. Those slots
     look open, although their work may have been done at 02:00.
     """
-    what = f"the schedule changed at {time_text(change.at_us)}"
+    what = Message(t"the schedule changed at {At(change.at_us)}")
     schedule = _checked_schedule(job, request)
     # The run of 02:00 may be just outside the range. It belongs to the new slot that is closest.
     previous_us = await services.offload.run(schedule.previous_us, slots[0]) or slots[0]
@@ -340,13 +339,15 @@ async def _refuse_or_warn_of_repeats(
     has_succeeded = any(run.state == "succeeded" for run in _off_schedule_runs(slots, rows))
     if has_succeeded and not request.dry_run:
         raise ConflictError(
-            f"{what}, so this would repeat work that has succeeded at the earlier times",
-            hint=joined_text(
+            t"{what}, so this would repeat work that has succeeded at the earlier times",
+            hint=Message(
                 "choose a period without successful runs, or ",
-                restated("use `everbell run retry ID`", "retry single runs"),
+                restated(t"use `{Do('run retry ID')}`", "retry single runs"),
             ),
         )
-    services.warn(f"{what}, so the work of earlier slots may have been done at other times")
+    services.warn(
+        Message(t"{what}, so the work of earlier slots may have been done at other times")
+    )
 
 
 async def _continues_mixed(services: Services, job: Job, rows: SlotRows) -> bool:
@@ -423,7 +424,7 @@ def _checked_schedule(job: Job, request: BackfillRequest) -> Schedule:
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     except ScheduleError as error:
-        raise ConflictError(f"job {job.id}: {error.message}", hint=error.hint) from error
+        raise ConflictError(t"job {job.id}: {error.statement}", hint=error.advice) from error
     if schedule is None:
         raise ConflictError(
             f"job {job.id} has no schedule", hint="only jobs with a schedule have slots"

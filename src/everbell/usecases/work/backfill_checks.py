@@ -2,12 +2,13 @@
 
 from everbell.core.ledger import current_deleted_until_us
 from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
-from everbell.domain.hint_codes import HintCode, coded_hint, with_hint, with_options
+from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
+from everbell.domain.messages import At, Do, Message, Options
 from everbell.domain.run import RunKey
 from everbell.domain.schedule.intervals import EverySchedule
-from everbell.domain.times import DAY_US, time_text
+from everbell.domain.times import DAY_US
 from everbell.domain.work.slots import is_undone
 from everbell.usecases.context import Services
 
@@ -52,27 +53,27 @@ def check_history(job: Job, from_us: int, deleted_us: int) -> None:
     """Raise ValidationError if runs of a range may have been deleted under an earlier setting."""
     has_lost_runs = job.created_us < deleted_us
     if has_lost_runs and from_us < deleted_us:
-        message = f"is before {time_text(deleted_us)}, up to which runs have been deleted"
+        message = Message(t"is before {At(deleted_us)}, up to which runs have been deleted")
         hint = "it is unknown which of those slots have run; use that time or a later one"
         raise ValidationError.of(FieldProblem("/from", message, hint=hint))
 
 
 def no_slot_error(job: Job, from_us: int, to_us: int) -> ConflictError:
     """Return the error for a range in which a job's schedule has no slot."""
-    message = f"`{job.name}` has no slot from {time_text(from_us)} to {time_text(to_us)}"
+    message = Message(t"`{job.name}` has no slot from {At(from_us)} to {At(to_us)}")
     schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
     if schedule is None:
         return ConflictError(message)
     if (previous_us := schedule.previous_us(from_us)) is not None:
-        return ConflictError(message, hint=f"its last slot before that is {time_text(previous_us)}")
+        return ConflictError(message, hint=t"its last slot before that is {At(previous_us)}")
     if (first_us := schedule.next_us(to_us)) is None:
         return ConflictError(message)
 
-    hint = f"its first slot is {time_text(first_us)}"
+    hint = Message(t"its first slot is {At(first_us)}")
     # An interval counts from the job's creation, unless the job has a start.
     rule, _ = schedule.core()
     if isinstance(rule, EverySchedule) or job.definition.start_us is not None:
-        hint = with_options(f"{hint}; for earlier ones, edit the job's `--start-at`")
+        hint = Message(t"{hint}; for earlier ones, edit the job's `{Options('--start-at')}`")
     return ConflictError(message, hint=hint)
 
 
@@ -81,7 +82,7 @@ def check_job(job: Job, *, starts_several: bool) -> None:
     states = {"disabled": not job.enabled, "parked": job.parked, "quarantined": job.quarantined}
     for state, applies in states.items():
         if applies:
-            why = f"`everbell why {job.id}` shows the reason"
+            why = Message(t"`{Do(f'why {job.id}')}` shows the reason")
             hint = with_hint(
                 "enable or resolve it first", coded_hint(HintCode.OPEN_JOB, why, job.id)
             )

@@ -12,12 +12,13 @@ from typing import NamedTuple
 from everbell.core.pipelines.needed import read_needs
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
+from everbell.domain.messages import At, Message
 from everbell.domain.pipelines.needs import Need
 from everbell.domain.pipelines.order import needed_first
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import BackfillPass, Run, RunKey
 from everbell.domain.runs.states import FINAL
-from everbell.domain.times import HOUR_US, time_text
+from everbell.domain.times import HOUR_US
 from everbell.domain.work.results import deciding_run, is_done
 from everbell.ports.observer import Change
 from everbell.usecases.audit import audited_store
@@ -70,8 +71,10 @@ async def continued(
         return new
     first = min(same, key=lambda one: one.started_us)
     services.warn(
-        f"this continues the backfill of {time_text(first.started_us)}, and leaves out what that"
-        " has done; to repeat it all, give another reason"
+        Message(
+            t"this continues the backfill of {At(first.started_us)}, and leaves out what that has"
+            t" done; to repeat it all, give another reason"
+        )
     )
     # It may have named another job, whose `backfill --cancel` must not be the only way to stop it.
     return BackfillPass(new.job_id, first.started_us, new.reason, repeats=True)

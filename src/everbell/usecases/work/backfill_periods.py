@@ -18,13 +18,13 @@ from typing import NamedTuple
 from everbell.core.projects import read_hint_project
 from everbell.domain.amounts import count
 from everbell.domain.errors import ConflictError
-from everbell.domain.hint_codes import HintCode, coded_hint, joined_text
+from everbell.domain.hint_codes import HintCode, coded_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.run_values import previous_slot_us
+from everbell.domain.messages import At, Message, Text
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.schedule import Schedule
-from everbell.domain.times import time_text
 from everbell.domain.work.advice import retry_command
 from everbell.domain.work.results import deciding_run
 from everbell.domain.work.slots import is_undone
@@ -116,10 +116,12 @@ async def check_periods(
     sent_us = {run.key.slot_us for run in piece_runs if is_of_slot(run.key) and is_sent(run)}
     if missing_us := next((at_us for at_us in pieces_us if at_us not in sent_us), None):
         raise ConflictError(
-            f"the run of {time_text(shared_us)} also covered the time from {time_text(start_us)},"
-            " which this backfill leaves out",
+            (
+                t"the run of {At(shared_us)} also covered the time from {At(start_us)}, which this"
+                t" backfill leaves out"
+            ),
             hint=await _range_hint(
-                store, job, f"begin the range at {time_text(missing_us)}", shared_us
+                store, job, Message(t"begin the range at {At(missing_us)}"), shared_us
             ),
         )
 
@@ -149,17 +151,19 @@ async def _overlap_error(
 ) -> ConflictError:
     state = "has succeeded" if sent.state == "succeeded" else "hasn't ended yet"
     return ConflictError(
-        "the schedule has changed, so these periods would overlap that of the run of"
-        f" {time_text(sent.key.slot_us)} ({sent.id}), which {state}",
+        (
+            t"the schedule has changed, so these periods would overlap that of the run of"
+            t" {At(sent.key.slot_us)} ({sent.id}), which {state}"
+        ),
         hint=await _range_hint(store, job, "choose a shorter range", since_us),
     )
 
 
-async def _range_hint(store: DefinitionStore, job: Job, advice: str, since_us: int) -> str:
+async def _range_hint(store: DefinitionStore, job: Job, advice: Text, since_us: int) -> Text:
     """Return the advice about the range, and the command that works without a backfill."""
     project = await read_hint_project(store, job.project_id)
     repair = retry_command(project, job.name, since_us=since_us, never_ran=True)
-    return joined_text(
-        f"{advice}, or run the undone slots as they were planned",
-        coded_hint(HintCode.LIST_FAILED_WORK, f": `{repair}`", job.id),
+    return Message(
+        t"{advice}, or run the undone slots as they were planned",
+        coded_hint(HintCode.LIST_FAILED_WORK, t": `{repair}`", job.id),
     )

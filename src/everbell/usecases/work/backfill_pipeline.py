@@ -23,6 +23,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.definition import needed_names
 from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.messages import Do
 from everbell.domain.pipelines.chain import followers
 from everbell.domain.pipelines.needs import IN_PROGRESS, MET, Need, must_wait
 from everbell.domain.pipelines.order import needed_first
@@ -252,7 +253,7 @@ async def _warn_of_holds(services: Services, jobs: Sequence[Job]) -> None:
     for hold_id, names in names_by_hold.items():
         statement = f"hold {hold_id} pauses {', '.join(names)}, so these runs wait until it ends"
         services.warn(
-            with_hint(statement, not_on_pages(f"`everbell hold release {hold_id}` ends it"))
+            with_hint(statement, not_on_pages(t"`{Do(f'hold release {hold_id}')}` ends it"))
         )
 
 

@@ -15,6 +15,7 @@ from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.edits import first_slot
 from everbell.domain.ledger.why import policies_at
+from everbell.domain.messages import Do, Message
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.times import US
 from everbell.domain.work.counts import UndoneSlots
@@ -56,9 +57,9 @@ async def warn_after_resolve(services: Services, job: Job) -> None:
     accepted = "".join(f" --include {risk}" for risk in sorted(risks - {"cannot_run"}))
     counted = replace(UndoneSlots.of(undone.slots), is_cut=undone.next is not None)
     caution = f" ({OBSTACLES['at_most_once']})" if "at_most_once" in risks else ""
-    advice = (
-        f"retry with `everbell failed retry {selection}{accepted}`, or dismiss with"
-        f" `everbell failed dismiss {selection}`"
+    advice = Message(
+        t"retry with `{Do(f'failed retry {selection}{accepted}')}`, or dismiss with"
+        t" `{Do(f'failed dismiss {selection}')}`"
     )
     hint = coded_hint(HintCode.LIST_FAILED_WORK, advice, job.id)
     services.warn(with_hint(f"{counted.text}{caution}", hint))

@@ -21,6 +21,7 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import HintCode, coded_hint, not_on_pages, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import needed_names
+from everbell.domain.messages import At, Do, Message
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import Reason, ReasonCode
 from everbell.domain.run import NewRun, Run, RunKey
@@ -57,10 +58,12 @@ async def mark_run(services: Services, actor: Actor, run_id: str, reason: str = 
         project = await read_hint_project(services.store, job.project_id)
         command = mark_command(project, job.name, run.key)
         message = f"run {run.id} stands for {run.count:,} scheduled times"
-        raise ConflictError(message, hint=f"name one of them, such as the first: `{command}`")
+        raise ConflictError(message, hint=t"name one of them, such as the first: `{command}`")
     work = await read_work(services.store, run)
     if not is_of_slot(work.key) and not run.parent:
-        advice = f"to take it off the list of failed work: `everbell failed dismiss {run.id}`"
+        advice = Message(
+            t"to take it off the list of failed work: `{Do(f'failed dismiss {run.id}')}`"
+        )
         hint = coded_hint(HintCode.DISMISS_RUN, advice, run.id)
         raise ConflictError(f"run {run.id} isn't scheduled work, so no job needs it", hint=hint)
     return await _mark(services, actor, job, work, reason)
@@ -93,7 +96,7 @@ async def mark_date(services: Services, actor: Actor, job: Job, day: date, reaso
         example_us = max((at_us for at_us in slots_us if at_us <= now_us), default=slots_us[0])
         raise ConflictError(
             f"job `{job.name:.80}` has several scheduled runs on {day}",
-            hint=f"give the time of one, such as {time_text(example_us)}",
+            hint=t"give the time of one, such as {At(example_us)}",
         )
     return await mark_slot(services, actor, job, slots_us[0], reason)
 
@@ -102,7 +105,7 @@ async def _no_slot(services: Services, job: Job, when: str) -> ConflictError:
     project = await read_hint_project(services.store, job.project_id)
     return ConflictError(
         f"job `{job.name:.80}` has no scheduled run for {when} in its history",
-        hint=not_on_pages(f"give the exact time, as `{list_command(project, job.name)}` shows it"),
+        hint=not_on_pages(t"give the exact time, as `{list_command(project, job.name)}` shows it"),
     )
 
 
@@ -114,7 +117,7 @@ async def _mark(services: Services, actor: Actor, job: Job, work: Work, reason: 
         await _resume_steps(services, job, work, last)
         return last
     if last.state not in FINAL:
-        advice = f"wait for it, or cancel it first: `everbell run cancel {last.id}`"
+        advice = Message(t"wait for it, or cancel it first: `{Do(f'run cancel {last.id}')}`")
         hint = coded_hint(HintCode.CANCEL_RUN, advice, last.id)
         raise ConflictError(f"run {last.id} is still going to do this work", hint=hint)
     if work.key.slot_us > now_us and last.started_us is None:
@@ -209,7 +212,7 @@ async def _resume_steps(services: Services, job: Job, work: Work, success: Run) 
     downstream = await downstream_of(services.store, job, work.key)
     if amount := len(downstream.runs):
         subject = "1 run has" if amount == 1 else f"{amount:,} runs have"
-        advice = f"to continue: `everbell run retry {success.id} --downstream`"
+        advice = Message(t"to continue: `{Do(f'run retry {success.id} --downstream')}`")
         hint = coded_hint(HintCode.RETRY_SCHEDULED_RUN, advice, success.id)
         services.warn(with_hint(f"{subject} given up waiting for it", hint))
 
@@ -218,6 +221,6 @@ async def _warn_if_parked(services: Services, job: Job) -> None:
     # Work done by hand doesn't show that the job works again, so it stays switched off.
     if job.parked:
         flag = project_flag(await read_hint_project(services.store, job.project_id))
-        advice = f"when it can run again: `everbell job resolve {quote(job.name)}{flag}`"
+        advice = Message(t"when it can run again: `{Do(f'job resolve {quote(job.name)}{flag}')}`")
         hint = coded_hint(HintCode.OPEN_JOB, advice, job.id)
         services.warn(with_hint(f"job `{job.name:.80}` is still parked", hint))

@@ -19,6 +19,7 @@ from everbell.core.work.runs import work_key
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.hint_codes import HintCode, coded_hint, restated, with_hint
 from everbell.domain.job import Job
+from everbell.domain.messages import Do, Text
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.states import FINAL
 from everbell.domain.work.slots import EarlierSlots, SlotGroup, UndoneSlot, merged_groups
@@ -165,14 +166,14 @@ async def cancel_waiting_retries(
     return [run for run in unfinished if run.started_us is not None]
 
 
-def still_running_text(retries: Sequence[Run]) -> str:
+def still_running_text(retries: Sequence[Run]) -> Text:
     """Return the warning about the running retries of dismissed work."""
     ids = ", ".join(run.id for run in retries[:NAMED_MAX])
     if len(retries) == 1:
-        hint = coded_hint(HintCode.CANCEL_RUN, f"to stop it: `everbell run cancel {ids}`", ids)
+        hint = coded_hint(HintCode.CANCEL_RUN, t"to stop it: `{Do(f'run cancel {ids}')}`", ids)
         return with_hint(f"the retry {ids} is still running", hint)
     more = f" and {len(retries) - NAMED_MAX:,} more" if len(retries) > NAMED_MAX else ""
-    hint = restated("`everbell run cancel` stops them", "you can cancel each on its page")
+    hint = restated(t"`{Do('run cancel')}` stops them", "you can cancel each on its page")
     return with_hint(f"the retries {ids}{more} are still running", hint)
 
 

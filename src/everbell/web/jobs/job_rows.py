@@ -10,6 +10,7 @@ from everbell.domain.holds import Hold
 from everbell.domain.job import Job
 from everbell.domain.jobs.status import JobStatus
 from everbell.domain.ledger.why import no_run_text
+from everbell.domain.messages import Text
 from everbell.domain.run import Run, RunKey
 from everbell.usecases.jobs import job_status
 from everbell.usecases.ledger import timeline
@@ -79,7 +80,7 @@ def _newer_run(past: Sequence[Stretch], status: JobStatus) -> Run | None:
     return newest if status.last is None or newest.key > status.last.key else None
 
 
-def _newer_text(run: Run | None, status: JobStatus, causes: Mapping[RunKey, str]) -> str:
+def _newer_text(run: Run | None, status: JobStatus, causes: Mapping[RunKey, Text]) -> str:
     if run is None:
         return ""
     says = run_row(run, status.job, cause=causes.get(run.key, "")).says

@@ -84,8 +84,8 @@ async def sign_in(visit: Visit) -> Response:
 
 def refused(visit: Visit, error: EverbellError) -> Response:
     """Return the page for signing in, with the reason why an attempt has failed."""
-    hint = "" if isinstance(error, WrongKey) else error.hint
-    visit.refuse(UserError(error.message, hint=hint))
+    hint = "" if isinstance(error, WrongKey) else error.advice
+    visit.refuse(UserError(error.statement, hint=hint))
     return door(visit, error.status, "sign-in.html", link="")
 
 
@@ -242,7 +242,7 @@ async def _sign_out_at(visit: Visit, provider: IdentityProvider) -> Response:
     try:
         url = await provider.sign_out_url(signed_out_url(visit.services.settings))
     except ProviderUnavailable as error:
-        log.warning("%s", error.message)
+        log.warning("%s", error.statement)
         return _to_sign_in(visit, f"{partly}: the provider is unavailable")
     if url is None:
         return _to_sign_in(visit, f"{partly}: the provider doesn't offer that")

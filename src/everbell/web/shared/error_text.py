@@ -5,6 +5,7 @@ A form shows the problem below the field, where it needs a subject of its own.
 """
 
 from everbell.domain.errors import FieldProblem
+from everbell.domain.messages import Text
 from everbell.web.shared.hints import worded
 from everbell.web.shared.words import sentence
 
@@ -27,7 +28,7 @@ _LEAD_BY_START = {
 _ARTICLES = ("a ", "an ", "any ")
 
 
-def sentences(*texts: str) -> str:
+def sentences(*texts: Text) -> str:
     """Return the texts that aren't empty, each with a capital letter and a full stop."""
     return " ".join(f"{sentence(text).rstrip('.')}." for text in map(worded, texts) if text)
 

@@ -1,11 +1,14 @@
-"""Words the hints of errors and warnings for the dashboard, which has no commands or options."""
+"""Words messages for the dashboard, which has controls in place of most commands and options."""
 
-import re
-from typing import NamedTuple
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import NamedTuple, override
 from urllib.parse import quote
 
 from everbell.domain.errors import UserError
-from everbell.domain.hint_codes import HintCode, Hinted
+from everbell.domain.hint_codes import HintCode, advising_hint, without_hints
+from everbell.domain.messages import At, Do, Options, Value, Wording, Written
+from everbell.domain.times import time_text
 
 
 class Link(NamedTuple):
@@ -15,7 +18,7 @@ class Link(NamedTuple):
     page: str
 
 
-class _Wording(NamedTuple):
+class _Advice(NamedTuple):
     """A hint's words, and its link. Each ``{0}`` or ``{1}`` stands for a subject of the hint."""
 
     words: str
@@ -24,39 +27,37 @@ class _Wording(NamedTuple):
 
 
 WORDINGS = {
-    HintCode.NONE_ON_PAGES: _Wording(""),
-    HintCode.COMMAND_ONLY: _Wording(""),
-    HintCode.OPTIONS_ARE_FIELDS: _Wording(""),
-    HintCode.CANCEL_PLAN: _Wording("", "Cancel that plan…", "holds/{0}/cancel"),
-    HintCode.CANCEL_RUN: _Wording("you can cancel that run", "Cancel the run…", "runs/{0}/cancel"),
-    HintCode.CANCEL_FUTURE_RUNS: _Wording(
+    HintCode.NONE_ON_PAGES: _Advice(""),
+    HintCode.CANCEL_PLAN: _Advice("", "Cancel that plan…", "holds/{0}/cancel"),
+    HintCode.CANCEL_RUN: _Advice("you can cancel that run", "Cancel the run…", "runs/{0}/cancel"),
+    HintCode.CANCEL_FUTURE_RUNS: _Advice(
         "cancel some, or raise `api.max_future_runs`", "Show the future runs", "runs?show=future"
     ),
-    HintCode.DISMISS_RUN: _Wording(
+    HintCode.DISMISS_RUN: _Advice(
         "you can take it off the list of failed work", "Dismiss it…", "failed/dismiss?id={0}"
     ),
-    HintCode.OPEN_JOB: _Wording("", "Open the job", "jobs/{0}"),
-    HintCode.OPEN_RUN: _Wording("", "Open the run", "runs/{0}"),
-    HintCode.RETRY_SCHEDULED_RUN: _Wording("", "Retry the scheduled run…", "runs/{0}/repair"),
-    HintCode.RUN_LATER: _Wording("you can request another run", "Run later…", "jobs/{0}/run-later"),
-    HintCode.SKIP_RUN: _Wording("", "Skip or move the next run…", "jobs/{0}/skip"),
-    HintCode.UNDO_SKIP: _Wording("", "Undo the skip…", "jobs/{0}/unskip?slot={1}"),
-    HintCode.BACKFILL: _Wording("", "Catch up on past runs…", "jobs/{0}/backfill"),
-    HintCode.RUN_HELD_SLOTS: _Wording("to keep these runs, choose “Run every one”"),
-    HintCode.PAUSE_RETRIES: _Wording(
+    HintCode.OPEN_JOB: _Advice("", "Open the job", "jobs/{0}"),
+    HintCode.OPEN_RUN: _Advice("", "Open the run", "runs/{0}"),
+    HintCode.RETRY_SCHEDULED_RUN: _Advice("", "Retry the scheduled run…", "runs/{0}/repair"),
+    HintCode.RUN_LATER: _Advice("you can request another run", "Run later…", "jobs/{0}/run-later"),
+    HintCode.SKIP_RUN: _Advice("", "Skip or move the next run…", "jobs/{0}/skip"),
+    HintCode.UNDO_SKIP: _Advice("", "Undo the skip…", "jobs/{0}/unskip?slot={1}"),
+    HintCode.BACKFILL: _Advice("", "Catch up on past runs…", "jobs/{0}/backfill"),
+    HintCode.RUN_HELD_SLOTS: _Advice("to keep these runs, choose “Run every one”"),
+    HintCode.PAUSE_RETRIES: _Advice(
         "to prevent that, release it, and hold again with “Also pause retries”"
     ),
-    HintCode.CHOOSE_AT_RELEASE: _Wording("run the latest, run every one or skip them, because {0}"),
-    HintCode.LIST_MISSED_RUNS: _Wording("", "Show the missed runs", "runs?show=missed"),
-    HintCode.LIST_NEXT_RUNS: _Wording("", "Show the next runs", "next"),
-    HintCode.CHOOSE_MACHINE: _Wording("choose one of them", "Show its machines", "jobs?copies={0}"),
-    HintCode.RETRY_FAILED_WORK: _Wording(
+    HintCode.CHOOSE_AT_RELEASE: _Advice("run the latest, run every one or skip them, because {0}"),
+    HintCode.LIST_MISSED_RUNS: _Advice("", "Show the missed runs", "runs?show=missed"),
+    HintCode.LIST_NEXT_RUNS: _Advice("", "Show the next runs", "next"),
+    HintCode.CHOOSE_MACHINE: _Advice("choose one of them", "Show its machines", "jobs?copies={0}"),
+    HintCode.RETRY_FAILED_WORK: _Advice(
         "", "Retry the failed work instead…", "failed/retry?job={0}"
     ),
-    HintCode.LIST_FAILED_WORK: _Wording("", "Show the failed work", "failed?job={0}"),
-    HintCode.LIST_DELETED_JOBS: _Wording("", "Show the deleted jobs", "jobs/deleted"),
-    HintCode.LIST_NODES: _Wording("", "Show the nodes", "nodes"),
-    HintCode.LIST_SECRETS: _Wording("", "Show the secrets", "secrets"),
+    HintCode.LIST_FAILED_WORK: _Advice("", "Show the failed work", "failed?job={0}"),
+    HintCode.LIST_DELETED_JOBS: _Advice("", "Show the deleted jobs", "jobs/deleted"),
+    HintCode.LIST_NODES: _Advice("", "Show the nodes", "nodes"),
+    HintCode.LIST_SECRETS: _Advice("", "Show the secrets", "secrets"),
 }
 _CONTROLS = {
     "--anchor-at": "the field “Count intervals from”",
@@ -68,45 +69,54 @@ _CONTROLS = {
     "--tz": "the field “Time zone”",
 }
 """What the job form has for the options that the hints about a schedule name."""
-_OPTIONS = re.compile(r"`(--[^`]+)`")
-_COMMAND = re.compile(r"`(?:everbell |--)[^`]+`")
+
+time_words: ContextVar[Callable[[int], str]] = ContextVar("time_words", default=time_text)
+"""Words a time (us) in the zone of the person whose request is being answered."""
 
 
-def worded(text: str) -> str:
-    """Return a text with the dashboard's words for its hint, if that has a code."""
-    if not isinstance(text, Hinted):
+class _OnPage(Wording):
+    @override
+    def value(self, value: Value, *, is_quoted: bool, before: str) -> str:
+        match value:
+            case Do():
+                return f"``{value}``"  # no page can do this; `prose` marks it as a command
+            case Options():
+                return " and ".join(map(_as_control, value.options))
+            case At():
+                return time_words.get()(value.at_us)
+        return super().value(value, is_quoted=is_quoted, before=before)
+
+
+def worded(text: Written) -> str:
+    """Return a message in the dashboard's words."""
+    if isinstance(text, str):
         return text
-    if text.code is HintCode.COMMAND_ONLY:
-        return _COMMAND.sub(r"`\g<0>`", text.statement)  # `prose` marks these as commands
-    if text.code is HintCode.OPTIONS_ARE_FIELDS:
-        return _OPTIONS.sub(_as_controls, text.statement)
-    words = WORDINGS[text.code].words.format(*text.subjects)
-    return "; ".join(filter(None, (text.statement, words)))
+    statement = _OnPage().of(without_hints(text, on_pages=True))
+    hint = advising_hint(text)
+    words = WORDINGS[hint.code].words.format(*hint.subjects) if hint else ""
+    return "; ".join(filter(None, (statement, words)))
 
 
-def _as_controls(match: re.Match[str]) -> str:
-    """Return options such as ``--tz UTC --run-now`` as the controls that take their values."""
-    controls = []
-    for given in re.split(" (?=--[a-z])", match[1]):
-        option, _, value = given.partition(" ")
-        control = _CONTROLS.get(option, f"`{option}`")
-        if value.startswith("@"):  # only the command line reads a file
-            controls.append(f"their dates in {control}")
-        else:
-            controls.append(f"`{value}` in {control}" if value else control)
-    return " and ".join(controls)
+def _as_control(given: str) -> str:
+    """Return an option such as ``--tz UTC`` as the control that takes its value."""
+    option, _, value = given.partition(" ")
+    control = _CONTROLS.get(option, f"`{option}`")
+    if value.startswith("@"):  # only the command line reads a file
+        return f"their dates in {control}"
+    return f"`{value}` in {control}" if value else control
 
 
-def link_of(text: str) -> Link | None:
-    """Return the link to the control that a text's hint names; None = there is none."""
-    if not isinstance(text, Hinted):
+def link_of(text: Written) -> Link | None:
+    """Return the link to the control that a message's hint names; None = there is none."""
+    hint = advising_hint(text)
+    if hint is None:
         return None
-    wording = WORDINGS[text.code]
-    subjects = [quote(str(subject), safe="") for subject in text.subjects]
+    wording = WORDINGS[hint.code]
+    subjects = [quote(str(subject), safe="") for subject in hint.subjects]
     return Link(wording.label, wording.page.format(*subjects)) if wording.page else None
 
 
 def links_of(error: UserError) -> list[Link]:
     """Return the links of an error's hints, each once."""
-    texts = [error.hint, *(problem.hint for problem in error.problems)]
+    texts = [error.advice, *(problem.hint for problem in error.problems)]
     return list(dict.fromkeys(filter(None, map(link_of, texts))))

@@ -6,7 +6,6 @@ from typing import Any
 from starlette.responses import Response
 
 from everbell.domain.rights.credentials import ROTATION_GRACE_S
-from everbell.domain.times import iso
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
@@ -32,8 +31,8 @@ def grace_field(visit: Visit, old_until_us: int) -> Field:
     times = visit.times
     if old_until_us <= times.now_us:
         return GRACE
-    hint = times.within(
-        f"The secret that was replaced last time is valid until {iso(old_until_us)}."
+    hint = (
+        f"The secret that was replaced last time is valid until {times.clock(old_until_us)}."
         " Only two secrets can be valid, so wait until then to give the current one a grace."
     )
     return GRACE._replace(

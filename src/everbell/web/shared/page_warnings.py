@@ -8,6 +8,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from everbell.domain.amounts import count
+from everbell.domain.messages import Text
 from everbell.web.shared import cookies
 from everbell.web.shared.hints import Link, link_of, worded
 from everbell.web.shared.navigation import is_page
@@ -23,7 +24,7 @@ class PageWarning(NamedTuple):
     link: Link | None
 
 
-def write(request: Request, response: Response, warnings: Iterable[str]) -> None:
+def write(request: Request, response: Response, warnings: Iterable[Text]) -> None:
     """Pass warnings to the next page. Those that don't fit are only counted."""
     lines = _lines(warnings)
     if not lines:
@@ -44,7 +45,7 @@ def read(request: Request) -> list[PageWarning]:
     return list(map(_parsed, cookies.read(request, cookies.WARNINGS).splitlines()))
 
 
-def of(warnings: Iterable[str]) -> list[PageWarning]:
+def of(warnings: Iterable[Text]) -> list[PageWarning]:
     """Return the warnings of this request, for a page that follows without a redirect."""
     return list(map(_parsed, _lines(warnings)))
 
@@ -56,11 +57,11 @@ def _parsed(line: str) -> PageWarning:
     return PageWarning(text, Link(label, page) if is_page(page) else None)
 
 
-def _lines(warnings: Iterable[str]) -> list[str]:
+def _lines(warnings: Iterable[Text]) -> list[str]:
     return list(filter(None, dict.fromkeys(map(_line, warnings))))
 
 
-def _line(warning: str) -> str:
+def _line(warning: Text) -> str:
     """Return a warning on one line, in the dashboard's words. Tabs separate its link."""
     text = " ".join(worded(warning).split())
     return "\t".join([text, *(link_of(warning) or ())])

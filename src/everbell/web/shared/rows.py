@@ -16,6 +16,7 @@ from everbell.domain.ledger.why import (
     request_text,
     shows_lateness,
 )
+from everbell.domain.messages import Text
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import awaits_ping
 from everbell.domain.times import US
@@ -92,7 +93,7 @@ def outcome_words(run: Run, mark: Mark, job: Job | None) -> str:
 
 
 def run_row(
-    run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH, cause: str = ""
+    run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH, cause: Text = ""
 ) -> RunRow:
     """Return a run in words, in the form "Outcome: reason".
 
@@ -100,7 +101,7 @@ def run_row(
     waiting for right now. It overrides the stored state and reason.
     """
     mark = "waiting" if cause else mark_of(run)
-    why = worded(cause) or reason_text(run)
+    why = worded(cause or reason_text(run))
 
     words = [outcome_words(run, mark, job)]
     # Avoid "Waiting: waiting for the jobs that it needs".
@@ -112,7 +113,7 @@ def run_row(
     if run.count > 1:
         words.insert(0, count(run.count, "planned run"))
     if is_mark(run):
-        return RunRow(run, "ran", sentence(reason_text(run)[:length]), late="", took="")
+        return RunRow(run, "ran", sentence(worded(reason_text(run))[:length]), late="", took="")
     if run.trigger == "manual" and mark == "ran":
         words.append(f"({request_text(run)})")
     elif run.trigger in _TRIGGERS and mark == "ran":

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from starlette.responses import Response
 
 from everbell.domain.errors import ForbiddenError, UserError
+from everbell.domain.messages import Text
 from everbell.web.shared import edits, shown
 from everbell.web.shared.render import page
 from everbell.web.shared.visit import Visit
@@ -41,7 +42,7 @@ class Sheet(NamedTuple):
     button: str
     cancel: str
     fields: Sequence[Field] = ()
-    details: Sequence[str] = ()
+    details: Sequence[Text] = ()
     """A list below the text."""
     offers: Sequence[Offer] = ()
     """Items with links, shown after ``details`` in the same list."""

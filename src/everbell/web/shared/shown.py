@@ -19,7 +19,7 @@ Facts = Sequence[object]
 
 def digest(facts: Facts) -> str:
     """Return the value of the hidden field for a form that shows these facts."""
-    return hashlib.blake2b(msgspec.json.encode(facts), digest_size=8).hexdigest()
+    return hashlib.blake2b(msgspec.json.encode(facts, enc_hook=str), digest_size=8).hexdigest()
 
 
 def has_seen(visit: Visit, facts: Facts) -> bool:

@@ -11,6 +11,7 @@ from everbell.domain.jobs.status import JobStatus
 from everbell.domain.jobs.status_words import state_words
 from everbell.domain.jobs.tags import tag_facts
 from everbell.domain.ledger.why import reason_text
+from everbell.domain.messages import Text
 from everbell.domain.run import Run
 from everbell.domain.runs.run_rules import is_between_attempts, retries
 from everbell.web.shared.hints import worded
@@ -93,19 +94,19 @@ def _no_start_text(job: Job) -> str:
     return unscheduled_words(job) if tag_facts(job.definition.tags).at_boot else "No run planned"
 
 
-def last_words(job: Job, status: JobStatus, cause: str = "") -> Last:
+def last_words(job: Job, status: JobStatus, cause: Text = "") -> Last:
     """Return a job's last run in words. ``cause`` is what that run waits for now, if it does."""
     row = None if status.last is None else _last_row(status.last, status.job, cause)
     copy = None if status.job.id == job.id else status.job
     return Last(row, status.last_us, copy, _problem_text(status, row))
 
 
-def _last_row(run: Run, job: Job, cause: str) -> RunRow:
+def _last_row(run: Run, job: Job, cause: Text) -> RunRow:
     row = run_row(run, job, cause=cause)
     if not is_between_attempts(run) or run.cancel_requested:
         return row
     # The run itself only waits, but what happened last is its attempt.
-    why = (cause or reason_text(run))[:TEXT_LENGTH]
+    why = worded(cause or reason_text(run))[:TEXT_LENGTH]
     if retries(run):
         return row._replace(mark="failed", says=f"Failed, retrying: {why}")
     return row._replace(says=f"Interrupted, retrying: {why}")

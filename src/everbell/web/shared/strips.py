@@ -20,6 +20,7 @@ from everbell.domain.holds import Hold
 from everbell.domain.ledger.marks import WRONG, Mark
 from everbell.domain.times import US
 from everbell.usecases.ledger.timeline import Stretch
+from everbell.web.shared.hints import worded
 from everbell.web.shared.words import Times, count, visible
 
 UNITS = 1000
@@ -143,8 +144,9 @@ def title(times: Times, group: Sequence[Stretch]) -> str:
     outcome = WORDS[first.mark]
     # Runs that wait side by side can have different causes.
     is_mixed = first.mark == "waiting" and any(other.why != first.why for other in group)
-    why = f": {visible(first.why[:WHY_LENGTH])}" if first.why and not is_mixed else ""
-    if why and first.why.startswith(outcome):  # as in "waiting for a free worker"
+    reason = worded(first.why)
+    why = f": {visible(reason[:WHY_LENGTH])}" if reason and not is_mixed else ""
+    if why and reason.startswith(outcome):  # as in "waiting for a free worker"
         outcome = why.removeprefix(": ")
         why = ""
     if slots == 1:

@@ -12,12 +12,12 @@ from everbell.domain.amounts import span as span  # noqa: PLC0414
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.job import Job
 from everbell.domain.jobs.tags import tag_facts
+from everbell.domain.messages import Text
 from everbell.domain.times import DAY_US, US, time_text
 from everbell.usecases.ledger.timeline import schedule_of
 from everbell.web.shared.hints import worded
 
 _HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")
-_TIME = re.compile(r"\b20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 _COMMAND = re.compile(r"``([^`]+)``")
 _CODE = re.compile(r"`([^`]+)`")
 
@@ -27,7 +27,7 @@ def visible(text: str) -> str:
     return _HIDDEN.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
-def prose(text: str) -> Markup:
+def prose(text: Text) -> Markup:
     """Return a message as HTML, with what it has in backticks as code.
 
     Double backticks enclose a command that has to be typed, because no page can do the same.
@@ -37,7 +37,7 @@ def prose(text: str) -> Markup:
     return Markup(_CODE.sub(r"<code>\1</code>", html))  # noqa: S704
 
 
-def sentence(text: str) -> str:
+def sentence(text: Text) -> str:
     """Return a message with a capital first letter."""
     text = worded(text)
     return text[:1].upper() + text[1:]
@@ -114,17 +114,6 @@ class Times:
         if seconds > 0:
             return f"in {span(seconds)}"
         return "now" if seconds > -2 else f"{span(-seconds, 1)} ago"
-
-    def within(self, message: str) -> str:
-        """Return a message of Everbell with its UTC times in the reader's zone."""
-
-        def written(match: re.Match[str]) -> str:
-            try:
-                return self.clock(int(datetime.fromisoformat(match[0]).timestamp()) * US)
-            except ValueError:  # part of a person's note
-                return match[0]
-
-        return _TIME.sub(written, worded(message))
 
     def field(self, at_us: int) -> str:
         """Return the value of a ``datetime-local`` field."""

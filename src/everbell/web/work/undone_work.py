@@ -17,6 +17,7 @@ import msgspec
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError
+from everbell.domain.messages import Text
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.runs.states import FAILED
 from everbell.domain.times import iso
@@ -376,7 +377,7 @@ async def _retry_title(visit: Visit, selection: WorkSelection, preview: _RetryPr
     return title("Retry", preview.total.amount, "")
 
 
-def _retry_text(preview: _RetryPreview, warnings: Sequence[str]) -> str:
+def _retry_text(preview: _RetryPreview, warnings: Sequence[Text]) -> str:
     """Return the paragraph below the question."""
     # A user may have done Monday's export with `job run`. We can't tell which period that run has
     # processed, so Monday's slot may still be listed, and would be sent again.

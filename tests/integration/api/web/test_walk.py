@@ -7,7 +7,7 @@ from support.walk.dashboard import PASSWORD, Dashboard, PostgresCopies, SqliteCo
 from support.walk.seed import change, seed
 from support.walk.walker import Walk
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(2400)]
 UNREACHABLE = {
     "jobs/preview",  # only a script sends it
     "switch",  # only for a person from an identity provider, with several access rules

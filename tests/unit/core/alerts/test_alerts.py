@@ -495,7 +495,8 @@ async def test_a_message_that_waits_for_its_retry_shows_the_last_error(small):
     [message] = await small.rows(alert)
     assert "wrong password" in await why_run(small.services, message, alert)
     [unsent] = await unsent_alerts.find(small.services, LOCAL)
-    assert (unsent.job.name, unsent.error) == ("ops", "wrong password")
+    assert unsent.job.name == "ops"
+    assert unsent.error == "wrong password"
 
 
 def intercept_reads_of_alerts(small, before_read):

@@ -11,6 +11,7 @@ from everbell.cli.importing.moving import move
 from everbell.cli.messages import plain, say
 from everbell.client.errors import ClientError
 from everbell.domain.errors import EverbellError, UsageError
+from everbell.domain.messages import Do, Message
 from everbell.importing import record
 from everbell.importing.drift import Stored, changes_of, misread_lines
 from everbell.importing.record import Change, MovedJob, Original
@@ -51,7 +52,9 @@ def accept(names: Sequence[str]) -> None:
         ]
         if not named:
             message = f"there is nothing to accept for {name!r:.200}"
-            hint = "name a job, or a file that is gone; `everbell doctor` lists what has changed"
+            hint = Message(
+                t"name a job, or a file that is gone; `{Do('doctor')}` lists what has changed"
+            )
             raise UsageError(message, hint=hint)
         for drift in named:
             accepted.setdefault(drift.job, set(drift.job.accepted)).add(drift.change)

@@ -21,11 +21,12 @@ from everbell.cli.messages import plain, say
 from everbell.client.errors import ClientError
 from everbell.config.secrets import write_private
 from everbell.domain.errors import EverbellError
+from everbell.domain.messages import Text
 from everbell.importing import record
 from everbell.importing.record import Original
 
 
-def report_again_if_new(moved: Sequence[Original], problems: set[str]) -> None:
+def report_again_if_new(moved: Sequence[Original], problems: set[Text]) -> None:
     """Resolve the watcher if its last run failed, and one of the ``problems`` is new since then.
 
     Also saves the problems for the next run. Does nothing unless the watcher is running this

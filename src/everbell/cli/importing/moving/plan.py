@@ -30,6 +30,7 @@ from everbell.compat.crontab.daemons import dialect_of
 from everbell.compat.crontab.reimport import follow_renames, renames_of
 from everbell.compat.systemd.jobs import Imported
 from everbell.domain.jobs.notes import joined_notes, note_fields, read_notes
+from everbell.domain.messages import Text
 from everbell.domain.projects.hints import project_flag
 from everbell.importing import locations, record, sources, timer_jobs
 from everbell.importing.batches import Batch, Body, MovePlan, waiting_bodies
@@ -53,7 +54,7 @@ def send_plan(
     """
     common = importing.request_fields(plan.project, dry_run=dry_run)
     parts = []
-    notes: list[str] = []
+    notes: list[Text] = []
     for batch in plan.batches:
         jobs = waiting_bodies(batch) if moving else batch.bodies
         request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}

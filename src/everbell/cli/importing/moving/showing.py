@@ -6,6 +6,7 @@ from typing import Any, Literal
 from everbell.cli.importing.crontab_steps import finding, say_remarks
 from everbell.cli.messages import note, plain
 from everbell.compat.crontab import Crontab, Source
+from everbell.domain.messages import joined
 from everbell.importing import rewritten
 from everbell.importing.batches import MovePlan
 from everbell.importing.notices import of_plan, of_single_lines
@@ -30,7 +31,7 @@ def show(plan: MovePlan, job_warnings: Sequence[str]) -> list[dict[str, Any]]:
     # A note has its hint on the same line, so that the warnings stand out.
     for remark in remarks:
         if remark.level == "note":
-            note("; ".join(filter(None, (remark.message, remark.hint))))
+            note(joined("; ", filter(None, (remark.message, remark.hint))))
 
     no_file = Crontab(source=Source(name=""), entries=(), findings=())
     return [finding(no_file, notice) for notice in notices]

@@ -23,6 +23,7 @@ from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.compat.crontab.names import digest
 from everbell.config.service import has_sandbox
 from everbell.domain.machines.machines import USER_LABEL
+from everbell.domain.messages import Do
 from everbell.importing import record
 
 if TYPE_CHECKING:
@@ -163,4 +164,4 @@ class Watcher:
 
 def _warn(why: str) -> None:
     say(f"warning: no job will notice an original that is back or gone, because {plain(why)}")
-    say("  hint: let your monitoring run `everbell doctor --moved` as root")
+    say(t"  hint: let your monitoring run `{Do('doctor --moved')}` as root")

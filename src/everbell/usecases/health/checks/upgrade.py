@@ -9,6 +9,7 @@ from everbell.domain.attempts.closing_notes import FILES_ADVICE
 from everbell.domain.health.finding import OK, WARN, Finding
 from everbell.domain.job import Job
 from everbell.domain.jobs.program_defaults import names_no_directory
+from everbell.domain.messages import Do, Message
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.context import Services
 from everbell.usecases.ledger.program_facts import TAIL_BYTES
@@ -32,9 +33,9 @@ async def left_files(services: Services) -> AsyncIterator[Finding]:
         "a run that leaves files in its empty directory will fail, and the last run of these jobs"
         f" did so, or tried to: {', '.join(names[:NAMED_MAX])}{more}"
     )
-    hint = (
-        "let the job delete its scratch files by name; to keep files between runs, set `cwd` in the"
-        " job's file, or with `everbell job edit ID --cwd DIR`"
+    hint = Message(
+        t"let the job delete its scratch files by name; to keep files between runs, set `cwd` in"
+        t" the job's file, or with `{Do('job edit ID --cwd DIR')}`"
     )
     yield Finding(WARN, "upgrade", text, hint)
 

@@ -36,5 +36,6 @@ async def test_too_many_ticks_lead_back_to_the_list(world, admin):
 
     page = await admin.press("Disable", job=[str(number) for number in range(1, 106)])
 
-    assert (page.status, page.url) == (200, "/ui/jobs?search=night")
+    assert page.status == 200
+    assert page.url == "/ui/jobs?search=night"
     assert "select at most 100" in page.text
