@@ -392,7 +392,7 @@ def _reread(kind: str, message: str) -> StoreConflict:
 
 def project_in_use() -> ConflictError:
     """Return the error for deleting a project with jobs."""
-    return ConflictError("the project still has jobs", hint="delete its jobs first")
+    return ConflictError("the project still has jobs or alerts", hint="delete them first")
 
 
 def node_alive(name: str, node_id: str) -> ConflictError:

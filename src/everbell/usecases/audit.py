@@ -1,7 +1,7 @@
 """The audit log: every change that a user requests goes through an audited store."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -32,12 +32,14 @@ def audited_store(
     target: object = "",
     project_id: int | None = None,
     after: object = None,
+    detail: str = "",
 ) -> Store:
     """Return a store that records the next change in the audit log, in the same batch.
 
     ``what`` is the kind and the verb, such as ``job.change``. ``before`` is the previous state, if
     there was one. ``target`` and ``project_id`` are needed if nothing is left after the change.
-    ``after`` is the new state, if the change doesn't return it.
+    ``after`` is the new state, if the change doesn't return it. ``detail`` is for readers, and
+    goes in front of the actor's reason.
     """
     kind = what.partition(".")[0]
     return services.store.audited(
@@ -47,7 +49,7 @@ def audited_store(
             credential_id=actor.credential_id,
             address=actor.address,
             request_id=actor.request_id,
-            reason=actor.reason,
+            reason="; ".join(dict.fromkeys(filter(None, (detail, actor.reason)))),
             what=what,
             kind=kind,
             target=str(target),
@@ -135,33 +137,60 @@ async def names(
 
 
 async def search(
-    services: Services, actor: Actor, limit: int, before: int | None, where: AuditFilter
+    services: Services,
+    actor: Actor,
+    limit: int,
+    before: int | None,
+    where: AuditFilter,
+    *,
+    completes_names: bool = False,
 ) -> list[AuditEntry]:
     """Like ``list_all``, but the target may also be the name of an API key, person or project.
 
-    An API key is also found by its public key.
+    An API key is also found by its public key. With ``completes_names``, a part of such a name, or
+    of an author's, is enough.
     """
-    entries = set(await list_all(services, actor, limit, before, where))
-    name = where.target
-    if name and name.isprintable() and not name.isdigit():
-        subjects = await _subjects_named(services, actor, name)
-        for kind, target in sorted(subjects)[:NAMED_MAX]:
-            if where.kind in {kind, None}:
-                about = replace(where, kind=kind, target=target)
-                entries.update(await list_all(services, actor, limit, before, about))
+    actor.require("admin")
+    name = where.target if where.target and not where.target.isdigit() else ""
+    author = where.who if completes_names else None
+    known = await _known_names(services, actor) if name or author else {}
+
+    filters = [where]
+    if name and name.isprintable():
+        meant = _completed(name, known.values()) if completes_names else {name}
+        subjects = {subject for subject, its_name in known.items() if its_name in meant}
+        if credential := await services.store.find_credential(name):
+            subjects.add(("credential", str(credential.id)))
+        filters += [
+            replace(where, kind=kind, target=target)
+            for kind, target in sorted(subjects)
+            if where.kind in {kind, None}
+        ]
+    if author:
+        # People from an identity provider appear only as authors.
+        latest = await list_all(services, actor, SEARCHED_ENTRIES)
+        authors = _completed(author, {*known.values(), *(entry.who for entry in latest)})
+        filters += [replace(one, who=who) for one in filters for who in sorted(authors - {author})]
+
+    entries: set[AuditEntry] = set()
+    for one in filters[:NAMED_MAX]:
+        entries.update(await list_all(services, actor, limit, before, one))
     return sorted(entries, key=lambda entry: -entry.id)[:limit]
 
 
-async def _subjects_named(services: Services, actor: Actor, name: str) -> set[tuple[str, str]]:
-    """Return the kind and id of the API keys, people and projects that have or had a name."""
+def _completed(typed: str, known: Collection[str]) -> set[str]:
+    """Return the name that was typed, or else all that contain it, ignoring case."""
+    if typed in known:
+        return {typed}
+    return {name for name in known if typed.casefold() in name.casefold()}
+
+
+async def _known_names(services: Services, actor: Actor) -> dict[tuple[str, str], str]:
+    """Return the names that API keys, people and projects have or had, by kind and id."""
     entries: list[AuditEntry] = []
     for kind in ("credential", "person", "project"):
         entries += await list_all(services, actor, SEARCHED_ENTRIES, None, AuditFilter(kind=kind))
-    name_by_subject = await names(services, actor, entries)
-    subjects = {subject for subject, its_name in name_by_subject.items() if its_name == name}
-    if credential := await services.store.find_credential(name):
-        subjects.add(("credential", str(credential.id)))
-    return subjects
+    return await names(services, actor, entries)
 
 
 def subject_of(entry: AuditEntry) -> tuple[str, str]:

@@ -57,7 +57,8 @@ async def list_changes(visit: Visit) -> Response:
         filters += [AuditFilter(who=who, kind="job", target=str(job_id)) for job_id in ids]
     matching = set()
     for where in filters:
-        matching.update(await audit.search(services, actor, SHOWN + 1, before, where))
+        found = await audit.search(services, actor, SHOWN + 1, before, where, completes_names=True)
+        matching.update(found)
     entries = sorted(matching, key=lambda entry: -entry.id)
     return await show_list(
         visit,

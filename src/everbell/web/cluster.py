@@ -3,7 +3,7 @@
 from starlette.responses import Response
 
 from everbell.domain.agents.agents import address_warning
-from everbell.domain.cluster.drains import stops_runs
+from everbell.domain.cluster.drains import state_word, stops_runs
 from everbell.domain.cluster.node import LIVING
 from everbell.domain.machines.machines import visible_labels
 from everbell.usecases import agents
@@ -56,6 +56,7 @@ async def list_nodes(visit: Visit) -> Response:
         stops_runs=stops_runs([member.node for member in alive]),
         lost=await lost_machines.of_cluster(visit.services, visit.actor),
         shares=node_shares,
+        state_word=state_word,
         visible_labels=visible_labels,
         alive=shown_alive,
         gone=list(gone.values())[-MAX_GONE_NODES:],

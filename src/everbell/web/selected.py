@@ -9,6 +9,7 @@ from starlette.responses import Response
 from everbell.domain.errors import NotFoundError
 from everbell.domain.holds import ReleaseChoice
 from everbell.domain.job import Job
+from everbell.domain.jobs.declared import deletion_warning
 from everbell.domain.remembered import FOREVER_US
 from everbell.ports.store import Page, RunFilter
 from everbell.usecases import holds
@@ -93,6 +94,8 @@ async def delete_jobs(visit: Visit) -> Response:
         text += (
             f" These jobs and alerts refer to them: {await all_names(visit, staying[:MAX_JOBS])}."
         )
+    if warning := deletion_warning(selected_jobs):
+        text += f" {warning}."
     label = f"Delete {count(len(selected_jobs), 'job')}"
     return await ask(visit, _sheet(visit, (f"{label}?", text, label)), delete)
 

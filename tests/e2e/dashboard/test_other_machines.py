@@ -116,7 +116,7 @@ def test_a_drained_machine_finishes_its_run_and_starts_the_next_after_resume(
     page.get_by_label("Reason").fill("new disk")
     page.get_by_role("dialog").get_by_role("button", name="Drain").click()
     state = page.get_by_role("row", name="Resume worker").locator("[data-label=State]")
-    expect(state).to_contain_text("Draining")
+    expect(state).to_contain_text("Drain")  # "Drained" until it has reported the run
     expect(state).to_contain_text("new disk")
 
     # That command finishes, but a new run waits.

@@ -1,4 +1,4 @@
-"""Whether drains leave a node that takes runs."""
+"""What a drained node is called, and whether drains leave a node that takes runs."""
 
 from collections.abc import Iterable, Sequence
 
@@ -6,6 +6,13 @@ from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.questions import Doubt
 
 _ROLES_FOR_RUNS = frozenset({"scheduler", "worker"})
+
+
+def state_word(state: str, drained: str, running: int) -> str:
+    """Return a node's state for people: once drained, it is "draining" until its runs end."""
+    if drained and state in LIVING:
+        return "draining" if running else "drained"
+    return state
 
 
 def stops_runs(nodes: Sequence[Node], also_drained: str = "") -> bool:

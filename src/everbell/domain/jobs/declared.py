@@ -1,5 +1,7 @@
 """Which edits of a job last, if a Python program stores the job again at each start. Pure."""
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from everbell.domain.job import Job
@@ -16,6 +18,27 @@ def declaring_program(definition: Definition) -> str:
         return ""
     # Django stores its tasks and imported rows under this name, but no code declares them.
     return "" if action.app.endswith(":tasks") else action.app
+
+
+def deletion_warning(jobs: Sequence[Job]) -> str:
+    """Return the warning that deleting these jobs doesn't last; "" = no code declares any."""
+    declared = [
+        job
+        for job in jobs
+        # With `of`, the program has added the job at run time.
+        if isinstance(action := job.definition.action, PythonAction)
+        and not action.of
+        and declaring_program(job.definition)
+    ]
+    if not declared:
+        return ""
+    first = declared[0]
+    others = f" (like {len(declared) - 1} more)" if declared[1:] else ""
+    return (
+        f"`{first.name:.80}`{others} is declared in the code of"
+        f" `{declaring_program(first.definition):.80}`, which creates it again when it starts;"
+        " remove it from the code, or disable it"
+    )
 
 
 def with_lasting_edits(declared: Definition, stored: Job) -> Definition:

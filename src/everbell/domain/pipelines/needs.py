@@ -83,6 +83,12 @@ class Need(Record, frozen=True):
     detail: str = ""
     """The error or the reason of that run."""
 
+    @property
+    def has_own_run(self) -> bool:
+        """Whether a retry of ``run`` is one of this slot. A row may stand for many missed slots."""
+        run = self.run
+        return run is not None and (run.count == 1 or run.key.slot_us == self.slot_us)
+
     def text(self, show_time: Callable[[int], str] = time_text) -> str:
         """Return the job, its slot and its state in words."""
         slot = "" if self.slot_us is None else f" of {show_time(self.slot_us)}"

@@ -215,7 +215,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
     actor.require_all_projects("drain a node")
     name = (await _find(services, key)).name
     services.confirm("drain", f"node {name}", drain_doubts(await current_nodes(services), name))
-    store = audited_store(services, actor, "node.drain", target=name)
+    store = audited_store(services, actor, "node.drain", target=name, detail=reason.strip())
     await store.drain(name, reason.strip() or f"by {actor.name}", services.clock.now_us())
     services.signals.changed(Change(nodes=True))
     return await _member(services, name)
@@ -269,9 +269,12 @@ def _as_seen(node: Node, now_us: int) -> Node:
     """
     if node.state in _GONE:
         return replace(node, reason="")
-    if node.lease_until_us >= now_us:
-        return node
-    return replace(node, reason="", state="dead", running=0, queued=0)
+    if node.lease_until_us < now_us:
+        return replace(node, reason="", state="dead", running=0, queued=0)
+    # After a resume, the last heartbeat still has the drain's reason. A shutdown gives none.
+    if node.state == "draining" and node.reason and node.is_up and not node.drained:
+        return replace(node, reason="", state="up")
+    return node
 
 
 def _notes(node: Node, nodes: Iterable[Node], now_us: int) -> tuple[str, ...]:

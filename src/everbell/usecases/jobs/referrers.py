@@ -14,6 +14,7 @@ from everbell.domain.digits import whole_number
 from everbell.domain.errors import StoreError
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import NotifyAction
+from everbell.domain.jobs.declared import deletion_warning
 from everbell.domain.jobs.definition import Definition, needed_names
 from everbell.domain.messages import Do, Message
 from everbell.domain.rights.levels import Rights
@@ -126,7 +127,9 @@ async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[
 
 
 async def warn_after_deletion(services: Services, deleted: Sequence[Job]) -> None:
-    """Pass the jobs that still refer to deleted ones to ``services.warn``."""
+    """Warn of the code and the jobs that still refer to deleted jobs, through ``services.warn``."""
+    if warning := deletion_warning(deleted):
+        services.warn(warning)
     with suppress(StoreError):  # the deletion has succeeded
         notes = await removal_notes(services.store, deleted, ())
         for note in notes[:DELETION_NOTES_MAX]:

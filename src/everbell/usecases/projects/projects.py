@@ -18,6 +18,7 @@ from everbell.domain.errors import (
 from everbell.domain.jobs.job_rules import description_problems, name_problems
 from everbell.domain.projects.hints import DEFAULT_PROJECT as DEFAULT_PROJECT  # noqa: PLC0414
 from everbell.domain.projects.project import Project
+from everbell.domain.questions import Doubt
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.observer import Change
@@ -93,7 +94,7 @@ async def change(
 ) -> Project:
     """Change name or description; with ``expected_us`` only if that was the last change.
 
-    Raises NotFoundError, ForbiddenError, ValidationError, ConflictError, VersionMismatch.
+    Raises NotFoundError, ForbiddenError, ValidationError, ConflictError, VersionMismatch, Question.
     """
     actor.require("write")
     for _ in range(TRIES):
@@ -111,6 +112,9 @@ async def change(
             actor.require_all_projects("rename it")
             _require_for_rules(services, actor, project.name, changed.name)
         _check(changed.name, changed.description)
+        if is_renamed and project.name == DEFAULT_PROJECT:
+            text = f"new jobs that name no project will go to a new, empty project `{project.name}`"
+            services.confirm("rename", "the default project", [Doubt("renames default", text)])
         store = audited_store(services, actor, "project.change", project)
         known_us = project.updated_us if expected_us is None else expected_us
         try:

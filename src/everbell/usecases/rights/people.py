@@ -127,7 +127,8 @@ async def invite(
     new = PersonCredential(0, uuid, name, key, "", scopes, project_id, now_us, session_stamp=uuid)
     person, path = await _invited(services, actor, new)
     try:
-        person = await audited_store(services, actor, "person.invite").add_credential(person)
+        audited = audited_store(services, actor, "person.invite", detail=f"role {role}")
+        person = await audited.add_credential(person)
     except ConflictError:
         hint = "to give them a new link, reset their password"
         raise ConflictError(f"there is already a person named {name!r}", hint=hint) from None
@@ -173,8 +174,10 @@ async def _change(
     # The person may still know URLs of jobs from their old role. Later checks must know that role.
     await users.remember(services.store, was)
     new = replace(new, session_stamp=uuid7(services.clock, services.entropy))
+    detail = "" if new.scopes == was.scopes else f"role {role_of(new)}"
+    audited = audited_store(services, actor, what, was, detail=detail)
     try:
-        stored = await audited_store(services, actor, what, was).change_credential(new, was)
+        stored = await audited.change_credential(new, was)
     except StoreConflict:
         raise ConflictError(f"{was.name} was changed meanwhile", hint="try again") from None
     if stored.archived:
@@ -210,11 +213,14 @@ async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:
 
 
 async def set_role(services: Services, actor: Actor, key: int | str, role: str) -> PersonCredential:
-    """Give a person another role."""
+    """Give a person another role. Raises Question if that is the actor."""
     was = await get(services, actor, key)
     new = replace(was, scopes=await _scopes(services, role, was.project_id))
     if new == was:
         return was
+    if (await origins.of_actor(services, actor)).key == was.id:
+        text = "this is your own account, and only another administrator can restore your role"
+        services.confirm("change", "your own role", [Doubt(f"demotes own account {was.id}", text)])
     return await _change_as_administrator(services, actor, "person.change", new, was)
 
 

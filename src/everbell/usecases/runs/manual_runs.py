@@ -140,7 +140,7 @@ async def _still_blocked(services: Services, job: Job) -> list[Doubt]:
     )
 
     advice = (await remedies_for(services.store, job, blocked)).hint
-    if need.run is not None and need.run.state in FINAL and need.run.key.slot_us == need.slot_us:
+    if need.run is not None and need.run.state in FINAL and need.has_own_run:
         hint = coded_hint(HintCode.RETRY_SCHEDULED_RUN, advice, need.run.id)
     else:  # the slot has no run of its own that could be retried
         hint = coded_hint(HintCode.BACKFILL, advice, job.id)

@@ -19,9 +19,20 @@ from everbell.web.shared.visit import MAX_NUMBER, Needs, Route, Visit
 
 async def matching(visit: Visit) -> list[KeptJob]:
     """Return the deleted jobs that match the project and the search of the address."""
+    project = visit.text("project") or None
+    search = visit.text("search")
+    if search.startswith("#"):
+        return await undelete.list_all(visit.services, visit.actor, project, tag=search[1:])
+    kept = await undelete.list_all(visit.services, visit.actor, project)
+    return [job for job in kept if search.casefold() in job.name.casefold()]
+
+
+async def count_matching(visit: Visit) -> int | None:
+    """Return how many deleted jobs match; None = some may, but it would take long to find out."""
+    if not visit.text("search").startswith("#"):
+        return len(await matching(visit))
     kept = await undelete.list_all(visit.services, visit.actor, visit.text("project") or None)
-    search = visit.text("search").casefold()
-    return [job for job in kept if search in job.name.casefold()]
+    return None if kept else 0
 
 
 @Route("GET", "jobs/deleted")
@@ -43,7 +54,10 @@ async def list_deleted_jobs(visit: Visit) -> Response:
 @Route("POST", "jobs/deleted", Needs("undelete jobs", "write"))
 async def undelete_jobs(visit: Visit) -> Response:
     """Bring back the selected jobs, and go to the disabled jobs, where they can be enabled."""
-    outcomes = await undelete.undelete_many(visit.services, visit.actor, _selected_ids(visit))
+    job_ids = ids_in(visit, "job")
+    if not job_ids:
+        raise UserError("no job is selected", hint="tick the box in front of a job")
+    outcomes = await undelete.undelete_many(visit.services, visit.actor, job_ids)
 
     names_by_error = defaultdict[str, list[str]](list)
     names_by_note = defaultdict[str, list[str]](list)
@@ -62,14 +76,12 @@ async def undelete_jobs(visit: Visit) -> Response:
     undeleted = [outcome.job for outcome in outcomes if outcome.job is not None]
     if not undeleted:
         return visit.done("", "jobs", "deleted")
-    return visit.done(done_message("undeleted", undeleted), "jobs", show="disabled")
+    ticked = ",".join(str(job.id) for job in undeleted)
+    return visit.done(done_message("undeleted", undeleted), "jobs", show="disabled", ticked=ticked)
 
 
-def _selected_ids(visit: Visit) -> list[int]:
+def ids_in(visit: Visit, field: str) -> list[int]:
     """Return the ids of the ticked boxes, or of a field such as ``3,7``. Raises UserError."""
-    keys = ",".join(visit.texts("job")).split(",")
+    keys = ",".join(visit.texts(field)).split(",")
     refuse_too_many(keys)
-    job_ids = [job_id for job_id in map(whole_number, keys) if job_id and job_id <= MAX_NUMBER]
-    if not job_ids:
-        raise UserError("no job is selected", hint="tick the box in front of a job")
-    return job_ids
+    return [job_id for job_id in map(whole_number, keys) if job_id and job_id <= MAX_NUMBER]

@@ -76,13 +76,21 @@ async def delete_project(visit: Visit) -> Response:
         await projects.delete(visit.services, visit.actor, project.id)
         return visit.done(f"Deleted {project.name}", "projects")
 
-    in_project = JobFilter(project_ids=(project.id,))
-    _, job_count = await jobs.list_all(visit.services, visit.actor, in_project, Page(limit=1))
-    if job_count:
-        offer = Offer("Delete its jobs first.", "Show them", visit.url("jobs", project=project.id))
-        title = f"{project.name} still has {count(job_count, 'job')}"
-        text = "Only a project without jobs can be deleted."
-        sheet = Sheet(title, text, "", visit.url("projects"), offers=[offer])
+    amounts = []
+    offers = []
+    for noun, link, where in (
+        ("job", "Show them", JobFilter(project_ids=(project.id,), without_alerts=True)),
+        ("alert", "Show the alerts", JobFilter(project_ids=(project.id,), notifies=True)),
+    ):
+        _, amount = await jobs.list_all(visit.services, visit.actor, where, Page(limit=1))
+        if amount:
+            amounts.append(count(amount, noun))
+            url = visit.url(f"{noun}s", project=project.id)
+            offers.append(Offer(f"Delete its {noun}s first.", link, url))
+    if offers:
+        title = f"{project.name} still has {' and '.join(amounts)}"
+        text = "Only a project without jobs and alerts can be deleted."
+        sheet = Sheet(title, text, "", visit.url("projects"), offers=offers)
         return await ask(visit, sheet, delete)
 
     text = "Its secrets, limits and retired jobs are deleted with it."

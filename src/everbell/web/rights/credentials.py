@@ -37,7 +37,13 @@ async def list_credentials(visit: Visit) -> Response:
     api_keys, total = await credentials.list_all(visit.services, visit.actor, wanted(visit))
     owners = (credential.project_id for credential in api_keys)
     return await show_list(
-        visit, "credentials.html", total, owners, api_keys=api_keys, creator_text=creator_text
+        visit,
+        "credentials.html",
+        total,
+        owners,
+        api_keys=api_keys,
+        creator_text=creator_text,
+        is_usable=credentials.is_usable,
     )
 
 

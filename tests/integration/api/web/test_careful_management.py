@@ -162,3 +162,26 @@ async def test_the_reason_of_a_drain_is_not_that_of_a_later_shutdown(world, admi
     await start_node(world, "n1", state="left")
 
     assert "Shut down Drained: by local" in (await admin.open("nodes")).text
+
+
+@pytest.mark.parametrize(("running", "state"), [(0, "Drained"), (2, "Draining")])
+async def test_a_row_shows_a_drain_before_the_next_heartbeat(world, admin, running, state):
+    await start_node(world, "n1", running=running)
+    await world.local.post("/nodes/n1/drain", {"reason": "new kernel"})
+
+    assert f"n1 {state} new kernel" in (await admin.open("nodes")).text
+
+
+async def test_a_row_shows_a_resume_before_the_next_heartbeat(world, admin):
+    await start_node(world, "n1", state="draining", reason="new kernel")
+    await world.local.post("/nodes/n1/drain", {"reason": "new kernel"})
+    await admin.open("nodes")
+
+    assert "n1 Up 1 running" in (await admin.press("Resume n1")).text
+
+
+async def test_the_audit_log_has_the_reason_of_a_drain(world, admin):
+    await start_node(world, "n1")
+    await world.local.post("/nodes/n1/drain", {"reason": "new kernel"})
+
+    assert "drained the node n1: new kernel" in (await admin.open("audit")).text

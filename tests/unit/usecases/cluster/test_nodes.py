@@ -77,6 +77,7 @@ async def audit_log(store):
 async def test_a_node_shows_the_reason_of_its_heartbeat_until_its_lease_expires(services, store):
     await store.heartbeat(node("a", "throttled", reason="CPU 99 %"))
     await store.heartbeat(node("b", "draining", reason="new kernel"))
+    await store.drain("b", "new kernel", services.clock.now_us())
     await store.heartbeat(node("c", reason="redis: can't be reached"))
 
     reasons = await listed(services, "reason")
