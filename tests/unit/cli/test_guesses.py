@@ -26,7 +26,7 @@ def test_each_guess_gets_its_hint(bare_cli):
 
 def test_each_hint_names_commands_and_options_that_exist():
     for (*path, _), hint in hints_by_guess().items():
-        for words in map(shlex.split, re.findall(r"`(.+?)`", hint)):
+        for words in map(shlex.split, re.findall(r"`(.+?)`", str(hint))):
             command = command_of(words[1:] if words[0] == "everbell" else path)
             assert not isinstance(command, click.Group | None), hint
             known = {option for param in command.params for option in param.opts}

@@ -22,12 +22,12 @@ from everbell.domain.cluster.node import Node
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.machines.machines import CONTAINERS, label_wanted, matches
-from everbell.domain.times import time_text
+from everbell.domain.messages import At, Message, Text
 
 
 def no_machine_texts(
     jobs: Iterable[Definition], nodes: Sequence[Node], now_us: int, project_id: int | None
-) -> dict[str, str]:
+) -> dict[str, Text]:
     """Return a reason for each bound job that no machine can run, by the job's name.
 
     The result is empty if no node is running, or there are no workers and agents at all.
@@ -48,7 +48,7 @@ def no_machine_texts(
     return texts
 
 
-def _text(job: Definition, agents: list[Node], now_us: int, project: int | None) -> str:
+def _text(job: Definition, agents: list[Node], now_us: int, project: int | None) -> Text:
     """Return why no machine runs a job, by narrowing down the agents until none is left.
 
     The text names no machine, because a user who is limited to one project may not see their names.
@@ -71,8 +71,8 @@ def _text(job: Definition, agents: list[Node], now_us: int, project: int | None)
     if any(is_online(agent, now_us) for agent in able):
         state = "drained" if len(able) == 1 else "drained or offline"
         return f"{subject} with {label} is {state}"
-    since = time_text(max(agent.heartbeat_us for agent in able))
-    return f"{subject} with {label} has been offline since {since}"
+    since = At(max(agent.heartbeat_us for agent in able))
+    return Message(t"{subject} with {label} has been offline since {since}")
 
 
 def count_live_machines(job: Job, nodes: Sequence[Node], now_us: int) -> int:

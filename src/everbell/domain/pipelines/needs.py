@@ -17,11 +17,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
 from everbell.domain.jobs.policies import Needs
+from everbell.domain.messages import At, Message, Text
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.record import Record
 from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.runs.keys import is_backfill, is_of_slot, is_replacement, is_retry
-from everbell.domain.times import US, time_text
+from everbell.domain.times import US
 from everbell.domain.work.results import deciding_run
 
 WAIT_SHARE = 0.9
@@ -89,11 +90,11 @@ class Need(Record, frozen=True):
         run = self.run
         return run is not None and (run.count == 1 or run.key.slot_us == self.slot_us)
 
-    def text(self, show_time: Callable[[int], str] = time_text) -> str:
+    def text(self, show_time: Callable[[int], Text] = At) -> Message:
         """Return the job, its slot and its state in words."""
-        slot = "" if self.slot_us is None else f" of {show_time(self.slot_us)}"
+        slot = "" if self.slot_us is None else Message(t" of {show_time(self.slot_us)}")
         detail = f": {self.detail}" if self.detail else ""
-        return f"`{self.job}`{slot}, which {_STATE_TEXTS[self.state]}{detail}"
+        return Message(t"`{self.job}`{slot}, which {_STATE_TEXTS[self.state]}{detail}")
 
 
 def wait_us(needs: Needs, slot_us: int, next_slot_us: int | None) -> int:

@@ -7,8 +7,7 @@ from everbell.domain.amounts import count
 from everbell.domain.cluster.lost_machines import LOST_US, LostMachine
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.hint_codes import not_on_pages
-from everbell.domain.messages import Do, Message, Text
-from everbell.domain.times import time_text
+from everbell.domain.messages import At, Do, Message, Text
 from everbell.ports.cluster import ClusterStore
 from everbell.usecases.context import Actor, Services
 
@@ -58,14 +57,14 @@ async def reserve_warning(store: ClusterStore) -> ReserveWarning | None:
 
 
 def _detail(machine: LostMachine) -> Text:
-    since = time_text(machine.since_us)
+    since = At(machine.since_us)
     if machine.may_fail is None:  # it isn't a member of rqlite: the database runs elsewhere
         remove = Do(f"node remove {quote(machine.name)}")
-        text = f"it died at {since}; start it again or start another node, or remove it"
+        text = Message(t"it died at {since}; start it again or start another node, or remove it")
         return Message(text, not_on_pages(t": {remove}"))
     if machine.may_fail == 0:
         reserve = "no more members may fail, or all jobs stop"
     else:
         members = "member" if machine.may_fail == 1 else "members"
         reserve = f"{machine.may_fail} more {members} may fail"
-    return f"this member of rqlite has been unreachable since {since}; {reserve}"
+    return Message(t"this member of rqlite has been unreachable since {since}; {reserve}")

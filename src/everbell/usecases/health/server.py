@@ -14,8 +14,8 @@ from everbell.domain.cluster.drains import stops_runs
 from everbell.domain.cluster.node import Node
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.machines.machines import host_in
+from everbell.domain.messages import At, Message
 from everbell.domain.record import Record
-from everbell.domain.times import time_text
 from everbell.ports.store import JobFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import lost_machines
@@ -117,7 +117,7 @@ async def _needed(
     for machine, count in counts.most_common():
         name = machine.name if actor.project_id is None else ""
         jobs_need = "job needs" if count == 1 else "jobs need"
-        last_seen = time_text(offline[machine].heartbeat_us)
-        detail = f"{count:,} {jobs_need} it; it was last seen at {last_seen}"
+        last_seen = At(offline[machine].heartbeat_us)
+        detail = Message(t"{count:,} {jobs_need} it; it was last seen at {last_seen}")
         offline_problems.append(ServerProblem("offline", name, detail))
     return offline_problems

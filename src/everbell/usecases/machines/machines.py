@@ -37,6 +37,7 @@ from everbell.domain.jobs.job_rules import schedule_problem
 from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
 from everbell.domain.machines.no_machine import no_machine_texts
 from everbell.domain.machines.takers import is_live_worker
+from everbell.domain.messages import Text
 from everbell.domain.run import Run
 from everbell.domain.times import US
 from everbell.ports.cluster import ClusterStore
@@ -284,7 +285,7 @@ def _machines_for(template: Job, workers: Iterable[Node]) -> dict[str, tuple[str
 
 async def without_machine(
     store: ClusterStore, jobs: Iterable[Definition], now_us: int, project_id: int | None = None
-) -> dict[str, str]:
+) -> dict[str, Text]:
     """Return why no live node can run a job, by the names of such jobs; ``project_id`` is theirs.
 
     Returns nothing if no node is running, because then all jobs wait.

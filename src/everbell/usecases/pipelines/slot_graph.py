@@ -19,7 +19,7 @@ from everbell.core.pipelines.dependents import dependent_runs
 from everbell.core.pipelines.needed import needing, needs_of, next_slot_us, read_needs, read_slots
 from everbell.core.work.runs import work_key
 from everbell.domain.job import Job
-from everbell.domain.messages import Text
+from everbell.domain.messages import Message, Text
 from everbell.domain.pipelines.needs import (
     IN_PROGRESS,
     Need,
@@ -167,7 +167,7 @@ async def downstream_of(store: Store, job: Job, key: RunKey) -> Downstream:
     return Downstream(given_up[:RETRIES_MAX], has_more)
 
 
-async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
+async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> Text:
     """Return what a run waits for, with times in its job's zone, or "" if the wait is over."""
     needs = await needs_of(store, job, run.key)
     if not must_wait(needs):
@@ -183,7 +183,7 @@ async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
     end = f"the wait ends at {local(run.due_us)}"
     if await has_open_end(store, job, needs):
         end = "each slot counts, so it keeps waiting while that work is under way"
-    return f"waits for {first.text(local)}{others}; {end}"
+    return Message(t"waits for {first.text(local)}{others}; {end}")
 
 
 def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:

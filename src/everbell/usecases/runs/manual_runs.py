@@ -94,7 +94,7 @@ async def _unmet_needs(services: Services, job: Job) -> list[Doubt]:
     unmet = obstacle(await needs_of(services.store, job, now))
     if unmet is None:
         return []
-    text = f"a manual run of `{job.name:.80}` doesn't wait for {unmet.text()}"
+    text = Message(t"a manual run of `{job.name:.80}` doesn't wait for {unmet.text()}")
     return [Doubt(f"needs {job.id}", text)]
 
 
@@ -134,9 +134,9 @@ async def _still_blocked(services: Services, job: Job) -> list[Doubt]:
     other_count = len({waiter.job.id for waiter in blocked}) - 1
     others = f" (like {other_count} more)" if other_count else ""
     need = replace(first.need, detail="")  # leave out the run's error or reason
-    statement = (
-        f"a manual run doesn't count for `{first.job.name:.80}`{others}: it {verb} for"
-        f" {need.text()}"
+    statement = Message(
+        t"a manual run doesn't count for `{first.job.name:.80}`{others}: it {verb} for"
+        t" {need.text()}"
     )
 
     advice = (await remedies_for(services.store, job, blocked)).hint

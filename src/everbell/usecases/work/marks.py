@@ -21,13 +21,12 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import HintCode, coded_hint, not_on_pages, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import needed_names
-from everbell.domain.messages import At, Do, Message
+from everbell.domain.messages import At, Do, Message, Text
 from everbell.domain.projects.hints import project_flag
 from everbell.domain.reasons import Reason, ReasonCode
 from everbell.domain.run import NewRun, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.states import FAILED, FINAL
-from everbell.domain.times import time_text
 from everbell.domain.work.advice import list_command
 from everbell.domain.work.marks import mark_command
 from everbell.domain.work.results import does_work, is_done
@@ -81,7 +80,7 @@ async def mark_slot(
     # No node has decided a held slot yet. If the mark has the slot's own key, none will run it.
     now_us = services.clock.now_us()
     if not is_undecided(job, slot_us, now_us):
-        raise await _no_slot(services, job, time_text(slot_us))
+        raise await _no_slot(services, job, At(slot_us))
     return await _store_mark(services, actor, job, Work(RunKey(slot_us, job.id), []), reason)
 
 
@@ -101,10 +100,10 @@ async def mark_date(services: Services, actor: Actor, job: Job, day: date, reaso
     return await mark_slot(services, actor, job, slots_us[0], reason)
 
 
-async def _no_slot(services: Services, job: Job, when: str) -> ConflictError:
+async def _no_slot(services: Services, job: Job, when: Text) -> ConflictError:
     project = await read_hint_project(services.store, job.project_id)
     return ConflictError(
-        f"job `{job.name:.80}` has no scheduled run for {when} in its history",
+        t"job `{job.name:.80}` has no scheduled run for {when} in its history",
         hint=not_on_pages(t"give the exact time, as `{list_command(project, job.name)}` shows it"),
     )
 
