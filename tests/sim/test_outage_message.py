@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT
 from everbell.domain.jobs.definition import Definition
 from everbell.domain.jobs.policies import Misfire, Retry
+from everbell.domain.times import HOUR_US
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts.alerts import watch
 from everbell.usecases.context import LOCAL
@@ -171,3 +172,58 @@ async def test_missed_runs_are_reported_one_by_one_if_a_node_of_2_0_may_return(s
     await passes(10)
 
     assert receivers.titles(MAIL) == ["sync missed 2 runs"]
+
+
+@on_small_cluster()
+async def test_a_job_whose_machine_stays_away_is_named(small):
+    receivers = await with_alert(small)
+    await small.job("render", schedule=HOURLY, run_on="gpu")
+
+    await outage(small, receivers)
+    await watched(small, 30)
+
+    assert receivers.titles(MAIL) == [f"{TITLE}: 1 job waits for a machine"]
+    assert receivers.events == [("render", "late")]
+
+
+@on_small_cluster()
+async def test_a_failure_does_not_wait_for_the_machine_of_another_job(small):
+    receivers = await with_alert(small)
+    await small.job("render", schedule=HOURLY, run_on="gpu")
+    await small.job("sync", schedule=HOURLY, retry=Retry(max=0))
+    small.script["sync", "work"] = [(0, FAILED)]
+
+    await outage(small, receivers)
+    await watched(small, 40)
+
+    assert receivers.titles(MAIL)[-1].startswith("sync failed")
+
+
+@on_small_cluster()
+async def test_an_alert_without_late_hears_nothing_of_a_run_that_catches_up(small):
+    receivers = await with_alert(small, on=("failure", "missed"))
+    await small.job("sync", schedule="3 8 * * *")
+
+    await outage(small, receivers, 200)
+    await watched(small)
+
+    assert receivers.received == []
+
+
+@on_small_cluster()
+async def test_a_start_with_a_clock_that_is_ahead_silences_no_later_alert(small):
+    receivers = await with_alert(small)
+    small.clock.jump = small.cluster.jump
+    await passes(60)
+    for life in list(small.cluster.lives.values()):
+        await small.cluster.stop(life, 1)
+    small.cluster.jump[0] += 2 * HOUR_US
+    receivers.connect(small.boot(0))
+    await passes(40)
+    small.cluster.jump[0] -= 2 * HOUR_US
+    await passes(30)
+    await small.job("render", schedule="4 8 * * *", run_on="gpu")
+
+    await watched(small, 600)
+
+    assert ("render", "late") in receivers.events

@@ -235,7 +235,8 @@ async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: in
         return False
     if await store.recall([reported_scope(alert, "late", run)]):
         return False
-    if any(outage.covers(run.key.slot_us) for outage in await read_outages(store, [alert.id])):
+    outages = await read_outages(store, [alert.id])
+    if any(outage.covers(run.key.slot_us, now_us) for outage in outages):
         return False
     examiner = Examiner(store, now_us)
 

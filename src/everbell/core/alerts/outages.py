@@ -7,7 +7,8 @@ from everbell.domain.alerts.outages import ReportedOutage
 from everbell.domain.job import Job
 from everbell.domain.remembered import topic
 from everbell.domain.run import NewRun, RunKey
-from everbell.ports.store import DefinitionStore
+from everbell.domain.runs.states import UNFINISHED
+from everbell.ports.store import DefinitionStore, Store
 
 
 async def outage_message(store: DefinitionStore, alert: Job, from_us: int, to_us: int) -> NewRun:
@@ -38,3 +39,11 @@ async def read_outages(store: DefinitionStore, alert_ids: Sequence[int]) -> list
         ReportedOutage(ids_by_scope[scope], int(from_us), int(to_us))
         for scope, from_us, to_us in entries
     ]
+
+
+async def unsent_outages(store: Store, alert_ids: Sequence[int]) -> list[ReportedOutage]:
+    """Return those of ``read_outages`` whose message is still to be sent."""
+    outages = await read_outages(store, alert_ids)
+    runs = await store.get_runs([outage.message_key for outage in outages]) if outages else {}
+    unsent = {key for key, run in runs.items() if run.state in UNFINISHED}
+    return [outage for outage in outages if outage.message_key in unsent]

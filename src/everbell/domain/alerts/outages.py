@@ -13,8 +13,8 @@ from everbell.domain.times import US
 
 SHORT_US = 180 * US
 """An outage of at most this length, about that of a reboot, has no message of its own."""
-DECIDED_WITHIN_US = 120 * US
-"""The message waits at most this long for the nodes to decide the slots of the outage."""
+SKEW_US = 60 * US
+"""How far the clock of the node that has recorded an outage may be ahead of ours."""
 
 
 class ReportedOutage(NamedTuple):
@@ -34,6 +34,9 @@ class ReportedOutage(NamedTuple):
         """The earliest slot that counts. A run that was still waiting at the stop wasn't late."""
         return self.from_us - LATE_US
 
-    def covers(self, slot_us: int) -> bool:
-        """Return whether the outage explains why a slot is late or missed."""
-        return self.first_slot_us <= slot_us <= self.to_us
+    def covers(self, slot_us: int, now_us: int) -> bool:
+        """Return whether the outage explains why a slot is late or missed.
+
+        One that ends in the future comes from a wrong clock, and must not silence alerts.
+        """
+        return self.first_slot_us <= slot_us <= self.to_us <= now_us + SKEW_US

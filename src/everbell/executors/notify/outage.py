@@ -6,12 +6,12 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from everbell.domain.alerts.alerts import has_event, is_crowded_out, reports
-from everbell.domain.alerts.outages import DECIDED_WITHIN_US, ReportedOutage
+from everbell.domain.alerts.outages import ReportedOutage
 from everbell.domain.amounts import count
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import AlertOn
 from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
-from everbell.domain.run import PLANNED, Run
+from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.states import FINAL
 from everbell.domain.schedule.base import aware
@@ -25,13 +25,19 @@ from everbell.ports.store import RunFilter, Store
 
 PAGE = 1000
 POLL_S = 0.5
+POLLS_MAX = 240
+"""The message waits at most two minutes for the nodes to decide the slots of the outage."""
+STILL_POLLS = 10
+"""Slots that stay undecided this long wait for a machine, which must not delay other messages."""
 
 
 @dataclass
 class _Effect:
-    """What an outage did to the slots of one job. ``first`` is the earliest of their runs."""
+    """What an outage did to the slots of one job. ``first`` is the earliest of them."""
 
-    first: Run
+    first: RunKey
+    run: Run | None = None
+    """The run of that slot; None = it is undecided."""
     caught_up: int = 0
     missed: int = 0
 
@@ -41,26 +47,48 @@ class _Effect:
         parts = [f"catches up {count(self.caught_up, 'run')}"] if self.caught_up else []
         if self.missed:
             parts.append(f"{count(self.missed, 'run')} won't run")
-        return "; ".join(parts)
+        return "; ".join(parts) or "still waits for a machine"
+
+    def event_for(self, alert: Job) -> AlertOn | None:
+        """Return the event as which an alert reports this; None = it has switched that off."""
+        if self.missed and has_event(alert, "missed"):
+            return "missed"
+        is_late = bool(self.caught_up) or self.run is None
+        return "late" if is_late and has_event(alert, "late") else None
 
 
 async def read_outage_message(
     store: Store, clock: Clock, outage: ReportedOutage, project: str, zone: ZoneInfo
 ) -> Message | None:
     """Return the message; None = no job of the alert was affected. Raises StoreError."""
-    while clock.now_us() < outage.to_us + DECIDED_WITHIN_US and await store.due(outage.to_us, 1):
-        await clock.sleep(POLL_S)
+    undecided = await _wait_for_decisions(store, clock, outage)
     alerts = await store.get_jobs([outage.alert_id])
     if not alerts:
         return None
     [alert] = alerts
-    effects = await _read_effects(store, alert.project_id, outage)
-    job_ids = sorted(effects)
+    effects = {key.job_id: _Effect(key) for key in undecided if key.slot_us >= outage.first_slot_us}
+    effects |= await _read_effects(store, alert.project_id, outage)
+    job_ids = sorted(job_id for job_id, effect in effects.items() if effect.event_for(alert))
     affected: list[tuple[Job, _Effect]] = []
     for start in range(0, len(job_ids), PAGE):
         jobs = await store.get_jobs(job_ids[start : start + PAGE])
         affected += [(job, effects[job.id]) for job in jobs if reports(alert, job)]
     return _message(alert, outage, affected, project, zone) if affected else None
+
+
+async def _wait_for_decisions(store: Store, clock: Clock, outage: ReportedOutage) -> list[RunKey]:
+    """Wait while the nodes decide the slots of an outage, and return those that they leave."""
+    undecided: list[RunKey] = []
+    still_polls = 0
+    for _ in range(POLLS_MAX):
+        before = undecided
+        due_jobs = await store.due(outage.to_us, PAGE)
+        undecided = [RunKey(job.next_slot_us, job.id) for job in due_jobs]
+        still_polls = still_polls + 1 if undecided == before else 0
+        if not undecided or still_polls == STILL_POLLS:
+            break
+        await clock.sleep(POLL_S)
+    return undecided
 
 
 async def _read_effects(
@@ -84,9 +112,9 @@ async def _read_effects(
             if not is_planned or (run.started_us or run.finished_us or stopped_us) < stopped_us:
                 continue
             if run.state == "missed" or is_crowded_out(run):
-                effects.setdefault(run.key.job_id, _Effect(run)).missed += run.count
+                effects.setdefault(run.key.job_id, _Effect(run.key, run)).missed += run.count
             elif run.started_us or run.state not in FINAL:
-                effects.setdefault(run.key.job_id, _Effect(run)).caught_up += 1
+                effects.setdefault(run.key.job_id, _Effect(run.key, run)).caught_up += 1
         runs = await store.list_runs(where, PAGE, runs[-1].key)
     return effects
 
@@ -121,13 +149,14 @@ def _message(
     totals = [count(catching_up, "job catches up", "jobs catch up")] if catching_up else []
     if missing:
         totals.append(f"{count(missing, 'job')} missed runs")
+    if waiting := sum(effect.run is None for _, effect in affected):
+        totals.append(count(waiting, "job waits for a machine", "jobs wait for a machine"))
     duration = rough_duration((outage.to_us - outage.from_us) / US)
-    events = [_event(alert, outage, job, effect) for job, effect in listed]
     return Message(
         title=f"No node ran for {duration}: {', '.join(totals)}",
         facts=facts,
         commands=_commands(outage, affected, project, zone),
-        events=[event for event in events if has_event(alert, event["event"])],
+        events=[_event(alert, outage, job, effect) for job, effect in listed],
         listed=lines,
         unlisted=unlisted,
         unlisted_levels=frozenset({"failure" if missing else "warning"}),
@@ -152,7 +181,7 @@ def _commands(
     owing = [(job, effect) for job, effect in affected if effect.missed and can_repeat(job)]
     commands = []
     for job, effect in owing[:LISTED]:
-        since_us = effect.first.key.slot_us
+        since_us = effect.first.slot_us
         if not _is_made_up_for(job, effect):
             selection = Selection(job.name, since_us, never_ran=True)
             commands.append(("Retry", str(selection.command(project, zone))))
@@ -165,18 +194,17 @@ def _commands(
 
 def _event(alert: Job, outage: ReportedOutage, job: Job, effect: _Effect) -> dict[str, Any]:
     """Return a job's part of the outage for programs, with the fields of any other event."""
-    run = effect.first
-    is_missed = effect.missed and (has_event(alert, "missed") or not effect.caught_up)
-    on: AlertOn = "missed" if is_missed else "late"
+    run = effect.run
+    on = effect.event_for(alert)
     return {
         "event": on,
         "job": job.name,
-        "run": run.id,
+        "run": effect.first.id,
         "at": iso(outage.to_us),
-        "failures": effect.missed if is_missed else 0,
+        "failures": effect.missed if on == "missed" else 0,
         "output": "",
         "machine": "",
-        "state": run.state,
-        "code": run.code,
-        "error": run.error,
+        "state": run.state if run else "",
+        "code": run.code if run else None,
+        "error": run.error if run else "",
     }

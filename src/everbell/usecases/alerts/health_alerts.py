@@ -309,7 +309,7 @@ async def _new_stall(store: DefinitionStore, case: _Case, stall: Problem) -> _Ne
     # undone after the outage. Such a stall gets no state, because that would end in "works again".
     for outage in await read_outages(store, [alert.id]):
         is_recent = case.now_us < outage.to_us + OVERDUE_US
-        if outage.covers(stall.since_us) and (stall.is_missed or is_recent):
+        if outage.covers(stall.since_us, case.now_us) and (stall.is_missed or is_recent):
             return None
     was_reported = await _was_reported_without_state(store, case, stall)
     alert_state = AlertState(
