@@ -113,7 +113,7 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
             t"run `{Do('start --database-only')}` on each machine; then {restore_hint}"
         )
     hint = Message(
-        t"if it was lost: {restore_hint}`{assignment}everbell init --new` creates an empty one"
+        t"if it was lost: {restore_hint}`{assignment}{Do('init --new')}` creates an empty one"
     )
     if url.startswith("sqlite:"):
         hint = Message(t"if its disk isn't mounted, mount it; {hint}")

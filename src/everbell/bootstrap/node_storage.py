@@ -126,7 +126,7 @@ def copy_refusal(loaded: Loaded, original: Path | None = None) -> ConfigError:
         url = without_password(loaded.settings.database.url)
         prefix = f"EVERBELL_DATABASE_URL={shlex.quote(url)} "
     problem = COPY_PROBLEM
-    hint = COPY_HINT.format(prefix)
+    hint = str(COPY_HINT).replace("`everbell", f"`{prefix}everbell")
     if original is not None:
         problem = f"this database is a copy of {original}, whose node runs the same jobs"
         hint = f"stop that node; to run the jobs in both, run `{prefix}everbell restore --activate`"

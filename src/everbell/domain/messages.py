@@ -64,6 +64,14 @@ class Message:
         """Search the plain text."""
         return str(text) in str(self)
 
+    def startswith(self, text: str) -> bool:
+        """Return whether the plain text begins so."""
+        return str(self).startswith(text)
+
+    def endswith(self, text: str) -> bool:
+        """Return whether the plain text ends so."""
+        return str(self).endswith(text)
+
     def __add__(self, other: Written) -> Message:
         """Return the message with more at its end."""
         return Message(self, other)

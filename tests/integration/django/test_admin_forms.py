@@ -14,6 +14,7 @@ from django.core.management import call_command
 from django.test import Client, override_settings
 
 from everbell.django.client import connect
+from everbell.domain.messages import Do, Message
 from everbell.domain.questions import Doubt
 from everbell.usecases.jobs import jobs
 from support.shop import admin_forms, shop_in
@@ -63,7 +64,7 @@ def disabled(monkeypatch):
     async def set_enabled(services, actor, key, *_, **__):
         job = await jobs.get(services, actor, key)
         if job.name == "report":
-            doubt = Doubt("doubt", "a run would be lost; see `everbell job get report`")
+            doubt = Doubt("doubt", Message(t"a run would be lost; see `{Do('job get report')}`"))
             services.confirm("disable", "report", [doubt])
         names.append(job.name)
         return job

@@ -367,7 +367,7 @@ def _skipped_ids(of_backup: Loaded, restarts: Restarts, skip: Sequence[str]) -> 
 def _show_next_step(*, needs_start: bool, held: bool, is_copy: bool) -> None:
     if is_copy:
         say(t"{COPY_PROBLEM}; `{Do('job list')}` reads it")
-        say(f"next: {COPY_HINT.format('')}")
+        say(t"next: {COPY_HINT}")
         return
     text = (
         Message(t"next: {Do('start')}{WITH_APP}") if needs_start else "the nodes continue with it"

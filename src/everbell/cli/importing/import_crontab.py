@@ -27,6 +27,7 @@ from everbell.compat.crontab.model import Dialect
 from everbell.core.importing import local_zone
 from everbell.domain.errors import UsageError
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.messages import Do
 from everbell.importing.source_files import CrontabReader
 from everbell.system import SystemClock
 lazy from everbell.cli.importing.watch_crontab import watch
@@ -350,13 +351,13 @@ def _say_next_steps(file: str, *, is_doubled: bool) -> None:
     else:  # the cron of another machine, or one that is stopped now
         say("if any cron still has these lines, remove them there, or they run twice")
     if file:
-        say(f"`{_dry_run_command(file)}` lists the differences from cron")
+        say(t"`{_dry_run_command(file)}` lists the differences from cron")
 
 
-def _dry_run_command(file: str) -> str:
+def _dry_run_command(file: str) -> Do:
     """Return the current import as a dry run. Its options decide how the file is read."""
     values = click.get_current_context().params
-    words = ["everbell", "import", "crontab", file]
+    words = ["import", "crontab", file]
     for option in crontab.params:
         value = values.get(option.name or "")
         if not isinstance(option, click.Option) or value is None or value == option.default:
@@ -367,7 +368,7 @@ def _dry_run_command(file: str) -> str:
             words.append(option.opts[0])
         else:
             words += option.secondary_opts
-    return shlex.join([*words, "--dry-run"])
+    return Do(shlex.join([*words, "--dry-run"]))
 
 
 def _check_empty(file: str, tables: Sequence[Crontab], *, prune: bool) -> None:

@@ -30,7 +30,7 @@ from everbell.config.secrets import (
 )
 from everbell.config.template import switch_reminders_on, write_config, write_database
 from everbell.domain.errors import ConfigError, ConflictError
-from everbell.domain.messages import Message
+from everbell.domain.messages import Do, Message
 from everbell.system import SystemEntropy
 lazy from everbell.bootstrap.first_admin import ADMIN_SCOPES, create_first_admin
 lazy from everbell.bootstrap.known_databases import database_exists
@@ -75,7 +75,8 @@ def init(directory: str | None, *, new: bool) -> None:
     found_file = find_file(home.absolute()) or old_config(home.absolute())
     if loaded.path and Path(loaded.path) != found_file:
         option = f" --config {shlex.quote(os.path.relpath(loaded.path, home))}"
-    say(f"next: {prefix}everbell start{option}")
+    start = f"everbell start{option}" if option or prefix else Do("start")
+    say(t"next: {prefix}{start}")
 
 
 def old_config(home: Path) -> Path | None:

@@ -31,7 +31,7 @@ from everbell.cli.work.undone_slots import (
 )
 from everbell.client.errors import ClientError
 from everbell.domain.errors import ConflictError
-from everbell.domain.messages import Do
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.runs.states import FAILED
 from everbell.domain.times import iso
@@ -163,8 +163,8 @@ def list_(limit: int, **options: Any) -> None:
         if is_complete:
             answer["page"]["total"] = len(works)
         _print_table({"data": works[:limit], "success": True, "page": answer["page"]})
-    lines = summary_lines(api.call("failed_count", query=query | {"include": None})["data"])
-    lines += slot_summary(works, options, is_complete=is_complete)
+    counts = api.call("failed_count", query=query | {"include": None})["data"]
+    lines = [*summary_lines(counts), *slot_summary(works, options, is_complete=is_complete)]
     for line in lines or ["no failed work"]:
         say(plain(line))
     if not works:
@@ -188,13 +188,13 @@ def _has_failed_manually(api: Api, job: JobJson) -> bool:
     return any(run["trigger"] == "manual" and run["state"] in FAILED for run in runs)
 
 
-def _pointer_to_slots(verb: str, options: dict[str, Any]) -> str:
+def _pointer_to_slots(verb: str, options: dict[str, Any]) -> Text:
     """Return a line with the typed command, extended by ``--include scheduled``."""
     # Drop `--include at_most_once`. The user has accepted that the listed work may run twice, but
     # hasn't seen the slots yet, so the command that we suggest must not accept that for them.
     include = [included for included in options["include"] if included != "at_most_once"]
     command = typed_command(verb, options | {"include": [SCHEDULED, *include]})
-    return f"scheduled runs aren't included; to {verb} them: `{command}`"
+    return Message(t"scheduled runs aren't included; to {verb} them: `{command}`")
 
 
 def _print_table(answer: Response[list[FailedWorkJson]]) -> None:

@@ -35,15 +35,15 @@ SINGLE_READS = 20
 _FLAGS = {"job_key": "--job", "from": "--since", "to": "--until", "project": "--project"}
 
 
-def typed_command(verb: str, options: Mapping[str, Any], *risks: str) -> str:
+def typed_command(verb: str, options: Mapping[str, Any], *risks: str) -> Do:
     """Return the typed command, with ``--include`` added for each risk."""
-    words = ["everbell", "failed", verb, *options.get("ids", ())]
+    words = ["failed", verb, *options.get("ids", ())]
     for included in dict.fromkeys((*options["include"], *risks)):
         words += ["--include", included]
     for name, flag in _FLAGS.items():
         if options[name] is not None:
             words += [flag, options[name]]
-    return plain(shlex.join(words))
+    return Do(plain(shlex.join(words)))
 
 
 def state_text(work: FailedWorkJson) -> str:
@@ -54,18 +54,19 @@ def state_text(work: FailedWorkJson) -> str:
 
 def slot_summary(
     works: Sequence[FailedWorkJson], options: Mapping[str, Any], *, is_complete: bool
-) -> list[str]:
+) -> list[Text]:
     """Return lines that count the slots of a list, and say how to run them."""
     states = Counter(state_text(work) for work in works if "slot" in work)
     if not states:
         # Slots come last in the list, so an incomplete one may not have reached them.
         return [] if is_complete else ["scheduled runs come after these, uncounted"]
-    lines = _slot_counts([work for work in works if "slot" in work], is_complete=is_complete)
+    slots = [work for work in works if "slot" in work]
+    lines: list[Text] = [*_slot_counts(slots, is_complete=is_complete)]
     if states["failed"]:
-        lines.append(f"to retry what has failed: `{typed_command('retry', options)}`")
+        lines.append(Message(t"to retry what has failed: `{typed_command('retry', options)}`"))
     if states[NEVER_RAN]:
         command = typed_command("retry", options, "never_ran")
-        lines.append(f"to include what never ran: `{command}`")
+        lines.append(Message(t"to include what never ran: `{command}`"))
     return lines
 
 
@@ -142,7 +143,7 @@ class SlotReport:
                 "project": self._places[group.job_id].project,
             }
             amount = earlier_text(group.count, is_whole=group.is_whole)
-            lines.append(plain(f"  `{group.job}`, {amount}: `{typed_command('retry', options)}`"))
+            lines.append(plain(t"  `{group.job}`, {amount}: `{typed_command('retry', options)}`"))
         lines.append("  give such a job `--misfire all` first, or a long retry skips its new runs")
         return lines
 
@@ -169,7 +170,7 @@ class SlotReport:
             retry = typed_command("retry", options)
             return Message(t"first `{Do(f'job resolve {job}')}`, then `{retry}`")
         if obstacle in get_args(Risk):
-            return f"to run anyway: `{typed_command('retry', options, obstacle)}`"
+            return Message(t"to run anyway: `{typed_command('retry', options, obstacle)}`")
         if obstacle == "overlap_replace":
             retry = typed_command("retry", options)
             return Message(t"first `{Do(f'job edit {job} --overlap queue')}`, then `{retry}`")

@@ -41,7 +41,7 @@ def start_for_job(definition: Definition, *, quote: str = "`") -> Text:
     """Return how to start a node that can run a job, with ``quote`` around the command."""
     action = program_action(definition)
     if action is not None and _is_django(action):
-        return f"{quote}manage.py scheduled_jobs_runner{quote}"
+        return Message(quote, Do("scheduled_jobs_runner", "manage.py"), quote)
     return _start_advice(quote, needs_program=action is not None)
 
 

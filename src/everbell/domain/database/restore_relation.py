@@ -6,11 +6,11 @@ again, and call the heartbeat URL in the original's name. So no node starts on a
 
 from enum import Enum, auto
 
+from everbell.domain.messages import Do, Message
 from everbell.domain.record import Record
 
 COPY_PROBLEM = "this database is a restored copy, so no node starts on it"
-COPY_HINT = "if the original has stopped for good, run `{}everbell restore --activate`"
-"""Format it with the words in front of the command, if it needs any."""
+COPY_HINT = Message(t"if the original has stopped for good, run `{Do('restore --activate')}`")
 
 
 class DatabaseIdentity(Record, frozen=True, kw_only=True):

@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Sequence
 
+from everbell.domain.messages import Do, Message, Text
 from everbell.domain.rights.credentials import ApiKey
 from everbell.domain.times import DAY_US, US
 
@@ -14,9 +15,9 @@ TEMPORARY_US = 30 * DAY_US
 
 def replace_hint(
     name: str, scopes: Sequence[str], project_id: int | None, lifetime_s: float
-) -> str:
+) -> Text:
     """Return how to create a key with the same rights. Rotating would keep the time of expiry."""
-    words = ["everbell", "credential", "create"]
+    words = ["credential", "create"]
     if name:
         words += ["--name", name]
     for scope in scopes:
@@ -24,7 +25,7 @@ def replace_hint(
     if project_id is not None:
         words += ["--project", str(project_id)]
     words += ["--expires-in", f"{round(lifetime_s * US / DAY_US)}d"]
-    return f"replace it with `{shlex.join(words)}`, then revoke the old key"
+    return Message(t"replace it with `{Do(shlex.join(words))}`, then revoke the old key")
 
 
 def expires_soon(key: ApiKey, now_us: int) -> bool:

@@ -47,7 +47,7 @@ async def fill(small, job, from_us=None, to_us=None, **options):
     services = dataclasses.replace(small.services, warn=warnings.append)
     request = BackfillRequest(from_us or job.created_us, to_us or small.clock.now_us(), **options)
     filled = await backfill(services, LOCAL, await small.store.get_job(job.id), request)
-    return filled, " ".join(warnings)
+    return filled, " ".join(map(str, warnings))
 
 
 async def assert_a_backfill_and_a_new_node_run_three_slots_once(small, job):

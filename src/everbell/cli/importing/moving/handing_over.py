@@ -1,6 +1,5 @@
 """Makes a moved job run or skip its original's last slot; ``importing.delayed_slots`` says why."""
 
-import shlex
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -8,6 +7,7 @@ from everbell.cli.api import Api
 from everbell.cli.messages import note, plain
 from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.domain.errors import ConflictError
+from everbell.domain.messages import Do
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.times import DAY_US, HOUR_US, US, time_text
 from everbell.importing.batches import MovePlan
@@ -106,10 +106,10 @@ def _queue(api: Api, job: JobJson, slot_us: int, until_us: int) -> None:
 
 
 def _ask_to_check(job: JobJson, slot_us: int, why: str) -> None:
-    command = shlex.join(["everbell", "job", "run", str(job["id"])])
+    command = Do(f"job run {job['id']}")
     note(
         plain(
-            f"`{job['name']}` doesn't run its slot of {time_text(slot_us)}: {why};"
-            f" if that work isn't done, use `{command}`"
+            t"`{job['name']}` doesn't run its slot of {time_text(slot_us)}: {why}; if that work"
+            t" isn't done, use `{command}`"
         )
     )
