@@ -406,7 +406,7 @@ async def test_the_plan_of_a_repeat_names_the_jobs_that_are_chained_to_a_step(sm
     small.script["mail", "work"] = [(1, DONE)]
     extract, _, _ = await done_pipeline(small, days=1, then=(Then("mail"), Then("charge")))
     notes = []
-    services = replace(small.services, warn=notes.append)
+    services = replace(small.services, warn=lambda text: notes.append(str(text)))
 
     request = BackfillRequest(LAST_SLOT_US, LAST_SLOT_US, include=AGAIN, dry_run=True)
     await backfill_pipeline.run(services, LOCAL, extract, request)

@@ -32,7 +32,7 @@ SOON = "@at 2027-01-15T08:00:05Z"
 
 def warning_to(small, notes):
     """Return services that append their warnings to ``notes``."""
-    return with_fields(small.services, warn=notes.append)
+    return with_fields(small.services, warn=lambda text: notes.append(str(text)))
 
 
 async def handle(action, services, **options):

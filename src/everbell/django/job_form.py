@@ -258,7 +258,7 @@ def _bounded_slots(record: Record, override: str | None) -> tuple[Slot, ...]:
     if schedule is None:
         return ()
     slots = mark_slots(schedule, schedule.slots_us(to_us(local_now()), SLOTS))
-    return tuple(Slot(at=aware(slot.at_us, ZoneInfo("UTC")), note=slot.note) for slot in slots)
+    return tuple(Slot(at=aware(slot.at_us, ZoneInfo("UTC")), note=str(slot.note)) for slot in slots)
 
 
 def _optional_us(at: datetime | None) -> int | None:

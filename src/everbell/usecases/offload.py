@@ -148,8 +148,9 @@ class _Request:
         """See Offload.run."""
         loop = asyncio.get_running_loop()
         async with self._caller:
+            # The context has the reader's time zone, in which a page words its messages.
             return await loop.run_in_executor(
-                self._pool, self._measured, partial(copy_context().run, work, *args, **kwargs)
+                self._pool, copy_context().run, self._measured, partial(work, *args, **kwargs)
             )
 
     def _measured[T](self, work: Callable[[], T]) -> T:

@@ -50,7 +50,7 @@ def edit(time, app, **fields):
         old = await app.jobs["pay"].stored()
         draft = Draft(definition=replace(old.definition, **fields))
         warnings = []
-        services = dataclasses.replace(time.services, warn=warnings.append)
+        services = dataclasses.replace(time.services, warn=lambda text: warnings.append(str(text)))
         await jobs.change(services, LOCAL, old.id, lambda _: draft)
         return warnings
 

@@ -110,7 +110,7 @@ class CalendarLife:
             secret_key=SECRET,
             checks=dict.fromkeys(("http", "command"), self.receiver.check),
             signals=self.engine,
-            warn=self.notes.append,
+            warn=lambda text: self.notes.append(str(text)),
         )
 
     async def start(self):

@@ -29,7 +29,9 @@ class Export:
     def __init__(self, small):
         self.small = small
         self.warnings = []
-        self.services = dataclasses.replace(small.services, warn=self.warnings.append)
+        self.services = dataclasses.replace(
+            small.services, warn=lambda text: self.warnings.append(str(text))
+        )
         self.active_hold = None
 
     async def create(self, step):

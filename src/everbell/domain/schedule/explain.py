@@ -41,7 +41,7 @@ class Slot(msgspec.Struct, frozen=True, kw_only=True):
 
     at_us: int
     mark: Mark = ""
-    note: str = ""
+    note: Text = ""
     excluded: bool = False
 
 
@@ -51,7 +51,7 @@ class ClockChange(msgspec.Struct, frozen=True, kw_only=True):
     at_us: int
     before_s: int
     after_s: int
-    note: str
+    note: Text
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True):

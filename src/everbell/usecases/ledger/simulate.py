@@ -12,6 +12,7 @@ from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.job_rules import zone_problem
 from everbell.domain.ledger.outage import Outage, OutageSimulation, SimulatedSlot
 from everbell.domain.ledger.planner import PlannerOptions
+from everbell.domain.messages import Text
 from everbell.domain.record import Record
 from everbell.domain.schedule.explain import mark_slots
 from everbell.domain.times import DAY_US, US, parse_time
@@ -51,7 +52,7 @@ class SlotResult(Record, frozen=True):
     """What happens to a slot, with a note if a clock change affects it."""
 
     outcome: SimulatedSlot
-    note: str = ""
+    note: Text = ""
 
 
 class JobResult(Record, frozen=True):

@@ -8,6 +8,7 @@ A run is *late* 300 seconds after its time, and *overdue*, which needs attention
 import pytest
 from msgspec.structs import replace
 
+from everbell.core.alerts.outages import read_outages
 from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.jobs.actions import CommandAction, HttpAction, NotifyAction
@@ -163,14 +164,15 @@ async def test_it_is_no_problem_until_it_is_due_and_starts_late_after_an_outage(
     assert len(shown.attention) == 1
     assert shown.future_runs == 0
 
-    # A new node runs it, and the alert reports it as late.
+    # A new node runs it, and the alert's message about the outage has it.
     life = small.boot()
     life.engine.dependencies.executors["notify"] = life.executor
     await passes(5)
     assert await state_of(small, run) == "succeeded"
     assert not await problems(small, job)
-    reported_ids = {message.parent for message in await small.rows(alert)}
-    assert run.id in reported_ids
+    [outage] = await read_outages(small.store, [alert.id])
+    assert outage.covers(run.key.slot_us, small.clock.now_us())
+    assert outage.message_key in {message.key for message in await small.rows(alert)}
 
 
 async def callback_job_of_user(small):

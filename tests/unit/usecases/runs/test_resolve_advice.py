@@ -36,7 +36,11 @@ async def test_the_work_of_a_parked_job_runs_once(small, misfire, resolved_s, is
     small.given.clear()
     warnings = []
 
-    await jobs.resolve(dataclasses.replace(small.services, warn=warnings.append), LOCAL, job.id)
+    await jobs.resolve(
+        dataclasses.replace(small.services, warn=lambda text: warnings.append(str(text))),
+        LOCAL,
+        job.id,
+    )
     await passes(5)
     for warning in warnings:
         include = ["scheduled", *re.findall(r"--include (\w+)", warning)]

@@ -270,7 +270,7 @@ async def test_the_messages_of_an_alert_name_their_jobs(world, admin):
     text = (await admin.open("alerts/4")).text
 
     # The first failure has its own message, and the others share a summary.
-    assert "invoices, report" in text
+    assert "invoices failed, report failed" in text
     assert text.count("backup") == 1
     assert runs[0].id not in text
 

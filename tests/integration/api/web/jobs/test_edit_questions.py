@@ -1,5 +1,7 @@
 """An edit that doubles or drops a run asks first. The clock starts on 2026-02-02 at 02:40 UTC."""
 
+import json
+
 import pytest
 
 
@@ -57,7 +59,7 @@ async def test_a_script_is_only_warned(world, skipped_job):
     changed = await world.local.patch("/jobs/1", {"schedule": "5 * * * *"})
 
     assert changed.data["schedule"] == "5 * * * *"
-    assert changed.text.count("was skipped or moved") == 1
+    assert sum("was skipped or moved" in note for note in json.loads(changed.text)["notes"]) == 1
 
 
 async def test_an_ordinary_edit_does_not_ask(world, admin):
