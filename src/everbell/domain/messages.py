@@ -13,12 +13,19 @@ An f-string makes plain text of the values. So build a longer message with anoth
 
 from collections.abc import Iterable, Iterator
 from string.templatelib import Interpolation, Template, convert
+from typing import TYPE_CHECKING
 
 from everbell.domain.times import time_text
 
 type Text = str | Message
 type Written = Text | Template
 """What a function takes if its callers write the message in place."""
+
+if TYPE_CHECKING:
+    Sentence = Text
+else:
+    Sentence = str
+    """A ``Text`` in a record of the API, whose schema must call it a string."""
 
 
 class Message:
@@ -206,7 +213,7 @@ def _flattened(pieces: Iterable[Written | Interpolation[object]]) -> Iterator[st
                 yield from piece.parts
             case Template():
                 yield from _flattened(piece)
-            case Interpolation(Message() as message, _, None, ""):
-                yield from message.parts
+            case Interpolation(Message() | Template() as inner, _, None, ""):
+                yield from _flattened([inner])
             case Interpolation(value, _, conversion, spec):
                 yield format(convert(value, conversion), spec)

@@ -1,6 +1,7 @@
 """The public form of a job's status."""
 
-from everbell.shapes.forms import Out, Sentence, Time
+from everbell.domain.messages import Sentence
+from everbell.shapes.forms import Out, Time
 
 
 class JobStatusOut(Out, frozen=True, kw_only=True):

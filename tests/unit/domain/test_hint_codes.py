@@ -65,3 +65,9 @@ def test_a_page_words_a_time_but_not_the_same_time_in_a_command():
         "waits for `t2` of Tue 03:00;"
         " see ``everbell run mark-done --job t2 --slot 2027-01-12T02:00:00Z``"
     )
+
+
+def test_a_t_string_inside_a_message_keeps_its_values():
+    advice = t"see `{Do('status')}`"
+
+    assert worded(t"it waits; {advice}") == "it waits; see ``everbell status``"

@@ -13,7 +13,7 @@ from typing import Literal
 import msgspec
 
 from everbell.domain.budget import check_budget
-from everbell.domain.messages import Text
+from everbell.domain.messages import Sentence, Text
 from everbell.domain.schedule.base import DAY_S, Schedule
 from everbell.domain.schedule.days_off import moved_note, too_far_warning
 from everbell.domain.schedule.excluding import ExcludingSchedule
@@ -41,7 +41,7 @@ class Slot(msgspec.Struct, frozen=True, kw_only=True):
 
     at_us: int
     mark: Mark = ""
-    note: Text = ""
+    note: Sentence = ""
     excluded: bool = False
 
 
@@ -51,7 +51,7 @@ class ClockChange(msgspec.Struct, frozen=True, kw_only=True):
     at_us: int
     before_s: int
     after_s: int
-    note: Text
+    note: str
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True):

@@ -108,7 +108,7 @@ def by_form(friday, cron):
 
 def by_program(friday, cron):
     warnings = []
-    services = replace(friday.interfaces.services, warn=warnings.append)
+    services = replace(friday.interfaces.services, warn=lambda text: warnings.append(str(text)))
     friday.interfaces.run(patches.change(services, LOCAL, friday.job, {"schedule": cron}))
     return " ".join(warnings)
 
