@@ -321,7 +321,7 @@ async def test_a_node_that_has_not_compared_its_clock_yet_does_not_delay_an_agen
 async def facts_of_why(story, node, at_us=None):
     """Return the facts that a node's API gives about `tick`."""
     services = dataclasses.replace(story.small.services, clock=DatabaseClock(node.engine.clock))
-    return "\n".join((await why(services, story.job, at_us)).facts)
+    return "\n".join(map(str, (await why(services, story.job, at_us)).facts))
 
 
 @on_small_cluster(nodes=0)

@@ -150,7 +150,7 @@ async def test_a_hold_that_began_during_the_attempt_frees_the_limit_and_is_named
     await small.ended(other, seconds=10)  # fails unless the limit is free
 
     [listed] = await explained_runs(small.services, await small.rows(paused))
-    assert re.match("attempt 2 starts at .*, but the job is on hold", listed.why)
+    assert re.match("attempt 2 starts at .*, but the job is on hold", str(listed.why))
     answer = await explain_run.why(small.services, paused)
     assert listed.why in answer.verdict.text
 

@@ -50,5 +50,5 @@ async def test_a_refused_run_that_has_failed_names_the_remedy(small, status, mon
 
     answer = await why(small.services, job)
 
-    facts = " ".join(answer.facts)
+    facts = " ".join(map(str, answer.facts))
     assert ("callbacks.rates" in facts) == (status == 429)

@@ -27,7 +27,7 @@ async def test_a_later_run_does_not_hide_one_that_still_waits(world):
     answer = await why(world.services, report)
 
     assert answer.verdict.state == "succeeded"
-    assert f"run {waiting.id} still waits for `extract`" in "\n".join(answer.facts)
+    assert f"run {waiting.id} still waits for `extract`" in "\n".join(map(str, answer.facts))
 
 
 @with_receivers()

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
-import msgspec
+lazy import msgspec
 
 from everbell.domain.messages import Message, Written
 lazy from everbell.client.wire import Reply

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from string.templatelib import Interpolation, Template, convert
 from typing import TYPE_CHECKING
 
-from everbell.domain.times import time_text
+lazy from everbell.domain.times import time_text
 
 type Text = str | Message
 type Written = Text | Template

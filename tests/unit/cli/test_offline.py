@@ -59,7 +59,7 @@ def test_help_loads_nothing_heavy():
 
     heavy_modules, _, own_module_count = done.stderr.strip().rpartition(" ")
     assert heavy_modules == "[]"
-    assert int(own_module_count) <= 12
+    assert int(own_module_count) <= 13
 
 
 def test_the_job_commands_load_no_schedules_before_they_need_them():

@@ -182,10 +182,12 @@ def _commands(
     commands = []
     for job, effect in owing[:LISTED]:
         since_us = effect.first.slot_us
-        if not _is_made_up_for(job, effect):
+        is_made_up_for = _is_made_up_for(job, effect)
+        if not is_made_up_for:
             selection = Selection(job.name, since_us, never_ran=True)
             commands.append(("Retry", str(selection.command(project, zone))))
-        if not each_slot_counts(job.definition):  # then a retry runs only the latest slot
+        # Unless each slot counts, that retry runs only the latest slot.
+        if not each_slot_counts(job.definition) and (is_made_up_for or effect.missed > 1):
             commands.append((IF_EACH_COUNTS, retry_each(job.name, since_us)))
     if len(owing) > 1:  # a full chat message loses the commands that repeat for each job
         commands.append(("For any job", retry_each("NAME", outage.from_us)))

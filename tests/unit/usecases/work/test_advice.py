@@ -12,11 +12,13 @@ import re
 from dataclasses import replace
 from datetime import datetime
 
+import msgspec
 import pytest
 
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.advice import remedies_of
 from everbell.domain.alerts.alerts import AlertEvent
+from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT
 from everbell.domain.jobs.policies import Misfire, Needs, OnFailure, Then
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
@@ -63,13 +65,22 @@ async def outage_through(small, receivers, slot):
     receivers.connect(small.boot())
 
 
+async def add_node_of_2_0(small):
+    """Beside such a node, alerts report each job's missed runs, and not the outage."""
+    [node] = await small.store.list_nodes()
+    old = msgspec.structs.replace(node, id="old", name="old", format=OLDEST_NODE_FORMAT)
+    await small.store.heartbeat(old)
+
+
 def retry_commands_in(text):
     return re.findall("everbell failed retry.*", text)
 
 
 async def type_command(small, text):
     """Type the one command of a text, and return its result."""
-    [command] = re.findall(r"everbell (?:failed retry|run retry|job run|backfill) [^&`\n]*", text)
+    [command] = re.findall(
+        r"everbell (?:failed retry|run retry|job run|backfill) [^&`\n]*", str(text)
+    )
     assert command.startswith("everbell failed retry")
     options = dict(re.findall(r"--(\w+) (\S+)", command))
     since = options.get("since")
@@ -143,7 +154,7 @@ async def test_an_incident_can_begin_with_missed_slots(small, on, last_slot):
 
 
 @on_small_cluster()
-async def test_the_advice_for_a_job_that_catches_up_only_names_its_missed_slots(small):
+async def test_the_advice_after_an_outage_runs_the_slots_that_a_catch_up_has_left_out(small):
     receivers = await add_alert(small, on=("missed",))
     await small.job("sync", **OWES_LATEST)
     await outage_through(small, receivers, slot=6)
@@ -152,8 +163,7 @@ async def test_the_advice_for_a_job_that_catches_up_only_names_its_missed_slots(
     [text] = receivers.texts(A)
     assert "Retry" not in text
     assert "If each slot counts" in text
-    assert await count_earlier_slots(small, text) == {"sync": 5}
-    assert await type_twice(small, text) == {}
+    assert await type_twice(small, text) == {"sync": [1, 2, 3, 4, 5]}
 
 
 @on_small_cluster()
@@ -214,7 +224,7 @@ async def test_the_advice_after_a_cancellation_leaves_earlier_slots_alone(small)
     await runs.cancel(replace(small.services, warn=warnings.append), LOCAL, manual.id)
     await passes(3)
 
-    assert await type_twice(small, warnings[0].rstrip("`")) == {"export": [2]}
+    assert await type_twice(small, warnings[0]) == {"export": [2]}
 
 
 @on_small_cluster()
@@ -224,7 +234,7 @@ async def test_why_advises_the_repair_of_all_failed_slots(small):
 
     answer = await why(small.services, job)
 
-    assert await type_twice(small, "\n".join(answer.facts)) == {"export": [1, 2]}
+    assert await type_twice(small, "\n".join(map(str, answer.facts))) == {"export": [1, 2]}
 
 
 @pytest.mark.parametrize("source", ["alert", "why", "health"])
@@ -456,6 +466,7 @@ async def test_a_summary_names_the_missed_slots_of_all_jobs_that_caught_up(small
     receivers = await add_alert(small, per_hour=30, on=("missed", "recovered"))
     for name in ("sync", "export", "mail"):
         await small.job(name, schedule="*/10 * * * *")
+    await add_node_of_2_0(small)
     await outage_through(small, receivers, slot=31)  # 10 and 20 are missed, and 30 is caught up
     await passes(400)  # at this rate, the summary follows after six minutes
 
@@ -468,6 +479,7 @@ async def miss_dump_copy_and_reboot(small):
     receivers = await add_alert(small, per_hour=30, on=("missed",))
     for name, minute in (("copy", 4), ("reboot", 5), ("dump", 3)):
         await small.job(name, schedule=f"{minute} * * * *", misfire=Misfire(policy="skip"))
+    await add_node_of_2_0(small)
     await outage_through(small, receivers, slot=12)
     await passes(500)
     return receivers
@@ -554,7 +566,7 @@ async def test_the_hint_for_an_old_slot_of_a_pipeline_runs_that_slot_of_both_job
     small.given.clear()
 
     repair = await remedies_of(small.store, report, gave_up)
-    [run_id] = re.findall(r"run retry (\S+) --downstream", repair.hint)
+    [run_id] = re.findall(r"run retry (\S+) --downstream", str(repair.hint))
     await runs.retry_downstream(small.services, LOCAL, run_id)
     await passes(8)
 
@@ -588,7 +600,7 @@ async def advice_from(source, small, receivers, job):
         text = receivers.texts(A)[0]
     else:
         answer = await why(small.services, job)
-        text = "\n".join([*answer.facts, answer.hint])
+        text = "\n".join(map(str, [*answer.facts, answer.hint]))
     return retry_commands_in(text)[0]
 
 
