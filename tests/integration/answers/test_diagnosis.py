@@ -3,6 +3,7 @@
 import asyncio
 import json
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -87,11 +88,12 @@ def test_the_overview_shows_no_zero_while_it_counts(installation, monkeypatch):
     def slow_passed(*arguments, counts=True):
         return never() if counts else passed(*arguments, counts=False)
 
-    monkeypatch.setattr("everbell.usecases.recent.WAIT_S", 0.01)
     monkeypatch.setattr(ledger, "count", never)
     monkeypatch.setattr(overview, "passed", slow_passed)
 
-    html = installation.server.open("").html
+    # The installation patches this too, and `monkeypatch` would bring its value back afterwards.
+    with patch("everbell.usecases.recent.WAIT_S", 0.01):
+        html = installation.server.open("").html
 
     assert "0 planned runs" not in html
     assert "No failures" not in html

@@ -285,7 +285,7 @@ async def test_the_advice_of_why_leaves_out_an_earlier_outage(small):
     explanation = await why(small.services, job)
 
     [advice] = [fact for fact in explanation.facts if "failed retry" in fact]
-    _, since = advice.rstrip("`").split("--since ")
+    _, since = str(advice).rstrip("`").split("--since ")
     since_us = to_us(datetime.fromisoformat(since))
     assert await repair(small, from_us=since_us) == {"export": [3, 4]}
 
