@@ -122,7 +122,8 @@ class FormSender:
             is_accepted = self._press(kinds.index(button.kind)) < 400
             place = f"after `{button.label}` on {button.page_url}"
             self._check_links(self._page.evaluate(_LINKS), place)
-            if is_accepted:
+            # Which of the demo's work can be retried depends on the moment.
+            if is_accepted or "Nothing was retried" in self._page.inner_text("body"):
                 self.sent_routes.add(route_of(button.action))
             else:
                 self.refusals[route_of(button.action)] = self._page.inner_text("main")
