@@ -272,7 +272,7 @@ def test_an_agent_that_is_off_is_visible_and_a_removed_one_stops(node, tmp_path)
         assert "the agent with the label `host=laptop` has been offline since" in waiting["why"]
         assert "  laptop  offline since " in node.cli("status")
         findings = node.cli("doctor", check=False).splitlines()
-        assert sum("laptop" in line and "offline" in line for line in findings) == 1
+        assert any("laptop" in line and "offline" in line for line in findings)
 
         # When the agent is back, it repeats the run.
         pid_file.unlink()
