@@ -229,7 +229,7 @@ async def test_all_lists_agree_on_what_waits_and_why_also_behind_a_breaker(
     for run in runs:
         explanation = await explain_run.why_run(world.services, run, jobs_by_id[run.key.job_id])
         assert str(cause_in_status[run.id]).startswith(str(cause_in_list[run.id]))
-        assert explanation.startswith(cause_in_list[run.id])
+        assert explanation.startswith(str(cause_in_list[run.id]))
 
     # Only the runs of `soon` name the breaker, and only they are findings of `verify`.
     cause_in_verify = {found.finding.run: found.finding.why for found in verified.findings}
