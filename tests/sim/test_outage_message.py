@@ -204,7 +204,7 @@ async def test_an_alert_without_late_hears_nothing_of_a_run_that_catches_up(smal
     receivers = await with_alert(small, on=("failure", "missed"))
     await small.job("sync", schedule="3 8 * * *")
 
-    await outage(small, receivers, 200)
+    await outage(small, receivers, 900)
     await watched(small)
 
     assert receivers.received == []
@@ -227,3 +227,14 @@ async def test_a_start_with_a_clock_that_is_ahead_silences_no_later_alert(small)
     await watched(small, 600)
 
     assert ("render", "late") in receivers.events
+
+
+@on_small_cluster()
+async def test_a_reboot_that_makes_no_run_late_sends_nothing(small):
+    receivers = await with_alert(small)
+    await small.job("sync", schedule="3 8 * * *")
+
+    await outage(small, receivers, 200)
+    await watched(small)
+
+    assert receivers.received == []

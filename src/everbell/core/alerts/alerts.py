@@ -236,7 +236,8 @@ async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: in
     if await store.recall([reported_scope(alert, "late", run)]):
         return False
     outages = await read_outages(store, [alert.id])
-    if any(outage.covers(run.key.slot_us, now_us) for outage in outages):
+    slot_us = run.key.slot_us
+    if any(outage.covers(slot_us, now_us) and outage.made_late(slot_us) for outage in outages):
         return False
     examiner = Examiner(store, now_us)
 

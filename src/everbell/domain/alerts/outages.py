@@ -34,6 +34,10 @@ class ReportedOutage(NamedTuple):
         """The earliest slot that counts. A run that was still waiting at the stop wasn't late."""
         return self.from_us - LATE_US
 
+    def made_late(self, slot_us: int) -> bool:
+        """Return whether a slot of the outage was already late at its end."""
+        return slot_us + LATE_US <= self.to_us
+
     def covers(self, slot_us: int, now_us: int) -> bool:
         """Return whether the outage explains why a slot is late or missed.
 

@@ -49,11 +49,12 @@ class _Effect:
             parts.append(f"{count(self.missed, 'run')} won't run")
         return "; ".join(parts) or "still waits for a machine"
 
-    def event_for(self, alert: Job) -> AlertOn | None:
-        """Return the event as which an alert reports this; None = it has switched that off."""
+    def event_for(self, alert: Job, outage: ReportedOutage) -> AlertOn | None:
+        """Return the event as which an alert reports this; None = it doesn't."""
         if self.missed and has_event(alert, "missed"):
             return "missed"
-        is_late = bool(self.caught_up) or self.run is None
+        is_delayed = bool(self.caught_up) or self.run is None
+        is_late = is_delayed and outage.made_late(self.first.slot_us)
         return "late" if is_late and has_event(alert, "late") else None
 
 
@@ -68,7 +69,9 @@ async def read_outage_message(
     [alert] = alerts
     effects = {key.job_id: _Effect(key) for key in undecided if key.slot_us >= outage.first_slot_us}
     effects |= await _read_effects(store, alert.project_id, outage)
-    job_ids = sorted(job_id for job_id, effect in effects.items() if effect.event_for(alert))
+    job_ids = sorted(
+        job_id for job_id, effect in effects.items() if effect.event_for(alert, outage)
+    )
     affected: list[tuple[Job, _Effect]] = []
     for start in range(0, len(job_ids), PAGE):
         jobs = await store.get_jobs(job_ids[start : start + PAGE])
@@ -197,7 +200,7 @@ def _commands(
 def _event(alert: Job, outage: ReportedOutage, job: Job, effect: _Effect) -> dict[str, Any]:
     """Return a job's part of the outage for programs, with the fields of any other event."""
     run = effect.run
-    on = effect.event_for(alert)
+    on = effect.event_for(alert, outage)
     return {
         "event": on,
         "job": job.name,
