@@ -3,13 +3,14 @@
 import json
 import os
 import signal
-from contextlib import closing
+from contextlib import closing, suppress
+from pathlib import Path
 
 import apsw
 import pytest
 
 from support.callers.cli import everbell
-from support.processes.nodes import NodeProcess
+from support.processes.nodes import NodeProcess, until
 
 pytestmark = pytest.mark.system
 
@@ -40,13 +41,20 @@ def test_the_node_makes_the_change_in_the_name_of_the_person_who_used_sudo(node)
     assert "apsw" not in done.stderr  # the command hasn't opened the database
 
 
+def is_suspended(pid):
+    statuses = Path(f"/proc/{pid}/task").glob("*/status")
+    with suppress(OSError):  # a thread has ended meanwhile
+        return all("(stopped)" in status.read_text() for status in statuses)
+    return False
+
+
 def suspend_between_writes(node):
     """A node that is suspended in a write would lock the database, which is another scenario."""
     with closing(apsw.Connection(str(node.directory / "everbell.db"))) as database:
         database.set_busy_timeout(60_000)
         database.execute("BEGIN IMMEDIATE")
         node.process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED | os.WNOWAIT)
+        until(lambda: is_suspended(node.process.pid), 60, "the node is suspended")
 
 
 def test_a_suspended_node_does_not_repeat_a_change_later(node):
