@@ -82,7 +82,7 @@ def second_of(run):
 
 def without_last_digit(text):
     """Return a text without the last digit of its times: a claim from the queue takes a moment."""
-    return re.sub(r"(\d\d:\d\d:\d)\d", r"\1x", text)
+    return re.sub(r"(\d\d:\d\d:\d)\d", r"\1x", str(text))
 
 
 async def job_snapshot(small, job):
