@@ -29,7 +29,7 @@ from everbell.config.secrets import (
 from everbell.domain.cluster.node import LIVING
 from everbell.domain.errors import ConflictError, UsageError
 from everbell.domain.file_text import file_text
-from everbell.domain.messages import Do
+from everbell.domain.messages import Do, Written
 from everbell.domain.secrets.secrets import key_id
 from everbell.system import SystemClock, SystemEntropy
 from everbell.usecases.secrets import change_key
@@ -111,22 +111,24 @@ def get_secret(name: str, project: str | None) -> None:
     print_record(connect(state()).call("secrets_get", name, query={"project": project}), SECRETS)
 
 
-_AFTER_REKEY = """\
-if .everbell has leaked, this is not enough. Anyone with the old file can still:
-  - use the admin credential in it, and any credential created with that
-  - sign callbacks and compute the ping URLs and start URLs
-  - join a cluster and read its database
-`everbell secret rekey --leaked` replaces these. Then rotate the values of the secrets."""
-_AFTER_LEAK = """\
-these steps remain:
-  - give each program a new API key: `everbell credential create`, with the old key's
-    --scope, --project and --expires-at; the default is valid in all projects, for ever
-  - give receivers of callbacks their project's new signing secret: `everbell project secret`
-  - give each job that runs elsewhere its new ping URL: `everbell job get NAME`
-  - give each webhook its new start URL: `everbell job get NAME`
-  - change each password and token at its issuer, then `everbell secret rotate NAME`
-  - look for jobs and changes that aren't yours in the audit log: GET /audit
-  - make a new backup: older ones need the old secrets"""
+_AFTER_REKEY: tuple[Written, ...] = (
+    "if .everbell has leaked, this is not enough. Anyone with the old file can still:",
+    "  - use the admin credential in it, and any credential created with that",
+    "  - sign callbacks and compute the ping URLs and start URLs",
+    "  - join a cluster and read its database",
+    t"`{Do('secret rekey --leaked')}` replaces these. Then rotate the values of the secrets.",
+)
+_AFTER_LEAK: tuple[Written, ...] = (
+    "these steps remain:",
+    t"  - give each program a new API key: `{Do('credential create')}`, with the old key's",
+    "    --scope, --project and --expires-at; the default is valid in all projects, for ever",
+    t"  - give receivers of callbacks their project's new signing secret: `{Do('project secret')}`",
+    t"  - give each job that runs elsewhere its new ping URL: `{Do('job get NAME')}`",
+    t"  - give each webhook its new start URL: `{Do('job get NAME')}`",
+    t"  - change each password and token at its issuer, then `{Do('secret rotate NAME')}`",
+    "  - look for jobs and changes that aren't yours in the audit log: GET /audit",
+    "  - make a new backup: older ones need the old secrets",
+)
 
 
 @secret.command("rekey")
@@ -158,7 +160,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
         say(f"encrypted {count(number, 'secret')} with the new key {key}")
         if leaked:
             leaked_key.replace_secrets(loaded, secrets)
-    for line in (_AFTER_LEAK if leaked else _AFTER_REKEY).splitlines():
+    for line in _AFTER_LEAK if leaked else _AFTER_REKEY:
         say(line)
     path = secrets_path(loaded.secrets_home)
     if leaked and loaded.settings.cluster.members:
