@@ -191,15 +191,19 @@ def retry_command(
     since_us: int | None = None,
     zone: ZoneInfo | None = None,
     never_ran: bool = False,
+    earlier: bool = False,
 ) -> Text:
     """Return the command for one job, or with None for all jobs of the project.
 
     ``since_us`` is the earliest undone slot; earlier ones may have been repaired by hand.
-    ``never_ran`` adds missed slots. Only ``SlotRetry`` adds ``at_most_once``.
+    ``never_ran`` adds missed slots, and ``earlier`` those before the latest. Only ``SlotRetry``
+    adds ``at_most_once``.
     """
     words = ["failed retry"]
     if job is None:  # otherwise, the command would leave out the slots in a script
         words.append("--include scheduled")
+    if earlier:
+        words.append("--include earlier")
     if never_ran:
         words.append("--include never_ran")
     if job is not None:

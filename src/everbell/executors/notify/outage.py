@@ -1,7 +1,6 @@
 """The message after an outage: when no node ran, what catches up, and what won't run."""
 
 from dataclasses import dataclass
-from shlex import quote
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -10,13 +9,12 @@ from everbell.domain.alerts.outages import ReportedOutage
 from everbell.domain.amounts import count
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import AlertOn
-from everbell.domain.projects.hints import DEFAULT_PROJECT, project_flag
+from everbell.domain.projects.hints import DEFAULT_PROJECT
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.states import FINAL
-from everbell.domain.schedule.base import aware
 from everbell.domain.times import MINUTE_US, US, iso, local_text, rough_duration
-from everbell.domain.work.advice import Selection, can_repeat
+from everbell.domain.work.advice import Selection, can_repeat, retry_command
 from everbell.domain.work.each_slot import each_slot_counts
 from everbell.executors.notify.commands import IF_EACH_COUNTS, Command
 from everbell.executors.notify.message import LISTED, Message, SummaryLine
@@ -177,9 +175,10 @@ def _commands(
     """Return a command for each job. One for all would also run each slot of the frequent jobs."""
 
     def retry_each(name: str, since_us: int) -> str:
-        since = aware(since_us, zone).isoformat(timespec="seconds")
-        options = f"--job {quote(name)} --since {since}{project_flag(project)}"
-        return f"everbell failed retry --include earlier --include never_ran {options}"
+        command = retry_command(
+            project, name, since_us=since_us, zone=zone, never_ran=True, earlier=True
+        )
+        return str(command)
 
     owing = [(job, effect) for job, effect in affected if effect.missed and can_repeat(job)]
     commands = []
