@@ -60,7 +60,7 @@ class EverbellError(Exception):
 
     @property
     def hint(self) -> str:
-        """What to do next; "" = there is no advice."""
+        """What to do next; "" = the error has no hint."""
         return str(self.advice)
 
 
