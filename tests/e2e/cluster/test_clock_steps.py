@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from support.effort import deep_except
 from support.processes import program
 from support.processes.agents import AgentProcess, as_admin
 from support.processes.nodes import FAST_NODE, NodeProcess, until
@@ -43,7 +44,7 @@ def shift_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[in
     return clock.set_ahead
 
 
-@pytest.fixture(params=["sqlite", "postgres"])
+@pytest.fixture(params=deep_except(["sqlite"], among=["sqlite", "postgres"]))
 def node(
     request: pytest.FixtureRequest,
     new_node: Callable[..., NodeProcess],

@@ -324,10 +324,16 @@ def test_the_private_parts_of_aiohttp_and_uvicorn_work_in_their_lowest_versions(
 
 
 @pytest.mark.requires("postgres", "pgbouncer")
-@pytest.mark.timeout(600)
-def test_the_lowest_asyncpg_obeys_the_contract_through_a_transaction_pooler(tmp_path):
+@pytest.mark.parametrize(
+    "part",
+    [
+        pytest.param("::TestClaims", id="claims"),
+        pytest.param("", id="all", marks=pytest.mark.deep),
+    ],
+)
+def test_the_lowest_asyncpg_obeys_the_contract_through_a_transaction_pooler(tmp_path, part):
     # The driver must send a statement without a name again, and begin transactions with `execute`.
-    assert_tests_pass(LOWEST_PYTHON, ["contract/stores/test_pooled_contract.py"], tmp_path)
+    assert_tests_pass(LOWEST_PYTHON, [f"contract/stores/test_pooled_contract.py{part}"], tmp_path)
 
 
 @pytest.mark.deep

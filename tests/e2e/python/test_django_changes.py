@@ -15,6 +15,7 @@ from textwrap import dedent
 
 import pytest
 
+from support.effort import deep_except
 from support.offline.loopback_only import python_path
 from support.processes.nodes import until
 
@@ -156,7 +157,7 @@ def on_sqlite(tmp_path):
     return deployed(tmp_path, sqlite("db.one"))
 
 
-@pytest.fixture(params=["on_postgres", "on_sqlite"])
+@pytest.fixture(params=deep_except(["on_postgres"], among=["on_postgres", "on_sqlite"]))
 def shop(request):
     return request.getfixturevalue(request.param)
 

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from support.processes.nodes import until
-from support.versions.releases import RELEASE_1_13, ReleasedNode
+from support.versions.releases import DATABASES, RELEASE_1_13, ReleasedNode
 
 pytestmark = pytest.mark.e2e
 
@@ -37,7 +37,7 @@ def call(url):
     return {"kind": "http", "url": url, "method": "GET"}
 
 
-@pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
+@pytest.mark.parametrize("database", DATABASES)
 def test_an_upgraded_project_can_call_its_old_hosts_and_no_others(url, tmp_path, receiver):
     with closing(ReleasedNode(RELEASE_1_13, tmp_path / "node", url)) as old:
         # The project's key stores a job that calls the receiver, an alert, and deletes a job.

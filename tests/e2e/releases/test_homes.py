@@ -9,7 +9,7 @@ import pytest
 from support.callers.cli import everbell
 from support.processes.agents import AgentProcess, as_admin
 from support.processes.nodes import NodeProcess, until
-from support.versions.releases import PREVIOUS, ROOT, ReleasedNode
+from support.versions.releases import DATABASES, PREVIOUS, ROOT, ReleasedNode
 
 pytestmark = pytest.mark.e2e
 
@@ -53,7 +53,7 @@ def test_a_stored_script_keeps_its_behaviour_when_its_file_is_applied_again(old)
 
 
 @pytest.mark.requires("root")
-@pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
+@pytest.mark.parametrize("database", DATABASES)
 def test_doctor_lists_the_jobs_that_left_files_before_the_upgrade(url, tmp_path):
     with closing(ReleasedNode(PREVIOUS, tmp_path / "node", url)) as old:
         old.start()

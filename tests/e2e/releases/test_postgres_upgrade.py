@@ -126,8 +126,12 @@ def prepare_by_psql(old, url):
     ("release", "upgrade", "raise_token_and_hold"),
     [
         pytest.param(PREVIOUS, keep_the_node, prepare_by_activation, id="previous"),
-        pytest.param(RELEASE_1_8, replace_the_node, prepare_by_restore, id="1.8"),
-        pytest.param(RELEASE_1_4, replace_the_node, prepare_by_restore, id="1.4"),
+        pytest.param(
+            RELEASE_1_8, replace_the_node, prepare_by_restore, id="1.8", marks=pytest.mark.deep
+        ),
+        pytest.param(
+            RELEASE_1_4, replace_the_node, prepare_by_restore, id="1.4", marks=pytest.mark.deep
+        ),
         pytest.param(
             RELEASE_1_2, replace_the_node, prepare_by_psql, id="1.2", marks=pytest.mark.deep
         ),

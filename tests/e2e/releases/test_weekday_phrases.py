@@ -28,6 +28,7 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.usecases.context import LOCAL
 from everbell.usecases.database.upgrade import correct_phrases
 from everbell.usecases.ledger.verify import VerifyRequest, verify
+from support.effort import deep_except
 from support.versions import phrase_job
 from support.versions.releases import RELEASES, ReleasedNode, environment
 
@@ -139,7 +140,7 @@ def days_of_successful_runs(time):
     return [slot[5:10] for slot in slots]
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", deep_except(["after the 1st"], among=CASES))
 def test_the_upgrade_neither_repeats_nor_loses_a_run_of_the_month(name, databases, tmp_path):
     case = CASES[name]
     path = shutil.copytree(databases, tmp_path / "copy") / name

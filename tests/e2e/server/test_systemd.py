@@ -678,6 +678,7 @@ def unit_of_1_0(has_sandbox):
 
 @pytest.mark.parametrize("has_sandbox", [False, True], ids=["no sandbox", "sandbox"])
 @pytest.mark.requires("git-history")
+@pytest.mark.deep
 def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sandbox):
     # Version 1.0 had no `everbell-tmp`, the unit that keeps the sandbox's /tmp through a restart.
     old_unit = unit_of_1_0(has_sandbox)
@@ -714,6 +715,7 @@ def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sa
     assert "nothing to change" in as_root(machine, "service install")
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("gate")
 def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine):
     # Version 1.2 gets a program and a database of its own.

@@ -35,7 +35,7 @@ def seed(demo, tmp_path):
     demo.cli("alert", "create", "ops", "--to", demo.url, "--on", "parked", "-p", "demo")
     demo.cli("job", "create", "elsewhere", "--external", "--every", "1h")
     long_name = "long-" + "x" * 150
-    demo.cli("job", "create", long_name, "--", "sleep", "600")
+    demo.cli("job", "create", long_name, "--", "sleep", "3600")  # outlasts every test
 
     # A run gives up waiting for a job that fails.
     demo.cli("job", "create", "hooked", "--start-url", "--every", "1s", "--once", "--", "false")

@@ -3,11 +3,12 @@
 import pytest
 
 from everbell.web.table import ROUTES
+from support.effort import IS_DEEP, deep_except
 from support.walk.dashboard import PASSWORD, Dashboard, PostgresCopies, SqliteCopies
 from support.walk.seed import change, seed
 from support.walk.walker import Walk
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(2400 if IS_DEEP else 1200)]
 UNREACHABLE = {
     "jobs/preview",  # only a script sends it
     "switch",  # only for a person from an identity provider, with several access rules
@@ -16,7 +17,7 @@ UNREACHABLE = {
 
 @pytest.fixture
 def on_sqlite(sqlite_file):
-    return SqliteCopies(sqlite_file), 2
+    return SqliteCopies(sqlite_file), 2 if IS_DEEP else 1
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ def report(walked):
     )
 
 
-@pytest.mark.parametrize("database", ["on_sqlite", "on_postgres"])
+@pytest.mark.parametrize("database", deep_except(["on_sqlite"], among=["on_sqlite", "on_postgres"]))
 async def test_an_administrator_reaches_each_route_and_meets_no_fault(request, walk_as, database):
     walked = await walk_as(*request.getfixturevalue(database), role="admin")
 
