@@ -2,7 +2,7 @@
 
 Its README names ``/jobs``, but its server listens below ``/scheduler``, so its clients call paths
 such as ``POST /scheduler/jobs``. They send a job as JSON or as a form:
-``name=ping&frequency=60&repeat=true&script=...``. The ordinary routes in ``api/routes_jobs.py``
+``name=ping&frequency=60&repeat=true&script=...``. The ordinary routes for jobs in ``api``
 serve them, and use this module for what differs.
 """
 

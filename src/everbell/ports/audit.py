@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Protocol, Self
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
+from everbell.ports.idempotent_responses import Receipt
 
 PURGE_MAX = 2000
 """How many expired rows of a table one call deletes. More would delay the writes of runs."""
@@ -22,8 +23,8 @@ class AuditStore(Protocol):
     - ``purge_audit`` removes up to ``limit`` entries from before ``before_us``, oldest first.
     """
 
-    def audited(self, entry: AuditEntry) -> Self:
-        """Return the store that records the entry with its next change."""
+    def audited(self, entry: AuditEntry, receipt: Receipt | None = None) -> Self:
+        """Return the store that records the entry, and the receipt, with its next change."""
         ...
 
     async def list_audit(

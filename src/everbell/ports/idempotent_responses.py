@@ -1,9 +1,19 @@
 """The storage of responses to requests that have an idempotency key."""
 
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, Protocol
 
 from everbell.domain.secrets.idempotent_responses import RequestAnswer
+from everbell.ports.bulk import Remembered
+
+
+class Receipt(NamedTuple):
+    """What a request with an idempotency key stores in the transaction of its change."""
+
+    plans: Sequence[Remembered]
+    """If one of their keys has a value, nothing is stored, and the change raises StoreConflict."""
+    respond: Callable[[Any], RequestAnswer] | None = None
+    """Builds the answer from the change's result. It may be called again, and in another thread."""
 
 
 class AnswerStore(Protocol):

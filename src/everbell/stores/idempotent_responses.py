@@ -10,6 +10,7 @@ from string.templatelib import Template
 
 from msgspec.structs import astuple
 
+from everbell.domain.errors import StoreConflict
 from everbell.domain.secrets.idempotent_responses import PLAIN, RequestAnswer, plain_answer
 from everbell.ports.store import PAGE_BYTES
 from everbell.stores.sql import Sql
@@ -17,6 +18,11 @@ from everbell.stores.sql import Sql
 _KEY = "credential_id, route, key"
 _COLUMNS = f"{_KEY}, at_us, key_id, sealed"
 _PAGE_ROWS = 200
+
+
+def key_taken() -> StoreConflict:
+    """Return the error of a change whose receipt has a plan that is stored already."""
+    return StoreConflict("another request has used this idempotency key", hint="try again")
 
 
 async def keep_answer(sql: Sql, answer: RequestAnswer) -> None:

@@ -26,8 +26,8 @@ async def remember_many(sql: Sql, entries: Sequence[Remembered]) -> list[bytes |
     The first write wins, which lets nodes agree. Reading and then writing is only safe with a
     single writer, so PostgreSQL has its own version.
     """
-    stored = await _stored_values(sql, entries)
-    await _store(sql, [entry for entry in entries if (entry.scope, entry.key) not in stored])
+    stored = await stored_values(sql, entries)
+    await store(sql, [entry for entry in entries if (entry.scope, entry.key) not in stored])
     return [stored.get((entry.scope, entry.key)) for entry in entries]
 
 
@@ -36,7 +36,7 @@ async def revise_many(sql: Sql, revisions: Sequence[Revision]) -> list[bool]:
     entries = [revision.new for revision in revisions]
     # Sorted, so that two nodes lock the same rows in the same order.
     await sql.lock(t"{_values_query(sql, sorted(entries))} FOR UPDATE OF r")
-    values = await _stored_values(sql, entries)
+    values = await stored_values(sql, entries)
 
     # Apply the revisions in order, so that a later one for the same key sees the earlier one.
     revised: dict[tuple[str, str], Remembered] = {}
@@ -47,7 +47,7 @@ async def revise_many(sql: Sql, revisions: Sequence[Revision]) -> list[bool]:
             values[new.scope, new.key] = new.value
             revised[new.scope, new.key] = new
         answers.append(is_unchanged)
-    await _store(sql, revised.values())
+    await store(sql, revised.values())
     return answers
 
 
@@ -61,12 +61,13 @@ def _values_query(sql: Sql, entries: Iterable[Remembered]) -> Template:
     """
 
 
-async def _stored_values(sql: Sql, entries: Iterable[Remembered]) -> dict[tuple[str, str], bytes]:
+async def stored_values(sql: Sql, entries: Iterable[Remembered]) -> dict[tuple[str, str], bytes]:
+    """Return the values that the keys of these entries have, by scope and key."""
     value_rows = await sql.many_rows(_values_query(sql, entries), width=3)
     return {(scope, key): bytes.fromhex(value) for scope, key, value in value_rows}
 
 
-async def _store(sql: Sql, entries: Collection[Remembered]) -> None:
+async def store(sql: Sql, entries: Collection[Remembered]) -> None:
     """Insert or replace values."""
     if not entries:
         return

@@ -49,9 +49,9 @@ class _Metered:
         self._clock = clock
         self._metrics = metrics
 
-    def audited(self, entry: Any) -> _Metered:
+    def audited(self, entry: Any, receipt: Any = None) -> _Metered:
         """See AuditStore."""
-        return _Metered(self._store.audited(entry), self._clock, self._metrics)
+        return _Metered(self._store.audited(entry, receipt), self._clock, self._metrics)
 
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(self._store, name)

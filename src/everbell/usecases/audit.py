@@ -12,6 +12,7 @@ from everbell.domain.remembered import FOREVER_US, Topic, topic
 from everbell.domain.rights.levels import Rights
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.domain.times import DAY_US
+from everbell.ports.idempotent_responses import Receipt
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
 
@@ -23,7 +24,7 @@ NAMESAKES_MAX = 200
 """How many deleted jobs of one name are checked for a project's administrator."""
 
 
-def audited_store(
+def audited_store(  # noqa: PLR0913  (most callers give none of the keywords)
     services: Services,
     actor: Actor,
     what: str,
@@ -33,6 +34,7 @@ def audited_store(
     project_id: int | None = None,
     after: object = None,
     detail: str = "",
+    receipt: Receipt | None = None,
 ) -> Store:
     """Return a store that records the next change in the audit log, in the same batch.
 
@@ -42,22 +44,21 @@ def audited_store(
     goes in front of the actor's reason.
     """
     kind = what.partition(".")[0]
-    return services.store.audited(
-        AuditEntry(
-            at_us=services.clock.now_us(),
-            who=actor.name,
-            credential_id=actor.credential_id,
-            address=actor.address,
-            request_id=actor.request_id,
-            reason="; ".join(dict.fromkeys(filter(None, (detail, actor.reason)))),
-            what=what,
-            kind=kind,
-            target=str(target),
-            project_id=project_id,
-            before=digest(before),
-            after=digest(after),
-        )
+    entry = AuditEntry(
+        at_us=services.clock.now_us(),
+        who=actor.name,
+        credential_id=actor.credential_id,
+        address=actor.address,
+        request_id=actor.request_id,
+        reason="; ".join(dict.fromkeys(filter(None, (detail, actor.reason)))),
+        what=what,
+        kind=kind,
+        target=str(target),
+        project_id=project_id,
+        before=digest(before),
+        after=digest(after),
     )
+    return services.store.audited(entry, receipt)
 
 
 async def list_all(

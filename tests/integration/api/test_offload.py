@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from everbell.api import file_drafts, routes_jobs
+from everbell.api import file_drafts, routes_new_jobs
 from everbell.api.app import create_app
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.serving import bodies, json_text
@@ -57,7 +57,7 @@ async def test_no_request_computes_on_the_event_loop(world, monkeypatch):
     watch(ExcludingSchedule, "previous_us")
     watch(json_text, "_duplicate_key")
     watch(bodies, "convert")
-    watch(routes_jobs, "to_draft")
+    watch(routes_new_jobs, "to_draft")
     watch(file_drafts, "to_draft")
     app = create_app(world.services, offload=RequestThreads(time.thread_time).request)
     client = AsgiClient(app, local=True)

@@ -37,8 +37,8 @@ class _Calls:
         self._store = store
         self._measure = measure
 
-    def audited(self, entry):
-        return _Calls(self._store.audited(entry), self._measure)
+    def audited(self, entry, receipt=None):
+        return _Calls(self._store.audited(entry, receipt), self._measure)
 
     def __getattr__(self, verb):
         if verb in _HIDDEN:

@@ -92,8 +92,8 @@ class BlockingStore:
                 wait_for(store.close())
                 thread.submit(runner.close).result()
 
-    def audited(self, entry):
-        return BlockingStore(self._store.audited(entry), self._wait_for)
+    def audited(self, entry, receipt=None):
+        return BlockingStore(self._store.audited(entry, receipt), self._wait_for)
 
     async def heartbeat(self, node):
         """Hide the server's clock, which doesn't follow virtual time."""

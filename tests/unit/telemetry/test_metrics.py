@@ -273,7 +273,7 @@ class FakeStore:
     async def finish(self, finishes, now_us):
         raise StoreUnavailable("away")
 
-    def audited(self, entry):
+    def audited(self, entry, receipt):
         return FakeStore()
 
 

@@ -8,6 +8,7 @@ from everbell.stores.common import CommonStore
 from everbell.stores.dialect import POSTGRES, Dialect
 from everbell.stores.postgres.pool import Pool
 from everbell.stores.postgres.queries.audit import with_entry
+from everbell.stores.postgres.queries.receipts import with_receipt
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.sql import Operation
@@ -41,7 +42,12 @@ class Connected(CommonStore):
             sql.affects_claims = affects_claims
             return await operation(sql)
 
-        return await self._queries.write(with_entry(self._entry, change))
+        return await self._write(change)
+
+    def _write[T](self, operation: Callable[[PostgresSql], Awaitable[T]]) -> Awaitable[T]:
+        """Run an operation in a transaction, with the store's audit entry and receipt, if any."""
+        audited = with_entry(self._entry, operation)
+        return self._queries.write(with_receipt(self._receipt, audited))
 
     async def _change_shared(self, statement: Callable[[Dialect], Template]) -> int:
         return len(await self._session.fetch_all(t"{statement(POSTGRES)} RETURNING 1"))
@@ -62,15 +68,10 @@ def reads[**P, T](
 def writes[**P, T](
     operation: Callable[Concatenate[PostgresSql, P], Awaitable[T]],
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
-    """Return a method that runs an operation in a transaction.
-
-    If the store has an audit entry (``_entry``), a change stores it in the same transaction.
-    """
+    """Return a method that runs an operation in a transaction."""
 
     async def call(self: Connected, /, *args: P.args, **named: P.kwargs) -> T:
-        return await self._queries.write(
-            with_entry(self._entry, lambda sql: operation(sql, *args, **named))
-        )
+        return await self._write(lambda sql: operation(sql, *args, **named))
 
     return call
 

@@ -137,10 +137,7 @@ class Recording:
     def execute(self, sql: str, values: Iterable[Any] = ()) -> Rows:
         """Return the rows of a statement. Raises apsw.ConstraintError."""
         if sql == TOTAL_CHANGES:
-            # The audit log asks whether the operation has changed a row. rqlite's own total
-            # would include the writes of other operations.
-            total = sum(map(self._changes, self._writes()))
-            return Rows([(total,)])
+            return Rows([(self.total_changes(),)])
         if self._position == len(self.steps):
             self.steps.append(_Step(sql, values))
         step = self.steps[self._position]
@@ -165,6 +162,10 @@ class Recording:
         """Return how many rows the last write changed."""
         *_, last_write = self._writes()
         return self._changes(last_write)
+
+    def total_changes(self) -> int:
+        """Return how many rows the operation has changed. rqlite's own total includes others'."""
+        return sum(map(self._changes, self._writes()))
 
     def _writes(self) -> Iterator[_Step]:
         return (step for step in self.steps[: self._position] if step.is_write)

@@ -12,6 +12,7 @@ import apsw
 from everbell.stores.common import CommonStore
 from everbell.stores.sql import Operation
 from everbell.stores.sqlite.queries.audit import with_entry
+from everbell.stores.sqlite.queries.receipts import with_receipt
 from everbell.stores.sqlite.queries.shared import run_shared
 
 
@@ -73,7 +74,8 @@ class Connected(CommonStore):
                 self._writer.has_traces = True
             return operation(cursor)
 
-        return self._writer.call(with_entry(self._entry, change))
+        audited = with_entry(self._entry, change)
+        return self._writer.call(with_receipt(self._receipt, audited))
 
 
 def reads[**P, T](

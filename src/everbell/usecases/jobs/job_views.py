@@ -29,19 +29,17 @@ async def jobs(
     actor: Actor,
     stored: Sequence[Job],
     *,
-    are_new: bool = False,
     last: Mapping[int, LastRuns] | None = None,
 ) -> list[JobOut]:
     """Show jobs, with their projects and latest runs.
 
     The values of headers and variables are only shown to users who can change the job.
-    ``are_new``: this request has created the jobs, so they have no runs to read. ``last``: their
-    ``last_runs_of``, if the caller has already read them.
+    ``last``: their ``last_runs_of``, if the caller has already read them.
     """
     owners = await by_ids(services, {job.project_id for job in stored})
     if last is None:
         now_us = services.clock.now_us()
-        last = {} if are_new else await last_runs_of(services.store, stored, now_us)
+        last = await last_runs_of(services.store, stored, now_us)
 
     # A job without a run that has begun may still have had one before the kept history. If it is
     # that old, report for how many days we know that it hasn't run (`no_run_days`).
@@ -61,6 +59,11 @@ async def jobs(
         else:
             shown_jobs.append(masked_job(shown))
     return shown_jobs
+
+
+def new_job(services: Services, job: Job, owner: Project) -> JobOut:
+    """Show a job to the caller that is creating it. It has no runs, so nothing is read."""
+    return _with_urls(services, _job(job, owner, LastRuns()), job)
 
 
 def _with_urls(services: Services, shown: JobOut, job: Job) -> JobOut:

@@ -21,6 +21,7 @@ from everbell.domain.projects.project import Project
 from everbell.domain.questions import Doubt
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
+from everbell.ports.idempotent_responses import Receipt
 from everbell.ports.observer import Change
 from everbell.ports.store import DefinitionStore, JobFilter, Page
 from everbell.usecases.audit import audited_store, keep_name
@@ -34,7 +35,13 @@ TRIES = 5
 
 
 async def create(
-    services: Services, actor: Actor, name: str, description: str = "", uuid: str = ""
+    services: Services,
+    actor: Actor,
+    name: str,
+    description: str = "",
+    uuid: str = "",
+    *,
+    receipt: Receipt | None = None,
 ) -> Project:
     """Store a new project. Raises ForbiddenError, ValidationError, ConflictError."""
     actor.require("write")
@@ -42,7 +49,7 @@ async def create(
     _check(name, description)
     _require_for_rules(services, actor, name, uuid)
     now_us = services.clock.now_us()
-    return await audited_store(services, actor, "project.create").add_project(
+    return await audited_store(services, actor, "project.create", receipt=receipt).add_project(
         Project(
             id=0,
             uuid=uuid or uuid7(services.clock, services.entropy),

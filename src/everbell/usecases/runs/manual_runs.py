@@ -22,6 +22,7 @@ from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.domain.runs.states import FINAL
 from everbell.domain.work.advice import retry_command
 from everbell.domain.work.each_slot import SlotReason, why_each_slot_counts
+from everbell.ports.idempotent_responses import Receipt
 from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.runs import runs
@@ -36,10 +37,13 @@ async def start(
     *,
     reason: str = "",
     given: RunInput = NO_INPUT,
+    receipt: Receipt | None = None,
 ) -> Run:
     """Queue a run of the job now. Raises Question, and what ``runs.trigger`` does."""
     await confirm(services, actor, [job], has_input=given != NO_INPUT)
-    return await runs.trigger(services, job, key, reason=reason, given=given, actor=actor)
+    return await runs.trigger(
+        services, job, key, reason=reason, given=given, actor=actor, receipt=receipt
+    )
 
 
 async def confirm(

@@ -9,7 +9,7 @@ from everbell.domain.job import Job
 from everbell.domain.messages import Do, Message
 from everbell.domain.reasons import ReasonCode
 from everbell.domain.run import Run, RunKey
-from everbell.domain.run_input import RunInput, encode_input
+from everbell.domain.run_input import RunInput
 from everbell.ports.store import RunFilter
 from everbell.usecases import idempotency
 from everbell.usecases.context import Actor, Services
@@ -36,29 +36,28 @@ async def start(services: Services, actor: Actor, job: Job, delivery: Delivery) 
 
     ``actor`` needs no rights, and only supplies the sender's IP address for the audit log.
     Raises ConflictError if the job is stopped or has too many queued runs, LimitError for too much
-    data, and the errors of ``idempotency.plan``.
+    data, and the errors of ``idempotency.once``.
     """
-    run_input = RunInput(data=delivery.data)
-    # Refuse before `idempotency.plan`, which stores the run's time under the delivery's id. A later
-    # redelivery would otherwise get the time of the refused one.
-    encode_input(run_input)  # only to raise LimitError if the data is too large
     await _refuse_stopped(services, job)
     # The token stands for the rights of the user who gave the job its URL.
-    actor = replace(actor, name=ReasonCode.START_URL.value, scopes=("run", "exec"))
+    sender = replace(actor, name=ReasonCode.START_URL.value, scopes=("run", "exec"))
+
+    async def queue(plan: idempotency.Plan) -> tuple[Run, bool]:
+        run = await runs.trigger(
+            services,
+            job,
+            RunKey(plan.slot_us, job.id, plan.trigger_id),
+            code=ReasonCode.START_URL,
+            reason=delivery.event,
+            given=RunInput(data=delivery.data),
+            actor=sender,
+            receipt=idempotency.receipt(services, plan),
+        )
+        return run, plan.replayed
+
     request = idempotency.KeyedRequest(f"POST /start/{job.uuid}", delivery.id)
-    # The 0 is the number of uuids to reserve: a run needs none.
-    plan = await idempotency.plan(services, actor, request, delivery.body, 0)
-    key = RunKey(plan.slot_us, job.id, plan.trigger_id)
-    run = await runs.trigger(
-        services,
-        job,
-        key,
-        code=ReasonCode.START_URL,
-        reason=delivery.event,
-        given=run_input,
-        actor=actor,
-    )
-    return run, plan.replayed
+    fresh = await idempotency.new_plan(services, sender, request, delivery.body, count=0)
+    return await idempotency.once(services, request, fresh, queue)
 
 
 async def _refuse_stopped(services: Services, job: Job) -> None:

@@ -18,21 +18,26 @@ async def remember_many(session: Session, entries: Sequence[Remembered]) -> list
     return [answers[entry.scope, entry.key] for entry in entries]
 
 
-def _insert_or_read(entries: Sequence[Remembered]) -> Template:
+def insert_new(entries: Sequence[Remembered]) -> Template:
+    """Return the statement that stores the entries whose keys have no value."""
     return t"""
-        WITH given AS (
-            SELECT * FROM {arrays.unnest("text text bytea bigint", entries)}
-            AS g (scope, key, value, at_us)
-        ), inserted AS (
-            -- Sorted, so that two nodes lock the same rows in the same order.
-            INSERT INTO remembered (scope, key, value, at_us)
-            SELECT * FROM given ORDER BY scope, key
-            ON CONFLICT DO NOTHING RETURNING scope, key
-        )
+        INSERT INTO remembered (scope, key, value, at_us)
+        SELECT * FROM {arrays.unnest("text text bytea bigint", entries)}
+        AS g (scope, key, value, at_us)
+        -- Sorted, so that two nodes lock the same rows in the same order.
+        ORDER BY scope, key
+        ON CONFLICT DO NOTHING
+    """
+
+
+def _insert_or_read(entries: Sequence[Remembered]) -> Template:
+    keys = arrays.unnest("text text", [(entry.scope, entry.key) for entry in entries])
+    return t"""
+        WITH inserted AS ({insert_new(entries)} RETURNING scope, key)
         SELECT scope, key, NULL AS earlier FROM inserted
         UNION ALL
         SELECT scope, key, stored.value
-        FROM (SELECT scope, key FROM given EXCEPT SELECT scope, key FROM inserted) refused
+        FROM (SELECT * FROM {keys} AS g (scope, key) EXCEPT SELECT scope, key FROM inserted) refused
         CROSS JOIN LATERAL (
             SELECT value FROM remembered WHERE scope = refused.scope AND key = refused.key OFFSET 0
         ) stored

@@ -20,10 +20,11 @@ def with_entry[T](
         return operation
 
     def both(sql: apsw.Cursor) -> T:
-        untouched = sql.execute(TOTAL_CHANGES).get
+        untouched = sql.connection.total_changes()
         answer = operation(sql)
-        # As a statement: this ends the previous one, whose changes are only counted then.
-        if sql.execute(TOTAL_CHANGES).get != untouched:
+        has_changed = sql.connection.total_changes() != untouched
+        # The changes of an unfinished statement are only counted when the next one ends it.
+        if has_changed or sql.execute(TOTAL_CHANGES).get != untouched:
             for target_entry in targets_of(entry, answer):
                 values = entry_values(target_entry)
                 execute(sql, t"INSERT INTO audit ({COLUMNS:sql}) VALUES ({values:each})")

@@ -31,13 +31,14 @@ def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job]
     with_sizes = t"""
         SELECT id, (SELECT octet_length(definition) FROM definitions WHERE job_id = id)
         FROM {matching} ORDER BY {order_by(where.order, SQLITE, where.lifted):sql}
-        LIMIT {page.limit} OFFSET {page.offset}
+        LIMIT {page.limit + 1} OFFSET {page.offset}
     """
     listed: list[Any] = execute(sql, with_sizes).fetchall()
     if not listed and not page.offset:
         return [], 0
-    page_rows = fitting(listed, lambda row: int(row[1] or 0), page.max_bytes)
-    total = execute(sql, counting).get
+    page_rows = fitting(listed[: page.limit], lambda row: int(row[1] or 0), page.max_bytes)
+    has_all = not page.offset and len(listed) <= page.limit and page.most_counted is None
+    total = len(listed) if has_all else execute(sql, counting).get
 
     whole_jobs = by_ids(job_id for job_id, _ in page_rows)
     return [rows.job(row) for row in execute(sql, whole_jobs)], total

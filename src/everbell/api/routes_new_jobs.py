@@ -1,0 +1,166 @@
+"""The route that creates jobs.
+
+It accepts an ``Idempotency-Key``, so that a client can safely repeat a request whose response was
+lost. The jobs are stored together with the key and the response, which a repetition gets again.
+
+It also serves the Distributed Scheduler's ``/scheduler/jobs``, in the form that its clients expect.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from starlette.responses import Response
+
+from everbell.api.call import REPLAYED, Call, Endpoint, created_in, encode, etag, raw_answer
+from everbell.compat import distributed_scheduler
+from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.domain.job import Job
+from everbell.domain.jobs.notes import note_fields
+from everbell.domain.messages import Text
+from everbell.domain.projects.project import Project
+from everbell.serving.bodies import decode, read_jobs
+from everbell.shapes.earlier_readers import for_reader
+from everbell.shapes.job import to_draft
+from everbell.shapes.job_draft import Draft
+from everbell.shapes.job_forms import JobIn, JobOut
+from everbell.usecases import idempotency
+from everbell.usecases.jobs import job_views, job_warnings, jobs
+
+
+class _Body(NamedTuple):
+    """The jobs of a request, and the notes from reading them."""
+
+    drafts: list[Draft]
+    notes: list[str]
+    is_array: bool
+
+
+@Endpoint(
+    "POST /jobs",
+    "jobs_create",
+    "write",
+    body=JobIn | list[JobIn],
+    answer=JobOut | list[JobOut],
+    status=201,
+    errors=(404, 409, 413, 415),
+    headers=("idempotency-key",),
+)
+async def create_jobs(call: Call) -> Response:
+    """Create one job, or several.
+
+    With an array, all jobs are stored or none.
+    """
+    raw = await call.raw()
+    body = await call.services.offload.run(_read_body, call, raw)
+    keyed = call.keyed_request("POST /jobs")
+    fresh = await idempotency.new_plan(call.services, call.actor, keyed, raw, len(body.drafts))
+    try:
+        return await idempotency.once(call.services, keyed, fresh, partial(_respond, call, body))
+    except ConflictError as error:
+        if _is_foreign(call):
+            raise distributed_scheduler.name_taken(error) from None
+        raise
+
+
+def _read_body(call: Call, raw: bytes) -> _Body:
+    headers = call.request.headers
+    form = distributed_scheduler.form_fields(raw, headers)
+    body: Any = form or decode(raw, headers.get("content-type"))
+    is_array = isinstance(body, list)
+    zone = call.services.settings.server.timezone
+    drafts, notes = read_jobs(
+        body if is_array else [body],
+        call.services.settings.api.max_batch,
+        lambda job, index: to_draft(job, f"/{index}" if is_array else "", zone),
+    )
+    return _Body(drafts, notes, is_array)
+
+
+async def _respond(call: Call, body: _Body, plan: idempotency.Plan) -> Response:
+    if earlier := await _earlier_response(call, body, plan):
+        return _response(call, body, earlier, is_replay=True)
+    try:
+        return _response(call, body, await _create(call, body, plan), is_replay=False)
+    except ConflictError:
+        # Another request with the same plan may have created them a moment ago.
+        if earlier := await _earlier_response(call, body, plan):
+            return _response(call, body, earlier, is_replay=True)
+        raise
+
+
+async def _create(call: Call, body: _Body, plan: idempotency.Plan) -> bytes:
+    """Store the jobs, and return the body of the response."""
+    services = call.services
+    accepted = await jobs.accept(services, call.actor, body.drafts, plan.uuids)
+    unstored = [job.stored(0, accepted.now_us) for job in accepted.jobs]
+    notes: list[Text] = [
+        *body.notes,
+        *await job_warnings.of_jobs(services, call.actor, unstored),
+        *await job_warnings.of_new(services, [job.definition for job in unstored]),
+    ]
+
+    def whole(created: Sequence[Job]) -> bytes:
+        shown = _views(call, created, accepted.projects)
+        return _encoded(call, body, created, shown, notes)
+
+    def masked(created: Sequence[Job]) -> bytes:
+        # The stored response may outlive a password in the job.
+        shown = [job_views.masked_job(view) for view in _views(call, created, accepted.projects)]
+        return _encoded(call, body, created, shown, notes)
+
+    receipt = idempotency.receipt(services, plan, masked)
+    return whole(await jobs.store_new(services, call.actor, accepted, receipt))
+
+
+def _views(call: Call, created: Sequence[Job], owners: Mapping[int, Project]) -> list[JobOut]:
+    return [job_views.new_job(call.services, job, owners[job.project_id]) for job in created]
+
+
+async def _earlier_response(call: Call, body: _Body, plan: idempotency.Plan) -> bytes | None:
+    """Return the body of the response if a request with this plan has created the jobs."""
+    if not plan.replayed:
+        return None
+    if stored := await idempotency.answered(call.services, plan):
+        return stored
+
+    # A node of 2.0 stores the response after the jobs, so it may not have got that far.
+    try:
+        created = [await jobs.find(call.services, call.actor, uuid) for uuid in plan.uuids]
+    except NotFoundError:
+        return None
+    shown = await job_views.jobs(call.services, call.actor, created)
+    return _encoded(call, body, created, shown, body.notes)
+
+
+def _encoded(
+    call: Call, body: _Body, created: Sequence[Job], shown: Sequence[JobOut], notes: Sequence[Text]
+) -> bytes:
+    caller_format = call.format
+    sent = [
+        for_reader(view, job.definition, caller_format)
+        for view, job in zip(shown, created, strict=True)
+    ]
+    extra = note_fields(notes)
+    if body.is_array:
+        return encode(sent, **extra)
+    if _is_foreign(call):
+        extra |= distributed_scheduler.created_fields(created[0].id)
+    return encode(sent[0], **extra)
+
+
+def _response(call: Call, body: _Body, encoded: bytes, *, is_replay: bool) -> Response:
+    """Return the response with the new jobs. Only a single job has headers."""
+    headers = dict(REPLAYED) if is_replay else {}
+    if not body.is_array:
+        job = created_in(encoded)
+        if _is_foreign(call):
+            headers["location"] = distributed_scheduler.location(job.id)
+        else:
+            headers["location"] = f"/api/v1/jobs/{job.id}"
+        headers |= etag(job.version)
+    return raw_answer(encoded, 201, headers)
+
+
+def _is_foreign(call: Call) -> bool:
+    return distributed_scheduler.is_own_path(call.request.url.path)
