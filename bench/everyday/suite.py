@@ -8,7 +8,8 @@ The usual installation has 200 jobs and two weeks of history, about 20,000 runs.
 
 A `local` command opens the database itself, a `socket` command finds a node on the same database,
 and a `server` command uses EVERBELL_SERVER. A `postgres` command does that too, and has round trips
-instead of statements. A command's memory is never below this script's own, about 30 MB. For `api`
+instead of statements, like `distant`, which repeats `features` on PostgreSQL.
+A command's memory is never below this script's own, about 30 MB. For `api`
 and `page`, it is the node's peak so far.
 """
 
@@ -24,6 +25,7 @@ import threading
 from pathlib import Path
 
 from bench.everyday.installation import RECEIVER_PORT
+from bench.everyday.large_features import with_large_features, with_large_features_on_postgres
 from bench.everyday.operations import (
     command_line,
     in_django,
@@ -40,7 +42,9 @@ PARTS = {
     in_python: ("embedded",),
     in_django: ("django",),
     with_unusual_inputs: ("unusual",),
+    with_large_features: ("features",),
     on_postgres: ("postgres",),
+    with_large_features_on_postgres: ("distant",),
 }
 
 

@@ -112,6 +112,7 @@ def assert_cron_is_replaced(machine):
     assert "To: you@example.com" in machine.run("cat", MAILBOX)
 
 
+@pytest.mark.deep
 def test_replace_cron_alone(machine, ports):
     output = type_in_clone(machine, ports, "root", commands_of(REPLACE_CRON))
 

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from everbell.domain.times import US
 from everbell.ports.store import RunFilter
-from support.effort import deep_except
 from support.virtual.small_cluster import DONE, on_small_cluster
 
 NODES = 3
@@ -58,8 +57,8 @@ async def nightly_counts(small, restart):
     return nights
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("restart", deep_except(["after a while"], among=RESTARTS))
+@pytest.mark.deep
+@pytest.mark.parametrize("restart", RESTARTS)
 @on_small_cluster(nodes=0)
 async def test_no_node_has_much_more_than_its_share_in_any_night(small, restart):
     nights = await nightly_counts(small, restart)

@@ -13,11 +13,15 @@ from support.servers.postgres_server import PostgresServer
 
 pytestmark = pytest.mark.requires("postgres", "pgbouncer")
 
+USUAL = {"TestAudit", "TestClaims", "TestCluster", "TestJobs", "TestLedger", "TestResults"}
+"""These have each kind of call. The other contracts only run in `make test-deep`."""
+
 # Each contract becomes a class of tests here, so that a new one can't be forgotten.
 for _name, _contract in vars(contracts).items():
     if _name.endswith("Contract"):
         _test_name = f"Test{_name.removesuffix('Contract')}"
-        globals()[_test_name] = type(_test_name, (_contract,), {})
+        _marks = [] if _test_name in USUAL else [pytest.mark.deep]
+        globals()[_test_name] = type(_test_name, (_contract,), {"pytestmark": _marks})
 
 
 @pytest.fixture(scope="module")

@@ -80,6 +80,7 @@ def run_together(node, count):
     node.cli("hold", "release", str(hold["id"]), "--missed", "each")
 
 
+@pytest.mark.deep
 def test_500_runs_share_a_token_survive_its_revocation_and_leak_nothing(node, start_provider):
     provider = start_provider()
 

@@ -234,6 +234,7 @@ def count_reported_failures(server: MailServer) -> int:
     return total
 
 
+@pytest.mark.deep
 def test_a_thousand_failures_are_all_counted_in_a_few_mails(
     node: NodeProcess, server: MailServer
 ) -> None:

@@ -88,6 +88,7 @@ def assert_succeeds(directory, *command):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.deep
 def test_a_generated_python_client_has_every_endpoint_and_can_manage_jobs(new_node, tmp_path):
     # openapi-python-client generates the package `generated`, without a warning.
     (tmp_path / "options.yml").write_text("post_hooks: []")

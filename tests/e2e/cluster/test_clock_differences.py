@@ -62,6 +62,7 @@ def succeeded(node):
     return node.runs("&state=succeeded")
 
 
+@pytest.mark.deep
 def test_commands_on_a_machine_that_is_ahead_agree_with_its_node(new_node, url, tmp_path):
     an_hour_ahead = shifted_variables(tmp_path, ahead_s=HOUR_S)
     node = new_node(config=f'{STEADY_NODE}[database]\nurl = "{url}"\n')
@@ -165,7 +166,7 @@ def test_relative_times_count_from_the_nodes_time(new_node, url, tmp_path, ahead
         assert before_s - 3 <= counted_from_s <= time.time() + 1
 
 
-@pytest.mark.parametrize("ahead_s", [HOUR_S, -HOUR_S])
+@pytest.mark.parametrize("ahead_s", deep_except([HOUR_S], among=[HOUR_S, -HOUR_S]))
 def test_a_wrong_clock_beside_the_previous_release_repeats_no_run(url, tmp_path, ahead_s):
     with closing(ReleasedNode(PREVIOUS, tmp_path / "cluster", url)) as old:
         with closing(old.sibling()) as new:

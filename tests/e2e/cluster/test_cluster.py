@@ -176,6 +176,7 @@ def test_a_node_recovers_whichever_direction_of_its_traffic_is_dropped(
         node.await_ready()
 
 
+@pytest.mark.deep
 def test_a_node_recovers_from_long_outages_of_its_network_to_a_durable_server(
     tmp_path: Path,
 ) -> None:

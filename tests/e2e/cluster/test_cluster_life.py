@@ -29,6 +29,7 @@ TEMPORARY_REFUSALS = (EXIT_CONFLICT, EXIT_UNREACHABLE)
 """Exit codes after which a command is repeated, because the cluster is still settling."""
 
 
+@pytest.mark.deep
 def test_a_cluster_is_founded_restored_resized_and_moved(tmp_path: Path) -> None:
     machines = [ClusterMachine(tmp_path / str(number)) for number in range(4)]
     *founders, fourth = machines

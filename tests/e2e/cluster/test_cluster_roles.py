@@ -67,6 +67,7 @@ def assert_only_the_workers_ran_jobs(proof: Proof) -> None:
     assert not nodes_that_ran_jobs & schedulers, "the scheduler ran a job"
 
 
+@pytest.mark.deep
 def test_a_redis_that_fails_in_any_way_loses_and_doubles_nothing(
     proof: Proof, redis: RedisServer
 ) -> None:

@@ -97,7 +97,9 @@ def press_in_menu(page, job_url, name):
     button_named(page, name).and_(page.locator("button")).click()
 
 
-@pytest.mark.parametrize("scripts", [True, False], ids=["with scripts", "without scripts"])
+@pytest.mark.parametrize(
+    "scripts", deep_except([True], among=[True, False]), ids=["with scripts", "without scripts"]
+)
 def test_each_action_on_a_job_works_from_its_creation_to_its_deletion(visit, scripts):
     name = f"dump-{scripts}"
     page = visit("jobs", java_script_enabled=scripts)

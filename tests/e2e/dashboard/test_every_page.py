@@ -73,6 +73,7 @@ def test_every_page_is_linked_accessible_and_fits_a_phone(page, start_urls):
     assert unlinked_routes == set()
 
 
+@pytest.mark.deep
 def test_the_links_on_the_result_of_every_form_lead_to_pages_of_the_dashboard(
     page, demo, start_urls
 ):

@@ -120,6 +120,7 @@ def test_doctor_and_a_starting_node_warn_only_about_a_publication_that_will_brea
     assert publications_to_fix(doctor_response) == ["Shop"], doctor_response
 
 
+@pytest.mark.deep
 def test_after_the_statements_of_doctor_a_subscriber_keeps_up_and_can_take_over(old, new, node):
     # The publication lacks the option, and doctor prints one statement for each server.
     old.sql('CREATE PUBLICATION "Shop" FOR ALL TABLES')

@@ -48,6 +48,7 @@ def application(url: str, *, clients: int, query_s: float) -> Iterator[None]:
             client.result()
 
 
+@pytest.mark.deep
 def test_commands_start_while_each_statement_waits_over_a_second(
     new_node, postgres_server, tmp_path
 ):

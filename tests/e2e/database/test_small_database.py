@@ -65,6 +65,7 @@ def idle_node(role, directory):
         yield node
 
 
+@pytest.mark.deep
 def test_a_busy_node_whose_logins_are_refused_fails_nothing(postgres_server, tmp_path):
     role = LimitedRole(postgres_server, 20)
     with idle_node(role, tmp_path) as node:
@@ -74,6 +75,7 @@ def test_a_busy_node_whose_logins_are_refused_fails_nothing(postgres_server, tmp
         assert node.log().count("refuses the login") == 1
 
 
+@pytest.mark.deep
 def test_a_busy_node_whose_logins_are_slow_fails_nothing(postgres_server, tmp_path):
     role = LimitedRole(postgres_server, 20)
     with idle_node(role, tmp_path) as node, psycopg.connect(postgres_server.url()) as admin:
@@ -83,6 +85,7 @@ def test_a_busy_node_whose_logins_are_slow_fails_nothing(postgres_server, tmp_pa
         assert_that_load_fails_nothing(node)
 
 
+@pytest.mark.deep
 @pytest.mark.requires("pgbouncer")
 def test_a_busy_node_beside_a_full_pooler_fails_nothing(postgres_server, tmp_path):
     with pgbouncer(postgres_server, "pool_mode = session", "default_pool_size = 10") as url:

@@ -192,6 +192,7 @@ def runs_not_started(started: set[str], *, before: float) -> set[str]:
     return planned - started
 
 
+@pytest.mark.deep
 def test_jobs_spread_over_processes_and_continue_when_one_is_killed(
     processes, tmp_path, redis_server
 ):

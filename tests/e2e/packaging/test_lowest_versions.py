@@ -180,6 +180,7 @@ def test_jobs_run_on_a_node_without_extras(new_node, collector):
     everbell(node, "verify")
 
 
+@pytest.mark.deep
 def test_jobs_run_with_postgresql_redis_and_telemetry(new_node, config_with_extras, collector):
     node = new_node(config=config_with_extras)
     start_with_lowest_versions(node)
@@ -319,6 +320,7 @@ def assert_tests_pass(interpreter, names, directory):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.deep
 def test_the_private_parts_of_aiohttp_and_uvicorn_work_in_their_lowest_versions(tmp_path):
     assert_tests_pass(LOWEST_PYTHON, TESTS_OF_DEPENDENCIES, tmp_path)
 

@@ -220,6 +220,7 @@ def test_two_nodes_send_each_entry_once_and_one_takes_over_after_a_kill(shop, po
     until(lambda: shop.senders() == all_from_survivor, 30, "the failover")
 
 
+@pytest.mark.deep
 def test_a_deployment_adds_changes_and_removes_entries(shop):
     old = shop.start_node(kept="kept", changed="before", removed="removed")
     until(lambda: len(shop.sent()) == 3, 30, "the old schedule")
@@ -233,6 +234,7 @@ def test_a_deployment_adds_changes_and_removes_entries(shop):
     assert set(shop.sent()) == {"kept", "after", "added"}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("stores_results", [False, True])
 @pytest.mark.parametrize(("fault", "recovery"), [("kill", "start"), ("freeze", "thaw")])
 def test_a_send_gives_up_soon_and_works_after_an_outage(
@@ -267,6 +269,7 @@ def test_a_send_gives_up_soon_and_works_after_an_outage(
     assert shop.sent() == {"after": 1}
 
 
+@pytest.mark.deep
 def test_many_due_entries_leave_a_small_redis_to_the_application(shop):
     shop.redis.config_set("maxclients", 8)
     ticks = ticks_named_after_their_labels(25)
@@ -277,6 +280,7 @@ def test_many_due_entries_leave_a_small_redis_to_the_application(shop):
     assert shop.redis.info("stats")["rejected_connections"] == 0
 
 
+@pytest.mark.deep
 def test_the_guides_job_fails_while_a_queue_has_no_worker(shop):
     # The script `watch` calls the guide's job, which expects workers for "celery" and "mail".
     guide = (ROOT / "docs/how-to/replace-celery-beat.md").read_text()

@@ -231,6 +231,7 @@ def test_no_run_is_lost_or_doubled_when_one_of_two_runners_is_killed(
     assert "SCHEDULED_JOBS['no-module']: ModuleNotFoundError" in shop.log()
 
 
+@pytest.mark.deep
 def test_an_idle_runner_keeps_the_same_four_connections(postgres_server, tmp_path):
     role = LimitedRole(postgres_server, limit=20)
     settings = f"""{SETTINGS}

@@ -267,6 +267,7 @@ DATABASE_ROUTERS = [Router()]
 """
 
 
+@pytest.mark.deep
 def test_with_the_advised_router_a_change_survives_the_second_databases_commit(on_sqlite):
     on_sqlite.configure(ROUTED_TO_OTHER)
     on_sqlite.manage("migrate --database other")
@@ -323,6 +324,7 @@ def test_a_refused_change_is_reported_and_delays_no_other(on_postgres):
     assert "bill:cat was refused" in (on_postgres.home / "runner.log").read_text()
 
 
+@pytest.mark.deep
 def test_a_damaged_row_is_reported_and_delays_no_other(on_sqlite):
     on_sqlite.run("""
         from everbell.django.models import ScheduleChanges
@@ -334,6 +336,7 @@ def test_a_damaged_row_is_reported_and_delays_no_other(on_sqlite):
     assert "the row damaged" in (on_sqlite.home / "runner.log").read_text()
 
 
+@pytest.mark.deep
 def test_concurrent_changes_follow_their_commits_beside_two_runners(on_postgres):
     """Each transaction changes a schedule first, and only then the customer's own row."""
     writers = """
@@ -374,6 +377,7 @@ def test_concurrent_changes_follow_their_commits_beside_two_runners(on_postgres)
     assert on_postgres.customers_of_a_runner() == {"ann", "bob", *paying}
 
 
+@pytest.mark.deep
 def test_a_change_before_our_migration_is_stored_at_the_commit(shop):
     shop.manage("migrate everbell 0002")
 
@@ -382,6 +386,7 @@ def test_a_change_before_our_migration_is_stored_at_the_commit(shop):
     assert shop.customers_of_a_runner() == {"ann"}
 
 
+@pytest.mark.deep
 def test_a_transaction_that_has_only_read_changes_schedules_beside_a_writer(on_sqlite):
     on_sqlite.run("""
         import sqlite3
@@ -399,6 +404,7 @@ def test_a_transaction_that_has_only_read_changes_schedules_beside_a_writer(on_s
     assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "kim"}
 
 
+@pytest.mark.deep
 def test_a_change_outside_a_transaction_fails_no_transaction_that_has_read(on_sqlite):
     on_sqlite.run("""
         import sqlite3
@@ -428,6 +434,7 @@ WHILE_STORING = """
 """
 
 
+@pytest.mark.deep
 def test_others_can_write_to_sqlite_while_a_change_is_stored(on_sqlite):
     code = """
     import sqlite3
@@ -442,6 +449,7 @@ def test_others_can_write_to_sqlite_while_a_change_is_stored(on_sqlite):
     assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "cat"}
 
 
+@pytest.mark.deep
 def test_a_change_that_is_stored_slowly_does_not_overwrite_a_later_one(shop):
     code = """
     removal = threading.Thread(target=bills.remove, args=["cat"])
@@ -472,6 +480,7 @@ def test_a_change_outside_a_transaction_is_kept_during_an_outage(on_sqlite):
     assert on_sqlite.customers_of_a_runner() == {"ann", "bob", "cat"}
 
 
+@pytest.mark.deep
 def test_a_job_that_runs_tests_does_not_redirect_later_changes(on_sqlite):
     (on_sqlite.home / "check_jobs.py").write_text(
         "from everbell.django.client import connect\n"
@@ -497,6 +506,7 @@ def second(on_sqlite):
     return Project(on_sqlite.home, sqlite("db.two"), "second_settings")
 
 
+@pytest.mark.deep
 def test_a_second_project_is_refused_until_it_has_the_advised_setting(on_sqlite, second):
     refusal = second.manage("migrate", code=1)
     assert "another Django project" in second.manage("scheduled_jobs_runner", code=1)
@@ -515,6 +525,7 @@ def test_a_staging_copy_starts_no_runner(on_sqlite, second):
     assert "another Django project" in second.manage("scheduled_jobs_runner", code=1)
 
 
+@pytest.mark.deep
 def test_a_renamed_database_keeps_its_jobs_with_the_advised_name(on_sqlite, second):
     (on_sqlite.home / "db.one").rename(on_sqlite.home / "db.two")
     assert 'use the name "default"' in second.manage("migrate", code=1)

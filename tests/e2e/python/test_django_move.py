@@ -146,6 +146,7 @@ def test_jobs_can_move_before_the_setting_changes(project, jobs, postgres_server
     assert_the_move_is_complete(project, move_output, jobs)
 
 
+@pytest.mark.deep
 def test_if_the_setting_changes_first_a_command_advises_the_move(project, jobs, postgres_server):
     project.set_databases(postgres_server, postgres_server.new_database())
 
@@ -155,6 +156,7 @@ def test_if_the_setting_changes_first_a_command_advises_the_move(project, jobs, 
     assert_the_move_is_complete(project, move_output, jobs)
 
 
+@pytest.mark.deep
 def test_if_djangos_migrate_runs_first_it_advises_how_to_make_room(project, jobs, postgres_server):
     database = postgres_server.new_database()
     project.set_databases(postgres_server, database)

@@ -223,7 +223,12 @@ def assert_the_reports_and_the_dashboard_respond(node):
     ("running", "install"),
     [
         pytest.param(PREVIOUS, install_this_version, id="to this version"),
-        pytest.param(THIS_VERSION, install_only_the_child_programs, id="to the next release"),
+        pytest.param(
+            THIS_VERSION,
+            install_only_the_child_programs,
+            id="to the next release",
+            marks=pytest.mark.deep,
+        ),
     ],
 )
 def test_a_node_of_the_previous_release_finishes_its_runs_after_an_install(

@@ -214,7 +214,7 @@ async def write_without_upgrade(directory):
         pytest.param("sqlite", set(), ["ops"], id="sqlite"),
         # `stop` must work, because the older node is stopped before the tables are upgraded.
         pytest.param("postgres", set(LOOKS) - {"stop"}, [], id="postgres"),
-        pytest.param("rqlite", set(), [], id="rqlite"),
+        pytest.param("rqlite", set(), [], id="rqlite", marks=pytest.mark.deep),
     ],
 )
 def test_looking_changes_nothing(database, may_be_refused, completions, url, tmp_path):

@@ -26,6 +26,7 @@ FREQUENT_JOBS = ("check-stock", "capture-payments", "track-parcels")
 END_OF_BANNER = b"adds a node"
 
 
+@pytest.mark.deep
 def test_the_demo_runs_and_cleans_up(tmp_path):
     # The demo must ignore the database that the environment names.
     env = {**os.environ, "TMPDIR": str(tmp_path), "EVERBELL_DATABASE_URL": "memory:"}

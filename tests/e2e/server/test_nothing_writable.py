@@ -27,6 +27,7 @@ def ended_run(node, name, action, **fields):
     return run
 
 
+@pytest.mark.deep
 def test_a_node_fails_only_the_jobs_that_need_a_directory(
     new_node, postgres_server, tmp_path, monkeypatch
 ):

@@ -95,6 +95,7 @@ class Container(NodeProcess):
         assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.deep
 def test_each_slot_arrives_once_and_a_failure_is_reported(tmp_path):
     with ExitStack() as stack:
         # The node starts while the database's clock is two seconds behind.

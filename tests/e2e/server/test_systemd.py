@@ -228,6 +228,7 @@ def test_root_uses_the_service_from_any_directory(machine, node):
     machine.run("systemctl", "stop", "everbell")
 
 
+@pytest.mark.deep
 def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(machine, node):
     machine.run("systemctl", "start", "everbell")
     machine.file("/srv/private", "only for its owner", 0o600)
@@ -545,6 +546,7 @@ def test_a_restart_lets_running_jobs_finish(machine, node, gate):
     until(lambda: "finishing" not in as_root(machine, "status"), 20, "the old nodes have ended")
 
 
+@pytest.mark.deep
 def test_a_stop_gives_all_nodes_the_whole_grace(machine, node, gate):
     # The slow jobs need 5 s to end. That is within the grace, but beyond systemd's two timeouts.
     grace = "Environment=EVERBELL_EXECUTION_SHUTDOWN_GRACE=9\n"
@@ -822,6 +824,7 @@ EVERBELL_TICKS = ORIGINAL_TICKS | {"timer-bob bob"}
 """Bob is logged out, so systemd doesn't run his timer, but Everbell does."""
 
 
+@pytest.mark.deep
 def test_a_machine_moves_in_and_out_again(machine, node):
     """The last test, because it uninstalls the service. It waits for two of cron's minutes."""
     install_the_originals_and_one_own_job(machine)

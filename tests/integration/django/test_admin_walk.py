@@ -59,7 +59,7 @@ def faults_of(walked):
     return "\n".join(dict.fromkeys(faults))
 
 
-@pytest.mark.parametrize("database", ["on_sqlite", "on_postgres"])
+@pytest.mark.parametrize("database", deep_except(["on_sqlite"], among=["on_sqlite", "on_postgres"]))
 def test_a_superuser_reaches_each_route_and_meets_no_fault(request, database):
     walked = walk_as(*request.getfixturevalue(database))
 

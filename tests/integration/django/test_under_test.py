@@ -192,6 +192,7 @@ def test_a_projects_own_runner_is_noticed_on_postgresql(tmp_path, postgres_serve
     project.assert_tests_left_no_trace()
 
 
+@pytest.mark.deep
 def test_plain_pytest_is_noticed_even_in_a_thread_of_an_xdist_worker(tmp_path):
     thread_sees_no_real_schedule = """
         from concurrent.futures import ThreadPoolExecutor
@@ -219,6 +220,7 @@ def test_plain_pytest_is_noticed_even_in_a_thread_of_an_xdist_worker(tmp_path):
 # --- what a test can do ---------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 def test_a_node_in_a_test_and_its_child_processes_leave_the_real_database_alone(tmp_path):
     test_with_a_node = """
         from django.test import TransactionTestCase
@@ -248,6 +250,7 @@ def test_a_node_in_a_test_and_its_child_processes_leave_the_real_database_alone(
     project.assert_tests_left_no_trace()
 
 
+@pytest.mark.deep
 def test_a_separate_setting_names_a_database_for_tests(tmp_path):
     test_with_a_named_database = """
         from django.test import TransactionTestCase

@@ -81,6 +81,7 @@ def assert_verified(time):
     assert not found.unexplained, found.findings
 
 
+@pytest.mark.deep
 @pytest.mark.system
 def test_a_year_with_an_outage_and_a_new_calendar_has_twelve_runs():
     app = program(**PAYDAY, misfire={"policy": "latest", "window": "7d"})

@@ -65,7 +65,7 @@ async def test_an_administrator_reaches_each_route_and_meets_no_fault(request, w
     assert not report(walked) and not unreached, f"{report(walked)}\nnot reached: {unreached}"
 
 
-@pytest.mark.parametrize("database", ["on_sqlite", "on_postgres"])
+@pytest.mark.parametrize("database", deep_except(["on_sqlite"], among=["on_sqlite", "on_postgres"]))
 async def test_a_viewer_of_one_project_is_offered_only_what_works(request, walk_as, database):
     walked = await walk_as(*request.getfixturevalue(database), role="viewer", project="default")
 
