@@ -36,8 +36,8 @@ def with_large_features_on_postgres(site):
     site.database = None
 
 
-def script(text, **fields):
-    return {"kind": "script", "text": text, **fields}
+def script(text):
+    return {"kind": "script", "text": text}
 
 
 class Features:
@@ -69,7 +69,8 @@ class Features:
             daily | {"name": "report", "needs": ["transform"]},
         ]
         self._apply("pipeline", "three steps", steps)
-        year = ("backfill", "report", "--from", "365d ago", "--include", "upstream", "--max", "400")
+        year = ("backfill", "report", "--from", "365d ago", "--max", "400")
+        year += ("--include", "upstream,succeeded")
         self._command("pipeline", *year, "--dry-run")
         self._command("pipeline", *year, "--yes")
         self._command("pipeline", "why", "report")
@@ -79,9 +80,9 @@ class Features:
 
     def _memory_limits(self):
         for name, fields in (("unlimited", {}), ("limited", {"max_memory": "200M"})):
-            action = script(f"sleep {SLEEP_S}", **fields)
+            action = script(f"sleep {SLEEP_S}")
             job = {"name": name, "action": action, "overlap": "allow", "max_running": LIMITED_RUNS}
-            self._apply(name, "one job", [job])
+            self._apply(name, "one job", [job | fields])
             self._site.measure(
                 f"{self._prefix}: {name}: {LIMITED_RUNS} runs of {SLEEP_S} s, with the launcher",
                 lambda name=name: self._run_many(name),

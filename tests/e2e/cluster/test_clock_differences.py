@@ -14,6 +14,7 @@ from functools import partial
 
 import pytest
 
+from support.effort import deep_except
 from support.processes.nodes import STEADY_NODE, until
 from support.processes.shifted_clock import ShiftedClock
 from support.servers.postgres_server import OTHER_MACHINE

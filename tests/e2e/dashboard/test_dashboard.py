@@ -14,6 +14,7 @@ import pytest
 from playwright.sync_api import expect
 
 from support.callers import messy
+from support.effort import deep_except
 from support.servers.browser import Demo, watched_pages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900), pytest.mark.xdist_group("dashboard")]

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from support.effort import deep_except
 from support.shop import shop_in
 from support.walk.django_admin import DjangoAdmin, PostgresDatabase, SqliteFiles, routes
 from support.walk.django_seed import seed
