@@ -67,6 +67,7 @@ def test_a_basic_test_may_not_use_a_program_that_happens_to_be_installed(tmp_pat
     assert "pytest.mark.requires('rqlite')" in output
 
 
+@pytest.mark.deep
 @pytest.mark.system
 def test_every_test_is_in_exactly_one_suite():
     runner = (sys.executable, "scripts/run_tests.py", "--suite")

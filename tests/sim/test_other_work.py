@@ -157,6 +157,7 @@ async def test_a_job_that_cannot_keep_up_is_stalled(small):
     assert await causes_of_stall(small, job) == [growing]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("hours", "stalls"), [(2, 0), (10, 1)])
 @on_small_cluster()
 async def test_a_chosen_queue_may_fall_behind_for_some_hours(small, hours, stalls):

@@ -327,6 +327,7 @@ async def run_hourly_job_manually(site):
     await asyncio.sleep(1)
 
 
+@pytest.mark.deep
 @with_agent
 async def test_a_vanished_agent_does_not_cost_a_slot_that_another_machine_can_run(site):
     await run_hourly_job_manually(site)

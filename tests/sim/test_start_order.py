@@ -355,6 +355,7 @@ async def test_the_many_late_runs_of_several_jobs_start_oldest_first(small, over
     assert started_slots_us(small) == sorted(started_slots_us(small))
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 @on_small_cluster()
 async def test_thousands_of_late_runs_start_oldest_first(small):

@@ -23,6 +23,10 @@ class DeletedJobStore(Protocol):
         """Return the jobs deleted at or after a time, newest first; None = of all projects."""
         ...
 
+    async def list_retired_jobs(self, project_id: int | None) -> list[KeptJob]:
+        """Return the retired jobs without their copies, in any order; None = of all projects."""
+        ...
+
     async def erase_deleted_job(self, job_id: int) -> None:
         """Delete a record, if it exists."""
         ...

@@ -6,6 +6,7 @@ from msgspec.structs import astuple
 
 from everbell.domain.jobs.deleted import DeletedJob, KeptJob
 from everbell.stores import rows
+from everbell.stores.conditions import RETIRED_IDS
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Sql
 
@@ -57,6 +58,19 @@ async def list_deleted_jobs(sql: Sql, project_id: int | None, since_us: int) -> 
     )
     matching = await sql.rows(query)
     return [KeptJob(**rows.named(columns, row)) for row in matching]
+
+
+async def list_retired_jobs(sql: Sql, project_id: int | None) -> list[KeptJob]:
+    """See DeletedJobStore.list_retired_jobs."""
+    query = t"""
+        SELECT id, project_id, name, updated_us FROM jobs JOIN definitions ON job_id = id
+        WHERE id IN ({RETIRED_IDS:sql}) AND copy_of = 0
+        AND project_id = coalesce({project_id}, project_id)
+    """
+    return [
+        KeptJob(job_id=job_id, project_id=owner_id, name=name, deleted_us=at_us, is_retired=True)
+        for job_id, owner_id, name, at_us in await sql.rows(query)
+    ]
 
 
 async def erase_deleted_job(sql: Sql, job_id: int) -> None:

@@ -1,11 +1,12 @@
 """The kept definitions of deleted jobs."""
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
-from everbell.domain.jobs.deleted import DeletedJob
+from everbell.domain.jobs.deleted import DeletedJob, KeptJob
 from everbell.ports.store import Store
-from support.contracts.making import NOW, project
+from support.contracts.making import NOW, add_job, project
 
 MOST = 2
 
@@ -25,6 +26,22 @@ def deleted_job(job_id: int, name: str, *, project_id: int = 1, at_us: int = NOW
 
 class DeletedJobsContract:
     """The methods of ``DeletedJobStore``."""
+
+    async def test_retired_jobs_are_listed_by_project(self, store: Store) -> None:
+        job = await add_job(store, "old")
+        await add_job(store, "current", project_id=job.project_id)
+        await store.change_job(replace(job, enabled=False, is_retired=True), 1, NOW + 5)
+
+        kept = KeptJob(
+            job_id=job.id,
+            project_id=job.project_id,
+            name="old",
+            deleted_us=NOW + 5,
+            is_retired=True,
+        )
+        assert await store.list_retired_jobs(None) == [kept]
+        assert await store.list_retired_jobs(job.project_id) == [kept]
+        assert await store.list_retired_jobs(job.project_id + 1) == []
 
     async def test_deleted_namesakes_are_kept_until_erased(self, store: Store) -> None:
         await store.add_project(project())

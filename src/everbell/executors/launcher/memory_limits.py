@@ -18,7 +18,8 @@ GROWTH_PER_S = 1024 * memory.MIB
 """The next check is due when a run that grows this fast would reach its limit, within the bounds
 ``SHORTEST_S`` and ``LONGEST_S``."""
 REST = 10
-"""After a check, its run has none for this many times the CPU time that it cost."""
+"""After a check, its run has none for this many times the CPU time that it cost. With many
+runs, the rest is longer, up to ``LONGEST_S``, so that all checks together take that small share."""
 
 Check = Generator[None, None, int]
 """Yields before each slow read, and returns how many bytes a run surely holds."""
@@ -36,7 +37,7 @@ class _Watch:
         self._held: dict[int, int] = {}  # `held_bytes` by process id, when the latest check began
         self.next_s = now_s() + SHORTEST_S
 
-    def step(self) -> int:
+    def step(self, watch_count: int) -> int:
         """Read a little. Return the bytes that the run holds if they exceed its limit, or 0."""
         if self._check is None:
             self._check = self._measure()
@@ -55,7 +56,9 @@ class _Watch:
         self._check = None
         free_bytes = self._max_bytes - sum(self._held.values())
         pause_s = min(max(free_bytes / GROWTH_PER_S, SHORTEST_S), LONGEST_S)
-        self.next_s += max(pause_s, REST * self._cost_s)
+        rest_s = REST * self._cost_s
+        shared_rest_s = min(watch_count * rest_s, LONGEST_S)
+        self.next_s += max(pause_s, rest_s, shared_rest_s)
         return used_bytes if used_bytes > self._max_bytes else 0
 
     def _measure(self) -> Check:
@@ -121,7 +124,7 @@ class MemoryLimits:
             return {}
         exceeding = {}
         for launch_id, watch in self._watches.items():
-            if watch.next_s <= at_s and (used_bytes := watch.step()):
+            if watch.next_s <= at_s and (used_bytes := watch.step(len(self._watches))):
                 exceeding[launch_id] = used_bytes
         self._plan()
         return exceeding
