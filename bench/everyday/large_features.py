@@ -104,6 +104,7 @@ class Features:
         jobs = yearly_jobs("tenant", RETIRED_JOBS)
         self._apply("retired", "add", jobs)
         self._apply("retired", "remove", jobs[:1])
+        self._site.wait_until_quiet()
         for words in (("job", "list"), ("job", "undelete"), ("status",), ("export",)):
             self._command("retired", *words)
         self._look("retired", api=["jobs", "job-counts"], pages=["", "jobs", "jobs/deleted"])

@@ -178,6 +178,7 @@ async def test_a_follower_without_a_delay_is_due_at_once_beside_a_node_that_is_a
     assert new.due_us == now_us
 
 
+@pytest.mark.deep
 @on_small_cluster(nodes=0)
 async def test_a_follower_is_not_postponed_by_a_node_whose_clock_is_an_hour_ahead(small):
     follower = await small.job("follower")

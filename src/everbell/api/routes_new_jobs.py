@@ -6,7 +6,7 @@ lost. The jobs are stored together with the key and the response, which a repeti
 It also serves the Distributed Scheduler's ``/scheduler/jobs``, in the form that its clients expect.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -18,7 +18,6 @@ from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.jobs.notes import note_fields
 from everbell.domain.messages import Text
-from everbell.domain.projects.project import Project
 from everbell.serving.bodies import decode, read_jobs
 from everbell.shapes.earlier_readers import for_reader
 from everbell.shapes.job import to_draft
@@ -100,21 +99,21 @@ async def _create(call: Call, body: _Body, plan: idempotency.Plan) -> bytes:
         *await job_warnings.of_new(services, [job.definition for job in unstored]),
     ]
 
-    def whole(created: Sequence[Job]) -> bytes:
-        shown = _views(call, created, accepted.projects)
-        return _encoded(call, body, created, shown, notes)
+    # Build most of the response now, so that little is left to do while the transaction is open.
+    views = [job_views.unstored_job(job, accepted.projects[job.project_id]) for job in unstored]
+    sent = _readable(call, views, unstored)
+    kept = sent
+    # The stored response may outlive a password in the job.
+    if plan.key and (masked_views := [job_views.masked_job(view) for view in views]) != views:
+        kept = _readable(call, masked_views, unstored)
 
-    def masked(created: Sequence[Job]) -> bytes:
-        # The stored response may outlive a password in the job.
-        shown = [job_views.masked_job(view) for view in _views(call, created, accepted.projects)]
-        return _encoded(call, body, created, shown, notes)
+    def completed(shown: Sequence[dict[str, Any]], created: Sequence[Job]) -> bytes:
+        pairs = zip(shown, created, strict=True)
+        whole = [fields | job_views.fields_with_id(services, job) for fields, job in pairs]
+        return _encoded(call, body, whole, notes)
 
-    receipt = idempotency.receipt(services, plan, masked)
-    return whole(await jobs.store_new(services, call.actor, accepted, receipt))
-
-
-def _views(call: Call, created: Sequence[Job], owners: Mapping[int, Project]) -> list[JobOut]:
-    return [job_views.new_job(call.services, job, owners[job.project_id]) for job in created]
+    receipt = idempotency.receipt(services, plan, partial(completed, kept))
+    return completed(sent, await jobs.store_new(services, call.actor, accepted, receipt))
 
 
 async def _earlier_response(call: Call, body: _Body, plan: idempotency.Plan) -> bytes | None:
@@ -130,22 +129,25 @@ async def _earlier_response(call: Call, body: _Body, plan: idempotency.Plan) -> 
     except NotFoundError:
         return None
     shown = await job_views.jobs(call.services, call.actor, created)
-    return _encoded(call, body, created, shown, body.notes)
+    return _encoded(call, body, _readable(call, shown, created), body.notes)
+
+
+def _readable(call: Call, views: Sequence[JobOut], new_jobs: Sequence[Job]) -> list[dict[str, Any]]:
+    caller_format = call.format
+    return [
+        for_reader(view, job.definition, caller_format)
+        for view, job in zip(views, new_jobs, strict=True)
+    ]
 
 
 def _encoded(
-    call: Call, body: _Body, created: Sequence[Job], shown: Sequence[JobOut], notes: Sequence[Text]
+    call: Call, body: _Body, sent: Sequence[dict[str, Any]], notes: Sequence[Text]
 ) -> bytes:
-    caller_format = call.format
-    sent = [
-        for_reader(view, job.definition, caller_format)
-        for view, job in zip(shown, created, strict=True)
-    ]
     extra = note_fields(notes)
     if body.is_array:
         return encode(sent, **extra)
     if _is_foreign(call):
-        extra |= distributed_scheduler.created_fields(created[0].id)
+        extra |= distributed_scheduler.created_fields(sent[0]["id"])
     return encode(sent[0], **extra)
 
 

@@ -11,7 +11,7 @@ class Receipt(NamedTuple):
     """What a request with an idempotency key stores in the transaction of its change."""
 
     plans: Sequence[Remembered]
-    """If one of their keys has a value, nothing is stored, and the change raises StoreConflict."""
+    """If one of their keys has a value, nothing is stored, and the change raises UserError."""
     respond: Callable[[Any], RequestAnswer] | None = None
     """Builds the answer from the change's result. It may be called again, and in another thread."""
 

@@ -10,7 +10,7 @@ from string.templatelib import Template
 
 from msgspec.structs import astuple
 
-from everbell.domain.errors import StoreConflict
+from everbell.domain.errors import UserError
 from everbell.domain.secrets.idempotent_responses import PLAIN, RequestAnswer, plain_answer
 from everbell.ports.store import PAGE_BYTES
 from everbell.stores.sql import Sql
@@ -20,9 +20,10 @@ _COLUMNS = f"{_KEY}, at_us, key_id, sealed"
 _PAGE_ROWS = 200
 
 
-def key_taken() -> StoreConflict:
+def key_taken() -> UserError:
     """Return the error of a change whose receipt has a plan that is stored already."""
-    return StoreConflict("another request has used this idempotency key", hint="try again")
+    # Neither a StoreError, which metrics count, nor a ConflictError, which means a taken name here.
+    return UserError("another request has used this idempotency key", hint="try again")
 
 
 async def keep_answer(sql: Sql, answer: RequestAnswer) -> None:

@@ -104,6 +104,17 @@ async def test_a_request_commits_once(world, monkeypatch, path, body, change):
     assert len(writes) == 1
 
 
+async def test_a_replay_has_the_start_url_of_the_stored_job(world):
+    await world.job()
+    hooked = JOB | {"start_by_url": True}
+    first = await world.local.post("/jobs", hooked, headers=KEY)
+
+    replay = await world.local.post("/jobs", hooked, headers=KEY)
+
+    stored = await world.local.get("/jobs/new")
+    assert first.data["start_url"] == replay.data["start_url"] == stored.data["start_url"]
+
+
 async def test_a_refused_request_leaves_its_key_for_the_corrected_one(world):
     assert (await world.local.post("/jobs", JOB | {"project": "typo"}, headers=KEY)).status == 404
 

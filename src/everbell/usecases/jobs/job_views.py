@@ -55,24 +55,25 @@ async def jobs(
         if job.id in no_run_days:
             shown = msgspec.structs.replace(shown, no_run_days=no_run_days[job.id])
         if job.id in controlled_ids:
-            shown_jobs.append(_with_urls(services, shown, job))
+            shown_jobs.append(msgspec.structs.replace(shown, **fields_with_id(services, job)))
         else:
             shown_jobs.append(masked_job(shown))
     return shown_jobs
 
 
-def new_job(services: Services, job: Job, owner: Project) -> JobOut:
-    """Show a job to the caller that is creating it. It has no runs, so nothing is read."""
-    return _with_urls(services, _job(job, owner, LastRuns()), job)
+def unstored_job(job: Job, owner: Project) -> JobOut:
+    """Show a job to the caller that is creating it, without ``fields_with_id``."""
+    return _job(job, owner, LastRuns())
 
 
-def _with_urls(services: Services, shown: JobOut, job: Job) -> JobOut:
-    """Show a job's ping URL or start URL, to callers that can change the job."""
-    return msgspec.structs.replace(
-        shown,
-        ping_url=url_of(services, job, "ping") or msgspec.UNSET,
-        start_url=url_of(services, job, "start") or msgspec.UNSET,
-    )
+def fields_with_id(services: Services, job: Job) -> dict[str, object]:
+    """Return the fields that are only known once a job is stored, for a user who may change it."""
+    fields = {
+        "id": job.id,
+        "ping_url": url_of(services, job, "ping"),
+        "start_url": url_of(services, job, "start"),
+    }
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def masked_job(it: JobOut) -> JobOut:

@@ -8,7 +8,7 @@ from everbell.stores.postgres.transaction import PostgresSql
 
 
 def with_receipt[T](receipt: Receipt | None, operation: Operation[T]) -> Operation[T]:
-    """Return an operation that also stores the receipt, if any. It raises StoreConflict."""
+    """Return an operation that also stores the receipt, if any. It raises UserError."""
     if receipt is None:
         return operation
 

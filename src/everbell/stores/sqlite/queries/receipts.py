@@ -13,13 +13,15 @@ from everbell.stores.sqlite.queries.shared import run_shared
 def with_receipt[T](
     receipt: Receipt | None, operation: Callable[[apsw.Cursor], T]
 ) -> Callable[[apsw.Cursor], T]:
-    """Return an operation that also stores the receipt, if any. It raises StoreConflict."""
+    """Return an operation that also stores the receipt, if any. It raises UserError."""
     if receipt is None:
         return operation
 
     def both(sql: apsw.Cursor) -> T:
-        if receipt.plans and run_shared(sql, remembered.stored_values, receipt.plans):
-            raise key_taken()
+        if receipt.plans:
+            earlier = run_shared(sql, remembered.stored_values, receipt.plans)
+            if earlier:
+                raise key_taken()
         result = operation(sql)
         # Last, because on rqlite each read that follows a write goes through Raft.
         run_shared(sql, remembered.store, receipt.plans)
