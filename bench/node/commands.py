@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
@@ -55,13 +56,21 @@ def p99_ms(stamps: Path, slot: int, jobs: int) -> float:
     sys.exit(f"only {len(late)} of {jobs} commands ran")
 
 
-def bare(line: str, stamps: Path, jobs: int) -> float:
+def cpu_s(*processes: psutil.Process) -> float:
+    """Return the CPU time of some processes, with that of their children that have ended."""
+    return sum(sum(process.cpu_times()[:4]) for process in processes)
+
+
+def bare(line: str, stamps: Path, jobs: int) -> tuple[float, float]:
+    """Return the lateness and the CPU time of a plain loop."""
     slot = next_slot()
     time.sleep(slot - time.time())
+    before_s = cpu_s(psutil.Process())
     pids = [os.posix_spawn("/bin/sh", ["sh", "-c", line], {}) for _ in range(jobs)]
     for pid in pids:
         os.waitpid(pid, 0)
-    return p99_ms(stamps, slot, jobs)
+    used_s = cpu_s(psutil.Process()) - before_s
+    return p99_ms(stamps, slot, jobs), used_s
 
 
 @contextlib.contextmanager
@@ -80,8 +89,8 @@ def supercronic(line: str, stamps: Path, jobs: int) -> float:
         return p99_ms(stamps, next_slot(), jobs)
 
 
-def everbell(line: str, stamps: Path, jobs: int) -> tuple[float, float]:
-    """Return the lateness of a node's second burst, and the MB of the node and its launcher."""
+def everbell(line: str, stamps: Path, jobs: int) -> tuple[float, float, float]:
+    """Return the lateness and the CPU time of a later burst, and the MB of node and launcher."""
     with tempfile.TemporaryDirectory() as place:
         node = NodeProcess(Path(place), '[server]\nhost = "127.0.0.1"\nport = {port}\n')
         action = {"kind": "command", "argv": ["sh", "-c", line]}
@@ -95,14 +104,18 @@ def everbell(line: str, stamps: Path, jobs: int) -> tuple[float, float]:
                 if time.time() > begun + 60:
                     sys.exit("the node started no command")
                 time.sleep(0.2)
-            time.sleep(1)
-            late_ms = p99_ms(stamps, next_slot(), jobs)
-            return late_ms, sum(it.memory_info().rss for it in (process, *process.children())) / 1e6
+            slot = next_slot() + PERIOD_S  # the first burst may still be running before the next
+            time.sleep(slot - 1 - time.time())  # runs are claimed half a second ahead
+            family = (process, *process.children())
+            before_s = cpu_s(*family)
+            late_ms = p99_ms(stamps, slot, jobs)
+            used_s = cpu_s(*family) - before_s
+            return late_ms, used_s, sum(it.memory_info().rss for it in family) / 1e6
 
 
 def run(jobs: int, rounds: int) -> dict[str, Any]:
     """Return the medians of several rounds."""
-    found: dict[str, list[float]] = {"bare_ms": [], "everbell_ms": [], "ratio": [], "rss_mb": []}
+    found: dict[str, list[float]] = defaultdict(list)
     with tempfile.TemporaryDirectory() as place:
         program = Path(place, "stamp")
         stamps = Path(place, "stamps")
@@ -110,13 +123,15 @@ def run(jobs: int, rounds: int) -> dict[str, Any]:
         subprocess.run(compiler, input=STAMP, text=True, check=True)
         given = (f"{program} {stamps}", stamps, jobs)
         for _ in range(rounds):
-            late_ms, rss_mb = everbell(*given)
+            late_ms, used_s, rss_mb = everbell(*given)
             found["everbell_ms"].append(late_ms)
             found["rss_mb"].append(rss_mb)
-            found["bare_ms"].append(bare(*given))
-            found["ratio"].append(late_ms / found["bare_ms"][-1])
+            bare_ms, bare_s = bare(*given)
+            found["bare_ms"].append(bare_ms)
+            found["ratio"].append(late_ms / bare_ms)
+            found["cpu_ratio"].append(used_s / bare_s)
             if shutil.which("supercronic"):
-                found.setdefault("supercronic_ms", []).append(supercronic(*given))
+                found["supercronic_ms"].append(supercronic(*given))
     medians = {name: round(median(values), 2) for name, values in found.items()}
     return {"jobs": jobs, **medians, "ratios": [round(one, 2) for one in found["ratio"]]}
 

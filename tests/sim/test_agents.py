@@ -22,6 +22,7 @@ BUSY_SEEDS = {2, 18, 23}
 """Agents get work in these. Another seed may draw no job that is due on an agent."""
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", sorted({*BUSY_SEEDS, *range(2, 2 * EFFORT + 1)}))
 def test_all_promises_hold_with_agents(seed):
     result = simulate(draw(seed, minutes=2, agents=2))

@@ -108,6 +108,7 @@ async def start_machines(small, *hosts):
 # --- messages of alerts ---------------------------------------------------------------------------
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(
     ("hosts", "address"),

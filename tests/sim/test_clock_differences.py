@@ -145,6 +145,7 @@ async def test_a_machine_that_is_set_an_hour_ahead_starts_nothing_early(small, o
     await story.assert_no_node_died()
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize(
     ("database_off_s", "has_ntp", "last_slot_s", "late_by_s"),
     [
@@ -257,6 +258,7 @@ async def test_a_pause_ends_by_the_earlier_time(small, off_s, late_s):
     assert [start.slot_s for start in story.starts()] == [40, 50]
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("database_off_s", [-HOUR_S, -0.5, 0.5, HOUR_S])
 @with_agent
 async def test_an_agent_keeps_its_run_while_its_node_differs(site, database_off_s):

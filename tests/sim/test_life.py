@@ -16,6 +16,7 @@ def assert_promises_kept(seed, result):
     assert not result.violations[:5], f"make sim SEED={seed} ARGS=--life"
 
 
+@pytest.mark.deep
 def test_every_generator_succeeds_in_a_life_that_keeps_all_promises():
     result = live(draw(TOUR))
 
@@ -33,6 +34,7 @@ def test_all_promises_hold_in_random_lives(seed):
     assert_promises_kept(seed, result)
 
 
+@pytest.mark.deep
 def test_a_life_in_which_a_node_rests_keeps_all_promises():
     result = live(draw(RESTING_SEED))
 

@@ -79,6 +79,7 @@ async def play(life, chance, rhythm, action, rhythms):
     await life.until(life.now() + timedelta(days=2 * max(other.days for other in rhythms)))
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", RHYTHMS)
 def test_each_day_week_or_month_has_one_run(name, seed):
@@ -95,6 +96,7 @@ def test_each_day_week_or_month_has_one_run(name, seed):
     assert runs == dict.fromkeys((f"{day:{rhythm.unit}}" for day in days), 1)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("names", [["daily"], ["monthly"], ["daily", "weekly", "monthly"]], ids=str)
 def test_periods_join(names, seed):

@@ -169,6 +169,7 @@ def with_cluster(scenario):
     return as_test(scenario, run_with_cluster)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize(
     ("part", "stopped"),
     [

@@ -21,6 +21,7 @@ def history():
     return clean_history(OPTIONS)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", range(2, 2 + 3 * EFFORT))
 def test_all_promises_hold_in_random_graphs(seed):
     options = replace(OPTIONS, seed=seed, agents=seed % 2)

@@ -126,6 +126,7 @@ async def test_a_hold_lasts_its_five_minutes(small, clocks):
     assert await small.store.list_holds() == []
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("clocks", LAYOUTS)
 @on_small_cluster(nodes=0)
 async def test_a_run_starts_after_its_five_minutes(small, clocks):
@@ -147,6 +148,7 @@ async def test_a_run_that_is_bound_to_a_node_counts_from_that_nodes_time(small):
     assert WAIT_S - 0.1 <= await seconds_until_start(small, "backup") <= WAIT_S + POLL_S
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("parent_on", ["host=m0", "host=m1"])
 @pytest.mark.parametrize("follower_on", ["", "host=m0", "host=m1"])
 @on_small_cluster(nodes=0)

@@ -197,6 +197,7 @@ def assert_same_explanations(seen, expected, changed):
     assert seen.wait == expected.wait, f"{changed} the cause of waiting in `why`"
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", SEEDS)
 def test_restarts_change_neither_the_calls_nor_the_explanations(seed):
     calm, _ = play(seed=seed, with_restarts=False)

@@ -34,6 +34,7 @@ async def run_beside_another_agent(site, **fields):
     return other
 
 
+@pytest.mark.deep_after_first_case
 @each_delivery
 @pytest.mark.parametrize("duration_s", [20, 500], ids=["ends while cut off", "ends later"])
 @with_agent
@@ -95,6 +96,7 @@ async def test_another_machine_takes_over_and_the_returning_agent_stops_its_comm
     assert "the command may still be running" in message.text()
 
 
+@pytest.mark.deep_after_first_case
 @each_delivery
 @with_agent
 async def test_a_run_that_waits_for_its_agent_is_reported_once_and_so_is_its_success(
@@ -161,6 +163,7 @@ async def occupy_other_agent(site):
     site.key = watched_key
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("obstruct", [hold_all_jobs, drain_other_agent, occupy_other_agent])
 @with_agent
 async def test_a_run_stays_if_the_other_machine_cannot_repeat_it_now(site, obstruct):

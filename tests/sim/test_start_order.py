@@ -260,6 +260,7 @@ async def test_a_late_command_does_not_wait_for_the_runs_of_an_earlier_outage(sm
     assert "invoices" in started_names(small)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("schedule", ["* * * * *", "1 * * * *"])
 @on_small_cluster()
 async def test_a_late_command_does_not_wait_for_a_worker_that_never_ends(small, schedule):

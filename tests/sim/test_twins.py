@@ -291,6 +291,7 @@ def assert_same_calls_and_states(steps, twin_steps):
         events.append(step.event)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_one_time_job_ends_like_a_run_with_a_time(seed):
     with_jobs = play(OneTimeJob, EQUAL_NODES, seed)
@@ -299,6 +300,7 @@ def test_a_one_time_job_ends_like_a_run_with_a_time(seed):
     assert_same_calls_and_states(with_jobs, with_runs)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", SEEDS)
 def test_separate_roles_do_what_equal_nodes_do(seed):
     equal = play(OneTimeJob, EQUAL_NODES, seed, with_recurring_jobs=True)

@@ -101,6 +101,7 @@ async def disable(world, job):
     await jobs.set_enabled(world.services, LOCAL, job.id, enabled=False)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("pause", [hold, disable])
 @pytest.mark.parametrize(("retries", "more_calls"), [(0, 1), (3, 4)])
 @with_receivers()

@@ -139,6 +139,7 @@ def test_a_machine_that_is_behind_accepts_a_relative_time(new_node, url, tmp_pat
     assert "moving" in node.cli("hold", "list")
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("ahead_s", [HOUR_S, -HOUR_S], ids=["ahead", "behind"])
 @pytest.mark.parametrize("way", ["database", "server"])
 def test_relative_times_count_from_the_nodes_time(new_node, url, tmp_path, ahead_s, way):

@@ -123,6 +123,7 @@ def test_a_clock_that_is_wrong_for_seconds_stops_no_job(
     assert node.stop() == 0
 
 
+@pytest.mark.deep
 def test_a_node_that_starts_with_a_clock_that_is_ahead_recovers_once_it_is_corrected(
     node: NodeProcess, shift_clock: Callable[[int], None]
 ) -> None:

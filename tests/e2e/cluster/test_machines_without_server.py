@@ -12,6 +12,7 @@ from support.proof.machines import Machines
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 
 
+@pytest.mark.deep
 def test_no_fault_of_machines_loses_or_doubles_a_run(tmp_path: Path) -> None:
     with closing(Machines(tmp_path / "cluster", proxied=True, steady=True)) as machines:
         machines.start()

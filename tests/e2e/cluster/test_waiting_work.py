@@ -384,6 +384,7 @@ def check_a_kill_only_affects_requests_in_flight(cluster: Cluster, backlog: Back
     assert unsuccessful == {once_in_flight: "lost"}
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("database", DATABASES)
 def test_kills_and_a_pause_only_affect_runs_whose_request_is_in_flight(cluster, database, tmp_path):
     observer = NodeProcess(tmp_path / "cluster", cluster.database_config())

@@ -59,6 +59,7 @@ def problems_of(page):
     return problems
 
 
+@pytest.mark.deep
 @pytest.mark.requires("axe")
 def test_every_page_is_linked_accessible_and_fits_a_phone(page, start_urls):
     problems, visited_routes = [], set()

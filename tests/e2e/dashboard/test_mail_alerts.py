@@ -108,6 +108,7 @@ def run_the_failing_job(page):
     expect(page.locator(".verdict")).to_contain_text("Failed")
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("encryption", ["starttls", "tls"])
 def test_the_mail_about_a_failed_job_arrives(set_up, inbox, encryption):
     page = set_up(encryption, PASSWORD)

@@ -104,6 +104,7 @@ def test_cancel_stops_the_command_and_keeps_its_output(front, page, run_now, tmp
     assert states_of(front, "endless") == ["cancelled"]
 
 
+@pytest.mark.deep_after_first_case
 def test_a_drained_machine_finishes_its_run_and_starts_the_next_after_resume(
     front, page, run_now, tmp_path
 ):

@@ -29,6 +29,7 @@ def starts(log):
     return [line for line in record.read(log) if line.kind == "start"]
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("mode", MODES)
 def test_a_node_runs_jobs_through_the_pooler_also_after_it_was_killed(
     new_node, postgres_server, mode
@@ -46,6 +47,7 @@ def test_a_node_runs_jobs_through_the_pooler_also_after_it_was_killed(
         node.cli("verify")
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("mode", MODES)
 def test_a_node_that_is_an_hour_ahead_warns_and_starts_nothing_early(
     new_node, postgres_server, tmp_path, mode

@@ -129,6 +129,7 @@ def with_runner(tmp_path_factory):
         runner.terminate()
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("job", ["coroutine", "function", "apart", "command", "command-apart"])
 def test_a_job_uses_a_pool(with_runner, job):
     with_runner.manage("everbell", "job", "run", job, "--wait")

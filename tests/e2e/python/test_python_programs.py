@@ -152,6 +152,7 @@ def assert_one_run_per_second_and_no_failure(home: Path, job_id: int) -> None:
     assert end_states == {"succeeded"}
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize(
     ("program", "command"),
     [

@@ -133,6 +133,7 @@ def jobs_blamed_for_changing_the_process(log):
     return [line.partition("job ")[2].split()[0] for line in warnings]
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.system
 @pytest.mark.parametrize("words", [EVERBELL_START, APP_RUN], ids=["start", "run"])
 def test_each_function_behaves_like_its_script_or_gets_advice(start, tmp_path, words):
@@ -219,6 +220,7 @@ def leaked_shared_memory(directory):
     return [name for name in names if Path("/dev/shm", name).exists()]
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.system
 @pytest.mark.parametrize(
     ("words", "function", "wanted_code", "wanted_files"),

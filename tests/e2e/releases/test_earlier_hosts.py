@@ -37,6 +37,7 @@ def call(url):
     return {"kind": "http", "url": url, "method": "GET"}
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("database", DATABASES)
 def test_an_upgraded_project_can_call_its_old_hosts_and_no_others(url, tmp_path, receiver):
     with closing(ReleasedNode(RELEASE_1_13, tmp_path / "node", url)) as old:

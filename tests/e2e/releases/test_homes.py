@@ -52,6 +52,7 @@ def test_a_stored_script_keeps_its_behaviour_when_its_file_is_applied_again(old)
     assert "everbell-node-" in run.stdout
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.requires("root")
 @pytest.mark.parametrize("database", DATABASES)
 def test_doctor_lists_the_jobs_that_left_files_before_the_upgrade(url, tmp_path):

@@ -279,6 +279,7 @@ def test_a_node_of_the_previous_release_finishes_its_runs_after_an_install(
     assert "Traceback" not in node.log()
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("running", [THIS_VERSION])
 @pytest.mark.parametrize("words", ["job run backup --wait", "run watch {run}", "run logs {run} -f"])
 def test_a_command_that_follows_a_run_ends_although_its_files_are_removed(words, node, tmp_path):

@@ -31,6 +31,7 @@ def migration_names(release, database):
     return {file.name for file in folder.glob("*.sql")}
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize(("release", "database"), CASES, ids=str)
 def test_the_upgrade_changes_nothing_until_an_older_node_has_stopped(
     release, database, url, tmp_path
@@ -76,6 +77,7 @@ def test_a_node_of_the_previous_release_keeps_working_during_the_upgrade(databas
         until(lambda: old.runs("&state=succeeded"), 20, "the older node has run the job")
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
 def test_a_start_without_a_migration_refuses_an_older_node_too(database, url, tmp_path):
     with contextlib.closing(ReleasedNode(TOO_OLD[-1], tmp_path / "node", url)) as old:

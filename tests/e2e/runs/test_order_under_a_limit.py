@@ -56,6 +56,7 @@ def job_body(project, name, slot_s, folder):
     }
 
 
+@pytest.mark.deep_after_first_case
 def test_late_runs_keep_the_order_of_their_slots(node, tmp_path):
     for project in CAUSES:
         node.cli("project", "create", project)

@@ -768,6 +768,7 @@ def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine):
 # --- an agent -------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 def test_an_agent_is_installed_with_one_command(machine, node):
     # The installation needs a token from the node.
     machine.run("systemctl", "start", "everbell")

@@ -82,6 +82,7 @@ def server(tmp_path):
     running.join(10)
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 @pytest.mark.timeout(4500)
 def test_the_api_keeps_to_its_description(server, tmp_path):

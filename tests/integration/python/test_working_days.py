@@ -144,6 +144,7 @@ def test_why_explains_a_move_on_both_of_its_days():
     assert on_friday.verdict.text.endswith("is excluded, so its run moves to Thu 24 Dec")
 
 
+@pytest.mark.deep
 @pytest.mark.system
 def test_a_backfill_runs_a_missed_slot_on_the_day_to_which_it_moved():
     app = program_with_a_report_that_needs_pay()

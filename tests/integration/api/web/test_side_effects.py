@@ -187,6 +187,7 @@ def fields_that_may_change(field, *, is_revived):
     return fields
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("turn", deep_except([0], among=range(len(WAYS))))
 @pytest.mark.parametrize(
     ("story", "first_way"),

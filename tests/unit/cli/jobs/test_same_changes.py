@@ -311,6 +311,7 @@ def keep_in_step(interfaces, entrance, reference):
     assert stored(interfaces, entrance) == stored(interfaces, "api"), (entrance, reference.change)
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.system
@@ -551,6 +552,7 @@ def test_emptying_the_retries_in_a_form_returns_to_that_number(with_retry_max):
 # --- a form changes what was edited ---------------------------------------------------------------
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("seed", range(EFFORT))
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.system

@@ -162,6 +162,7 @@ def changed_since(release, commands):
             yield old, new
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize("release", DELIVERING_RELEASES, ids=str)
 @pytest.mark.requires("git-history")
 def test_what_a_release_delivered_still_arrives(shells, release):

@@ -38,6 +38,7 @@ async def test_a_full_mailbox_delays_no_other_recipient(small):
     assert receivers.titles(MAIL) == ["a failed", "b failed"]
 
 
+@pytest.mark.deep_after_first_case
 @pytest.mark.parametrize(
     ("gap_s", "failures"),
     [
