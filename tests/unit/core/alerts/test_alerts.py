@@ -592,7 +592,7 @@ async def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(small, mo
         await passes(1)
         return await add_jobs(*args)
 
-    monkeypatch.setattr("everbell.usecases.jobs.jobs.audited_store", lambda *_: small.store)
+    monkeypatch.setattr("everbell.usecases.jobs.jobs.audited_store", lambda *_, **__: small.store)
     small.store.add_jobs = add_jobs_slowly
 
     await asyncio.gather(*(make_alert(small, name) for name in "abc"), return_exceptions=True)
