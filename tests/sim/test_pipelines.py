@@ -528,8 +528,7 @@ async def test_no_step_on_an_agent_gives_up_while_the_queue_moves(site):
         Definition(name="report", needs=Needs(("extract",), 15), **on_agent),
     ]
     drafts = [Draft(definition=step) for step in steps]
-    accepted = await jobs.accept(site.services, LOCAL, drafts, are_checked=True)
-    _, report = await jobs.store_new(site.services, LOCAL, accepted)
+    _, report = await jobs.create(site.services, LOCAL, drafts, are_checked=True)
     now_us = site.services.clock.now_us()
 
     request = BackfillRequest(from_us=now_us - 9 * DAY_US, to_us=now_us, include=("upstream",))

@@ -52,8 +52,7 @@ async def test_a_function_comes_back_outside_its_program(world):
     draft, _ = to_draft(
         {"name": "nightly", "action": {"kind": "python", "function": "shop:report"}}
     )
-    accepted = await jobs.accept(world.services, LOCAL, [draft], are_checked=True)
-    await jobs.store_new(world.services, LOCAL, accepted)
+    await jobs.create(world.services, LOCAL, [draft], are_checked=True)
     await delete(world)
     assert (await undeleting(world)).data["action"]["function"] == "shop:report"
 
