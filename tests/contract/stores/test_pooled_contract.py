@@ -14,7 +14,7 @@ from support.servers.postgres_server import PostgresServer
 pytestmark = pytest.mark.requires("postgres", "pgbouncer")
 
 USUAL = {"TestAudit", "TestClaims", "TestCluster", "TestJobs", "TestLedger", "TestResults"}
-"""These have each kind of call. The other contracts only run in `make test-deep`."""
+"""The other contracts only run in `make test-deep`."""
 
 # Each contract becomes a class of tests here, so that a new one can't be forgotten.
 for _name, _contract in vars(contracts).items():
