@@ -18,9 +18,10 @@ from support.processes.nodes import until
 from support.servers.rqlite_cluster import PROGRAM as RQLITED
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.deep]  # each test boots a container twice
+PAGE = ROOT / "docs/how-to/deploy.md"
+HEADING_LINE = PAGE.read_text().splitlines().index("## Turn a node into a service") + 1
 COPY, SYSTEMD, SYSVINIT = (
-    block.text.replace("# ", "")
-    for block in blocks(ROOT / "docs/how-to/service-from-a-directory.md", "console")
+    block.text.replace("# ", "") for block in blocks(PAGE, "console") if block.line > HEADING_LINE
 )
 INIT_SCRIPT = "/etc/init.d/everbell"
 

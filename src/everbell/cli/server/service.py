@@ -97,7 +97,7 @@ def _print_plan(plan: InstallPlan) -> None:
     if plan.unused_database:
         say(f"warning: the service starts empty, because {plan.unused_database}")
         # "them" are the jobs of the current directory, which the warning has just named.
-        say("hint: to keep them, follow docs/how-to/service-from-a-directory.md instead")
+        say("hint: to keep them, follow docs/how-to/deploy.md#turn-a-node-into-a-service instead")
     if not plan.steps:
         say("the service is installed; nothing to change")
 

@@ -23,7 +23,7 @@ def machine_without_service(tmp_path, monkeypatch):
 
 
 def test_it_names_the_file_with_jobs_and_the_guide(cli, tmp_path, pytestconfig):
-    guide = "docs/how-to/service-from-a-directory.md"
+    guide = "docs/how-to/deploy.md"
     assert cli(*JOB) == 0
 
     assert cli(*PLAN) == 0
