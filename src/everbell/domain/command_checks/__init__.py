@@ -1,7 +1,7 @@
 """Every rule that judges a job's command or script by its text. Pure.
 
 ``domain.shell`` reads that text. Before you add a rule, see the order of fixes in
-maintainers/review.md.
+CONTRIBUTING.md.
 
 These refuse a job that a person writes. ``traps`` applies the first five, and also lists them for
 imported and stored jobs:
