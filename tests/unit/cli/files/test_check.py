@@ -1,6 +1,7 @@
 """`everbell apply --check` finds a file's mistakes without a server, and `--dry-run` plans."""
 
 import json
+import re
 
 import pytest
 
@@ -91,3 +92,76 @@ def test_nothing_is_stored(cli, write, option, exit_code):
 
     cli("job", "list", "--json")
     assert json.loads(cli.out)["data"] == []
+
+
+MANY_MISTAKES = """\
+alerts: [ops@example.com]
+jobs:
+- name: extract
+  command: /srv/extract.sh
+  schedule: 61 * * * *
+- name: load
+  needs: [extrakt]
+  action: {kind: command, argv: ['true']}
+- name: report
+  timeout: soon
+  action: {kind: command, argv: [report, '${run.slot}']}
+"""
+
+
+@pytest.mark.parametrize("options", [["--check"], []], ids=["a check", "an apply"])
+def test_all_mistakes_of_a_file_are_reported_at_once(bare_cli, write, options):
+    write(MANY_MISTAKES)
+
+    assert bare_cli("apply", "-f", "jobs.yaml", *options) == 2
+
+    assert re.findall(
+        r"^  jobs.yaml, line (\d+): (?:job `\w+`: )?([\w.]+)", bare_cli.err, re.MULTILINE
+    ) == [
+        ("1", "unknown"),
+        ("4", "command"),
+        ("3", "action"),
+        ("5", "schedule"),
+        ("7", "needs"),
+        ("10", "timeout"),
+        ("11", "action.argv"),
+    ]
+
+
+def test_an_invalid_field_causes_no_false_report_about_another(bare_cli, write):
+    write(f"{JOB}  schedule: 5\n  needs: [elsewhere]\n")
+
+    bare_cli("apply", "-f", "jobs.yaml", "--check")
+
+    assert bare_cli.err.startswith("error: jobs.yaml, line 3: job `nightly`: ")
+    assert "needs" not in bare_cli.err
+
+
+def test_a_typo_in_a_need_is_found_beside_a_mistake_of_the_needed_job(bare_cli, write):
+    write(
+        f"{JOB}  schedule: '@daily'\n  timeout: soon\n"
+        "- {name: copy, schedule: '@daily', needs: [nightlx], action: {kind: script, text: x}}\n"
+    )
+
+    bare_cli("apply", "-f", "jobs.yaml", "--check")
+
+    assert "did you mean `nightly`?" in bare_cli.err
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        "action: {kind: http, url: 'https://example.com/?slot=${run.slot}'}",
+        "action: {kind: command, argv: [sh, -c, 'pg_dump shop | gzip > /b/shop.gz']}",
+        "action: {kind: command, argv: ['true']}, schedule: '* 2 * * *'",
+    ],
+)
+def test_what_only_a_new_job_may_not_have_gets_a_warning(cli, write, fields):
+    write(f"- {{name: a, {fields}}}")
+    assert cli("apply", "-f", "jobs.yaml", "--plan") == 2
+
+    assert cli("apply", "-f", "jobs.yaml", "--check") == 0
+
+    assert re.match(
+        r"warning: jobs.yaml, line 1: job `a`: \S+ will be refused if it is new", cli.err
+    )

@@ -54,7 +54,7 @@ def test_json_in_other_commands_has_no_repeated_keys_either():
         ("a.json", "```json\n[]\n```", "line 1 has a Markdown fence"),
         ("a.yaml", "jobs: []\n---\njobs: []", "line 2: not YAML: found a second document"),
         ("a.yaml", "- action:\n    env:\n      A:", "line 3: job 1: action.env.A must be text"),
-        ("a.yaml", "jobs: []\ntimezone: UTC", "in `defaults`"),
+        ("a.yaml", "timezone: UTC", "in `defaults`"),
         ("a.toml", "", "contains no jobs"),
     ],
 )

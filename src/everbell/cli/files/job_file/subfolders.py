@@ -25,10 +25,11 @@ def jobs_in_subfolders(given: Sequence[str], owner: str) -> Iterator[UnreadJob]:
     """Yield the jobs in visible subfolders that may belong to an owner."""
     for path in _files_in_subfolders(given):
         try:
-            body = read_job_file(str(path)).body
+            file = read_job_file(str(path))
         except UserError:  # it may be another program's file
             continue
-        if body.get("owner", owner) != owner:
+        body = file.body
+        if file.unknown_keys or body.get("owner", owner) != owner:
             continue
         for job in body["jobs"]:
             if isinstance(job, dict):
