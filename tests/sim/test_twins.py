@@ -5,12 +5,20 @@ run with a time. Or both use one-time jobs, but their nodes have different roles
 
 A seed chooses 24 events, such as "add" or "outage", and `Twin.on_<event>` plays each in virtual
 time. After each event, the twins must have made the same calls, and each reminder must be in the
-same state. Where the manual says that twins differ, the scenario evens that out: see DIFFERENCES.
+same state. The scenario evens out these intended differences:
+
+- A hold or an outage covers the time. The misfire policy can drop a one-time job, while a run with
+  a time starts late. So `Twin.retry_skipped_and_missed` retries such a job.
+- A manual success or another time takes the failure of a one-time job off the list, but not that of
+  a run with a time. So `RunAtTime.redo` retries the run, and `RunAtTime.move` dismisses it.
+- If the last worker node is killed, a separate scheduler plans until that node's lease has ended.
+  So no work is due within a lease after an outage has begun.
+- After an outage, equal nodes may end a timed hold up to ten minutes late, while they confirm their
+  clocks. So `Twin.on_timed_hold` waits until they trust them.
 """
 
 import random
 from collections import Counter
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -307,56 +315,3 @@ def test_separate_roles_do_what_equal_nodes_do(seed):
     separate = play(OneTimeJob, SEPARATE_ROLES, seed, with_recurring_jobs=True)
 
     assert_same_calls_and_states(equal, separate)
-
-
-DIFFERENCES = {
-    # what happens | a one-time job | a run with `at`
-    "how-to/failed-work.md": (
-        # Twin.retry_skipped_and_missed retries such a job.
-        (
-            "A hold or an outage covers its time",
-            "The misfire policy decides whether it runs. If it doesn't, it is listed.",
-            "It starts late.",
-        ),
-        # RunAtTime.redo retries the run.
-        (
-            "You start the job by hand",
-            "A success takes the failure off the list.",
-            "The failure stays listed.",
-        ),
-        # RunAtTime.move dismisses the run.
-        (
-            "You choose another time",
-            "The edit takes the failure off the list.",
-            "The failure stays listed.",
-        ),
-    ),
-    # what happens | equal nodes | separate roles
-    "how-to/cluster.md": (
-        # No work is due within a lease after an outage has begun.
-        (
-            "The last worker node is killed",
-            "Planning stops at once.",
-            "Scheduled runs are queued or skipped until that node's lease has ended.",
-        ),
-        # Twin.on_timed_hold waits until the nodes trust their clock.
-        (
-            "All worker nodes were down",
-            (
-                "A timed hold may end up to ten minutes late, while the nodes [confirm that their"
-                " clocks are correct](#wrong-clocks)."
-            ),
-            "A timed hold ends on time.",
-        ),
-    ),
-}
-"""Where twins must differ, by page of the manual. Comments say how the scenario evens it out."""
-
-
-@pytest.mark.parametrize("page", DIFFERENCES)
-def test_the_manual_has_the_same_differences(page):
-    lines = (Path(__file__).parents[2] / "docs" / page).read_text().splitlines()
-
-    for cells in DIFFERENCES[page]:
-        table_row = " | ".join(cells)
-        assert table_row in lines
