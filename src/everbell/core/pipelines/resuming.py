@@ -35,7 +35,7 @@ async def resume_steps(store: Store, job: Job, slot_us: int, now_us: int) -> int
     """Retry the runs that gave up on a slot, if all their needs are met now; return how many."""
     retries: list[NewRun] = []
     for step in await needing(store, job, STEPS_MAX):
-        if _may_resume(step):
+        if may_resume(step):
             runs = await dependent_runs(store, job, slot_us, step)
             retries += await _retries(store, step, list(filter(has_given_up, runs)), now_us)
     return await queue_work(store, retries)
@@ -52,7 +52,8 @@ async def _retries(store: Store, step: Job, given_up: list[Run], now_us: int) ->
     return retries
 
 
-def _may_resume(step: Job) -> bool:
+def may_resume(step: Job) -> bool:
+    """Return whether a job's state and policy allow a run that gave up to resume."""
     is_switched_on = step.enabled and not step.parked and not step.quarantined
     return is_switched_on and may_start_late(step.definition)
 
@@ -60,7 +61,7 @@ def _may_resume(step: Job) -> bool:
 async def resumes(store: Store, step: Job, given_up: Run, now_us: int) -> bool:
     """Return whether a run that gave up is retried once its needs are met."""
     needs = step.definition.needs
-    if needs is None or not _may_resume(step):
+    if needs is None or not may_resume(step):
         return False
     # A person who has started the step meanwhile may have done this very work, and has to decide.
     waited_from_us = (given_up.finished_us or now_us) - int(needs.wait_s * US)
