@@ -22,7 +22,7 @@ from support.versions.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
 pytestmark = [pytest.mark.timeout(300)]
 RELEASE_1_2, RELEASE_1_4, RELEASE_1_8 = RELEASES[4], RELEASES[6], RELEASES[10]
-GO_BACK = ("how-to/upgrade-from-older.md", "Go back with a backup")
+GO_BACK = ("how-to/upgrade.md", "Go back with a backup")
 RESTORE = ("how-to/back-up-and-restore.md", "Restore PostgreSQL")
 
 

@@ -33,7 +33,7 @@ echo end >> "$0.log"
 RAN_ONCE = ["start", "end"]
 THIS_VERSION = None
 UPGRADE = ("how-to/upgrade.md", "Steps")
-GO_BACK = ("how-to/upgrade-from-older.md", "Go back with a backup")
+GO_BACK = ("how-to/upgrade.md", "Go back with a backup")
 
 
 def documented(guide, command, **placeholders):
