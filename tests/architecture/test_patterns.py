@@ -49,9 +49,6 @@ _PIECES = ("_UNQUOTED", "_IN_", "_WITHOUT_SHELL")
 EXAMPLES = {
     "cli/files/job_file/syntax.py _cause": lambda module: [cause[0] for cause in module._CAUSES],
     "compat/both_days.py month_field": lambda module: [f"{name}[a-z]*" for name in module.MONTHS],
-    "compat/crontab/foreign.py foreign_format": lambda module: [
-        pattern for _, _, patterns in module._FORMATS for pattern in patterns
-    ],
     "compat/systemd/service.py tests": lambda _: ["Condition[A-Za-z]+"],
     "domain/advice/respelling.py respell": lambda module: [row.pattern for row in module._ROWS],
     "domain/jobs/action_rules.py CHAT": lambda module: [module.CHAT.pattern],

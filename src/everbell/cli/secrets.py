@@ -1,7 +1,6 @@
 """``everbell secret``: passwords and tokens that jobs use, and the key that encrypts them."""
 
 import asyncio
-import shlex
 from getpass import getpass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -237,8 +236,8 @@ def _value(file: str | None) -> str:
     try:
         text = file_text(data)
     except UnicodeDecodeError:
-        message = f"{source} is not text"
-        raise UsageError(message, hint=_conversion_hint(data, file)) from None
+        hint = "convert a certificate or key to PEM with `openssl`; encode other data with `base64`"
+        raise UsageError(f"{source} is not text", hint=hint) from None
     value = text.removesuffix("\n").removesuffix("\r")
     if not value.strip():
         hint = "is it an empty shell variable? nothing was changed"
@@ -251,15 +250,3 @@ def _value(file: str | None) -> str:
             " for a token, remove that line and repeat the command"
         )
     return value
-
-
-def _conversion_hint(data: bytes, file: str | None) -> str:
-    name = shlex.quote(file or "FILE")
-    if not data.startswith(b"\x30\x82"):  # how a long DER sequence begins
-        return f"encode it first: `base64 < {name}`"
-    is_pkcs12 = data[4:7] == b"\x02\x01\x03"  # its first field is the version, 3
-    is_certificate = data[4:5] == b"\x30"
-    tool = "x509 -inform DER" if is_certificate else "pkey -inform DER"
-    if is_pkcs12:
-        tool = "pkcs12 -nodes"
-    return f"convert it to PEM, and pipe that in: `openssl {tool} -in {name}`"

@@ -21,7 +21,6 @@ from everbell.compat.crontab.differences import MAIL_HINT, OVERLAP
 from everbell.domain.amounts import some
 from everbell.domain.jobs.tags import tag_facts
 from everbell.domain.messages import Message
-from everbell.domain.shell.lines import read_line
 from everbell.importing.batches import MovePlan
 
 _COMMENT = re.compile(r"^[ \t]*[#;].*", re.MULTILINE)
@@ -32,8 +31,6 @@ _MANAGED = re.compile(
     r"|(?:by|via|with) (ansible|puppet|chef|salt)(?:stack)?\b)",
     re.IGNORECASE,
 )
-# Programs whose failure usually means "there is nothing to do".
-_TESTS = frozenset({"test", "[", "[[", "pgrep", "pidof", "mountpoint", "grep"})
 
 
 def of_single_lines(plan: MovePlan) -> Iterator[Finding]:
@@ -105,16 +102,11 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
             MAIL_HINT,
         )
 
-    # The `argv` of a line is normally [SHELL, "-c", COMMAND].
-    guarded = [
-        job["name"] for job in jobs if _is_guarded("".join(job["action"].get("argv", ())[2:3]))
-    ]
-    message = "cron ignores exit codes; here every code except 0 is a failure"
-    hint = ""
-    if guarded:
-        message += f", even that of the test in front of `&&`: {some(guarded)}"
-        hint = "write `if TEST; then COMMAND; fi` instead"
-    yield _note("exit_code", message, hint)
+    yield _note(
+        "exit_code",
+        "cron ignores exit codes; here every code except 0 is a failure",
+        "instead of `TEST && COMMAND`, write `if TEST; then COMMAND; fi`",
+    )
 
     at_boot = [job["name"] for job in jobs if tag_facts(job.get("tags", ())).at_boot]
     yield _note(
@@ -129,22 +121,6 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
         "users can't change moved jobs with `crontab -e`",
         "--exclude USER leaves a crontab in cron",
     )
-
-
-def _is_guarded(text: str) -> bool:
-    """Return whether a line is ``TEST && COMMAND``, which fails if there is nothing to do."""
-    line = read_line(text)
-    # Look only at top-level commands, not those inside `if`, brackets or `$(...)`. Give up if the
-    # parser isn't sure that it has understood the line.
-    commands = [command for command in line.commands if not command.blocks]
-    if not line.is_sure or not commands:
-        return False
-
-    # A separator is the operator after a command. In `test -e x && a; b`, the exit code is that of
-    # `b`. So the commands between the test and the last one must be followed by `&&` or `|`.
-    separators = {command.separator for command in commands[1:-1]}
-    is_test = commands[0].program in _TESTS and commands[0].separator == "&&"
-    return is_test and separators <= {"&&", "|"}
 
 
 def _note(code: str, message: str, hint: str) -> Finding:

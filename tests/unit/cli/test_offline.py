@@ -126,7 +126,7 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(bare_cli):
         ),
         (["job", "create", "x", "--data", "{", "--", "true"], "not JSON", "double quotes"),
         (["job", "create", "x", "--script", "no.sh"], "can't read no.sh", "stdin"),
-        (["job", "create", "x", "--env", "A=1"], "--env needs something to run", "COMMAND"),
+        (["job", "create", "x", "--env", "A=1"], "has nothing to run", "a command after"),
         (
             ["job", "create", "x", "--timeout", "soon", "--", "true"],
             "not a duration",

@@ -287,14 +287,11 @@ def _import_spool(directory: str) -> int | None:
 def _can_import(
     tables: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, general: bool, skip_bad: bool
 ) -> bool:
-    """Print the findings, and return whether the import continues. Raises UsageError.
+    """Print the findings, and return whether the import continues.
 
     ``general``: also print the findings that are true of every crontab.
     """
     errors = [error for table in tables for error in table.errors]
-    # "foreign" means that the file isn't a crontab but another format, so --skip-bad can't help.
-    if len(tables) == 1 and errors and errors[0].code == "foreign":
-        raise UsageError(errors[0].message, hint=errors[0].hint)
     if state().form == "table" or errors:
         crontab_steps.report(tables, skipped, notes=notes, general=general)
     if errors and not skip_bad:

@@ -36,8 +36,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     ``name`` is shown in messages, ``timezone`` is that of the machine. With ``system``, each line
     has a user before the command. The jobs' names begin with ``prefix``. ``now_us`` is the current
     time: warnings about clock changes leave out earlier ones. Only the ``dialect`` cron gives
-    ``%`` a meaning, and only supercronic has seconds and years. ``users`` are names that exist on
-    the machine as a user but not as a program. ``limits``: None = there are none.
+    ``%`` a meaning, and only supercronic has seconds and years. ``limits``: None = there are none.
     """
 
     name: str
@@ -46,7 +45,6 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     prefix: str = ""
     now_us: int = LINT_FROM_US
     dialect: Dialect = "cron"
-    users: frozenset[str] = frozenset()
     limits: Limits | None = None
 
 

@@ -11,7 +11,6 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from everbell.compat.crontab.differences import of_entry, of_file
-from everbell.compat.crontab.foreign import foreign_format
 from everbell.compat.crontab.model import (
     Crontab,
     Entry,
@@ -82,13 +81,6 @@ def parse_crontab(text: str, source: Source, names: Names | None = None) -> Cron
         check_budget()
         reader.read(number, line)
     reader.remove_passwords_from_names()
-    has_errors = any(finding.level == "error" for finding in reader.findings)
-    foreign = foreign_format(text) if has_errors and not reader.entries else None
-    if foreign:
-        format_name, hint = foreign
-        message = f"{source.name} looks like {format_name}, not a crontab"
-        refusal = Finding(level="error", code="foreign", message=message, hint=hint)
-        return Crontab(source=source, entries=(), findings=(refusal,))
     if lines[-1].strip() and not lines[-1].lstrip().startswith("#"):
         reader.report(
             "warning",
@@ -470,12 +462,6 @@ class _Reader:
                 at + 1,
                 _ADD_SYSTEM,
             )
-        # Only a warning: the program may be missing here, but installed where the job runs.
-        is_user = first_word in self.source.users and rest and not rest[0].startswith("-")
-        if is_user and not self.source.system:
-            message = f"{first_word!r} is a user of this machine, not a program"
-            hint = "if the lines name a user, add --system"
-            self.report("warning", "user_column", message, line=number, hint=hint)
         return command
 
     def _schedule(self, when: re.Match[str], text: str) -> Schedule:

@@ -16,7 +16,6 @@ CREATE = ("alert", "create", "ops", "--to", "ops@example.com", "-o", "table")
 EDIT = ("alert", "edit", "ops", "-o", "table")
 QUIET = ("--quiet-hours", "22:00-07:00")
 ZONE_NOTE = "are in UTC, but this machine is in Asia/Tokyo"
-AFTER_NOTE = "a job that often fails, but never 3 times in a row, isn't reported"
 REMINDS = "it reminds you daily at 09:00"
 
 
@@ -103,24 +102,6 @@ def test_importing_again_leaves_the_stored_alert_for_mailto_alone(cli, options):
     import_crontab(cli, *options)
 
     assert stored_alert(cli) == before
-
-
-def test_a_new_alert_says_what_after_leaves_unreported(cli):
-    assert cli(*CREATE, "--after", "3") == 0
-
-    assert AFTER_NOTE in cli.err
-
-
-@pytest.mark.parametrize(
-    ("options", "is_said"),
-    [(("--after", "3"), True), (("--after", "1"), False), (("--per-hour", "5"), False)],
-)
-def test_an_edit_says_what_a_new_after_leaves_unreported(cli, options, is_said):
-    assert cli(*CREATE, "--after", "2") == 0
-
-    assert cli(*EDIT, *options) == 0
-
-    assert ("isn't reported" in cli.err) == is_said
 
 
 def test_an_alert_of_a_new_installation_says_that_it_reminds(cli):

@@ -103,13 +103,6 @@ def test_a_range_of_weekdays_can_end_on_sunday():
     assert entry.schedule == "0 1 * * sat-7"
 
 
-def test_a_user_in_place_of_a_program_gets_a_warning():
-    crontab = parse_crontab("@daily postgres vacuum\n", Source(name="c", users={"postgres"}))
-
-    codes_of_lines = [finding.code for finding in crontab.findings if finding.line]
-    assert codes_of_lines == ["user_column"]
-
-
 def test_a_line_with_only_input_has_no_command(cli):
     jobs, printed = import_crontab(cli, "@daily %text\n@daily date\n", "--skip-bad")
 
@@ -133,37 +126,13 @@ def test_other_dialects_have_their_own_fields_and_keep_a_percent_sign(dialect, w
     assert entry.command == "date +%F"
 
 
-@pytest.mark.parametrize(
-    ("text", "section", "can_be_imported"),
-    [
-        ("1\t5\tcron.daily\trun-parts /etc/cron.daily", "anacron", False),
-        ("[Timer]\nOnCalendar=daily", "systemd timers", True),
-        ("apiVersion: batch/v1\nkind: CronJob", "Kubernetes", False),
-        ("on:\n  schedule:\n    - cron: '0 1 * * *'", "GitHub Actions", False),
-        ('{"crons": []}', "Vercel", False),
-        ("cron:\n- url: /task", "App Engine", False),
-        ('{"executor_config": {}}', "Dkron", False),
-        ('{"plugin": "shellplug", "timing": {}}', "Cronicle", False),
-        ('[job-exec "a"]\nschedule = @hourly', "Ofelia", False),
-    ],
-)
-def test_a_file_of_another_scheduler_points_to_its_guide(text, section, can_be_imported):
-    guide = Path(__file__).parents[4] / "docs/reference/other-schedulers.md"
-
-    [finding] = parse_crontab(text + "\n", SOURCE).findings
-
-    assert f'"{section}"' in finding.hint
-    assert ("import systemd" in finding.hint) == can_be_imported
-    assert f"## {section}\n" in guide.read_text()
-
-
 def test_a_foreign_file_in_a_directory_is_named(cli):
     Path("tabs").mkdir()
     Path("tabs/good").write_text("@daily root date\n")
     Path("tabs/unit").write_text("[Timer]\n")
 
     assert cli("import", "crontab", "tabs") == EXIT_USAGE
-    assert "tabs/unit looks like a systemd unit" in cli.err
+    assert "tabs/unit:1: is not a crontab line" in cli.err
 
 
 def test_a_copied_localtime_with_another_zone_gets_a_warning(cli, tmp_path, monkeypatch):

@@ -80,7 +80,6 @@ def test_each_kind_of_note_appears_once_with_its_jobs(machine, repeated_problems
     assert_one_note(plan, "sudo can't ask", naming=["sudo1", "sudo2"])
     assert_one_note(plan, "won't find `no-such-tool`", naming=["missing1", "missing2"])
     assert_one_note(plan, "wait for that mount", naming=["mount1", "mount2"])
-    assert_one_note(plan, "has a long name", naming=["purge-sessions"])
     assert_one_note(plan, "--on output")  # the alert that replaces cron's mails
 
 

@@ -224,9 +224,8 @@ def edit_by_form(interfaces, change, kind, *, is_valid):
 def notes_of_command(interfaces):
     lines = interfaces.cli.err.splitlines()
     notes = {line.partition(": ")[2] for line in lines if line.startswith(("note: ", "warning: "))}
-    # `alert edit` explains its options `--quiet-hours`, by this machine's zone, and `--after`.
-    about_options = ("its quiet hours, reminders", "a job that often fails")
-    return {text for text in notes if not text.startswith(about_options)}
+    # `alert edit` explains its option `--quiet-hours` by this machine's zone.
+    return {text for text in notes if not text.startswith("its quiet hours, reminders")}
 
 
 def assert_same_warnings(interfaces, entrance, api_notes):

@@ -56,7 +56,7 @@ def test_the_crontab_of_debian():
     assert hourly.env["PATH"].startswith("/usr/local/sbin:")
     assert hourly.description == ""
     assert daily.name == "run-parts-report-etc-cron.daily"
-    assert codes(read) == ["run_parts", "run_parts", "anacron"]
+    assert codes(read) == []
 
 
 @pytest.mark.parametrize(

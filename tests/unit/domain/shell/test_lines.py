@@ -17,7 +17,6 @@ from everbell.domain.command_checks.without_shell import without_shell_warning
 from everbell.domain.jobs.actions import CommandAction
 from everbell.domain.jobs.shell_arguments import deliver, replaced_variables
 from everbell.domain.shell.lines import read_line
-from everbell.importing.notices import _is_guarded
 from everbell.web.jobs.job_fields import FIELDS
 
 FRAGMENTS = [
@@ -161,14 +160,6 @@ def test_a_real_comment_gets_no_warning_about_busybox_cron():
 
 def test_a_hash_within_a_word_gets_a_warning_about_busybox_cron():
     assert "ends the command" in of_command("busybox", "echo a#b", uses_percent=False)
-
-
-def test_a_test_with_a_quoted_pipe_guards_the_next_command():
-    assert _is_guarded("grep -q 'a|b' file && run")
-
-
-def test_a_line_that_ends_in_or_true_is_not_guarded():
-    assert not _is_guarded("test -e a && run || true")
 
 
 @pytest.mark.parametrize("text", ["a; b", "a>file", "dump $DB", "ls [bl]in", "a | b", "ls ~"])
