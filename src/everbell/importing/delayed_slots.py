@@ -103,9 +103,8 @@ def stamped_us(timer: Timer) -> int | None:
 
 def last_start_us(timer: Timer, service: str) -> int | None:
     """Return when this machine's systemd last started a timer's service; None = unknown."""
-    user = timer.units.user if timer.units.account else ""
     try:
-        text = systemctl(user, "show", "--value", "-pInactiveExitTimestamp", service)
+        text = systemctl(timer.user, "show", "--value", "-pInactiveExitTimestamp", service)
     except ConfigError:
         return None
     return _instant_us(text)

@@ -22,6 +22,11 @@ class Timer(NamedTuple):
     # `units.user` is that user's name, or "root" for the system's.
     units: Directories
 
+    @property
+    def user(self) -> str:
+        """The user whose own timer it is; "" = the system's."""
+        return self.units.user if self.units.account else ""
+
 
 def is_live(timer: Timer) -> bool:
     """Return whether a timer is enabled or active here, or is a copy of such a timer."""
@@ -30,9 +35,8 @@ def is_live(timer: Timer) -> bool:
 
 def is_active(timer: Timer) -> bool:
     """Return whether a timer waits for its next slot, even if it isn't enabled."""
-    user = timer.units.user if timer.units.account else ""
     try:
-        return systemctl(user, "show", "--value", "-pActiveState", timer.name) == "active"
+        return systemctl(timer.user, "show", "--value", "-pActiveState", timer.name) == "active"
     except ConfigError:
         return False
 

@@ -129,12 +129,11 @@ def _note(code: str, message: str, hint: str) -> Finding:
 
 def _texts(plan: MovePlan) -> Iterator[tuple[str, str]]:
     """Yield each crontab and unit file of the plan, as its name for --exclude and its text."""
-    planned = [original for batch in plan.batches for original in batch.originals]
-    paths = {original.path for original in planned if original.jobs}
+    paths = {original.path for original in plan.originals if original.jobs}
     for table in plan.sources.tables:
         if str(table.path) in paths:
             yield str(table.path), table.data.decode("latin-1")
-    services = [original.service for original in planned if original.timer]
+    services = [original.service for original in plan.originals if original.timer]
     for timer, service in zip(plan.timers, services, strict=True):
         for file in filter(None, map(timer.units.file, (timer.name, service))):
             yield timer.name, timer.units.read(file)

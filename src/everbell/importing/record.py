@@ -22,6 +22,7 @@ from everbell.compat.crontab.occurrences import Copy
 from everbell.config.durable_files import create_directory
 from everbell.config.limited_files import MIB, FileKind
 from everbell.config.secrets import write_private
+from everbell.domain.amounts import some
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.jobs.actions import HOME
 from everbell.domain.record import Record
@@ -185,9 +186,7 @@ def unfinished(originals: Sequence[Original]) -> Interruption | None:
     pending = [original for original in originals if not original.is_done]
     if not pending:
         return None
-    names = ", ".join(original.name for original in pending[:5])
-    if len(pending) > 5:
-        names += ", ..."
+    names = some([original.name for original in pending], 5)
     text = f"a move was interrupted or is still running, so the jobs of {names} may not run"
     return Interruption(text, f"finish it: {pending[-1].command}")
 

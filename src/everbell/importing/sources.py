@@ -28,7 +28,7 @@ from everbell.importing import record, timer_jobs
 from everbell.importing.live_timers import Timer, can_disable
 from everbell.importing.packages import packages_of
 from everbell.importing.source_files import CRONTAB, CrontabReader, read_unit
-from everbell.importing.timer_jobs import label, user_of
+from everbell.importing.timer_jobs import label
 
 # The lines with which a distribution runs /etc/cron.daily and the like.
 _RUN_PARTS = re.compile(
@@ -227,7 +227,7 @@ class Sources:
         """Return a timer's symlinks if removing them would disable it, or else why it stays."""
         if not links:
             return Stays("not enabled")
-        if why := self._expired.get(user_of(timer)):
+        if why := self._expired.get(timer.user):
             return Stays(why)
 
         for link in links:

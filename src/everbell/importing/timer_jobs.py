@@ -32,12 +32,7 @@ def doubled_timers(
 
 def label(timer: Timer) -> str:
     """Return a timer's name in messages and in the record of moves, as in "a.timer of ann"."""
-    return record.Original(timer=timer.name, user=user_of(timer)).name
-
-
-def user_of(timer: Timer) -> str:
-    """Return the user whose own timer it is; "" = the system's."""
-    return timer.units.user if timer.units.account else ""
+    return record.Original(timer=timer.name, user=timer.user).name
 
 
 def owner_of(host: str) -> str:
@@ -201,7 +196,7 @@ def _user_of_timer(job: JobJson) -> str:
 def is_job_of(timer: Timer, job: JobJson) -> bool:
     """Return whether a stored job with a timer's name can be from that timer."""
     if user := _user_of_timer(job):
-        return timer.units.account is not None and user == timer.units.user
+        return user == timer.user
     if timer.units.account is None:
         return True
     # This is a user's timer, and the job looks like the system's. But it may be from version 1.0,

@@ -14,20 +14,14 @@ beside_original_option = click.option(
 )
 
 
-def confirm_beside_original(message: str, hint: Text, *, allowed: bool) -> None:
-    """Return if --beside-original was given (``allowed``), or if the person agrees.
+def check_beside_original(message: str, hint: Text, *, dry_run: bool) -> None:
+    """Return if the person agrees that work runs twice. A dry run only warns.
 
     ``message`` says what would run twice, and ``hint`` how to avoid that. Raises UsageError if
     stdin is not a terminal, and Abort if the person does not agree.
     """
-    if allowed:
-        return
-    if not can_ask():
+    if not (dry_run or can_ask()):
         raise UsageError(f"{plain(message)}; nothing is imported", hint=plain(hint))
-    warn_beside_original(message, hint)
-    click.confirm("Import anyway, so that both run?", default=False, abort=True, err=True)
-
-
-def warn_beside_original(message: str, hint: Text) -> None:
-    """Print the problem without asking, as a dry run does."""
     say(f"warning: {plain(message)}\n  hint: {plain(hint)}")
+    if not dry_run:
+        click.confirm("Import anyway, so that both run?", default=False, abort=True, err=True)

@@ -1,15 +1,15 @@
 """The steps that ``everbell import crontab`` and ``everbell import machine`` share.
 
-``line_jobs`` turns each crontab line into the request body of a job. ``fit_lines`` then *fits*
-these to the stored jobs: a line that was imported before gets the name of its job, and keeps what
-users have added to it, such as a timeout. A new line gets a free name.
+``line_jobs`` turns each crontab line into the request body of a job. ``crontab_jobs.fit`` then
+*fits* these to the stored jobs: a line that was imported before gets the name of its job, and keeps
+what users have added to it, such as a timeout. A new line gets a free name.
 
 A *move* (``import machine --move``) also comments the imported lines out, and gives their jobs the
 tag ``MOVED_TAG``. A later import no longer sees those lines, but must leave their jobs alone.
 """
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from itertools import count as numbers
 from typing import TYPE_CHECKING, Any
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.importing import importing
-from everbell.cli.importing.beside_original import confirm_beside_original, warn_beside_original
+from everbell.cli.importing.beside_original import check_beside_original
 from everbell.cli.messages import can_ask, caret_lines, confirm, note, plain, say
 from everbell.cli.output import count
 from everbell.cli.values import field_type
@@ -44,7 +44,6 @@ lazy from everbell.usecases.importing.crontab_jobs import (
     Fitted,
     Remark,
     about_variables,
-    fit,
     new_alert,
     no_alert,
 )
@@ -109,40 +108,6 @@ def origins_of(crontabs: Sequence[Crontab]) -> list[str]:
     ]
 
 
-def fit_lines(
-    bodies: Sequence[Any],
-    crontabs: Sequence[Crontab],
-    stored: Sequence[JobJson],
-    owner: Owner,
-    **options: Any,
-) -> Fitted:
-    """Call ``fit_quietly``, and print its warnings and notes. Raises ConflictError."""
-    fitted = fit_quietly(bodies, crontabs, stored, owner, **options)
-    origins = origins_of(crontabs)
-    for index, name in fitted.existing.items():
-        note(f"{origins[index]} gets no job, because `{name}` already does its work")
-    say_remarks(*fitted.remarks)
-    return fitted
-
-
-def fit_quietly(
-    bodies: Sequence[Any],
-    crontabs: Sequence[Crontab],
-    stored: Sequence[JobJson],
-    owner: Owner,
-    **options: Any,
-) -> Fitted:
-    """Match each line's body with its stored job, or give it a free name.
-
-    ``options`` are the keyword arguments of ``crontab_jobs.fit``, such as ``take_over`` and
-    ``prune``. Raises ConflictError if the crontab seems to be imported under another path or user
-    already, and ``take_over`` is None.
-    """
-    # A job with `copy_of` is one machine's copy of a job that runs on each machine. It has no line.
-    jobs = {job["name"]: job for job in stored if "copy_of" not in job}
-    return fit(bodies, crontabs, jobs, owner, **options)
-
-
 def defaults_on(host: str, nodes: Sequence[NodeJson]) -> Defaults:
     """Return the machine and the user of the jobs that name none, as seen from ``host``."""
     # Such jobs run on any node, but never on an agent.
@@ -167,10 +132,8 @@ def check_live_lines(fitted: Fitted, file: str, *, allowed: bool, dry_run: bool)
     if doubled is None:
         return False
     hint = Message(t"{_how_to_move(file, doubled.places)}; to run both, add --beside-original")
-    if dry_run:
-        warn_beside_original(doubled.message, hint)
-    else:
-        confirm_beside_original(doubled.message, hint, allowed=allowed)
+    if dry_run or not allowed:
+        check_beside_original(doubled.message, hint, dry_run=dry_run)
     return True
 
 
@@ -210,7 +173,7 @@ def confirm_disabling(gone: Sequence[Mapping[str, Any]], *, yes: bool, dry_run: 
     confirm(f"Disable {jobs}? (--keep lets jobs without a line continue)", yes=False)
 
 
-def jobs_of_commented_lines(stored: Sequence[JobJson], owner: Owner) -> set[str]:
+def jobs_of_commented_lines(stored: Iterable[JobJson], owner: Owner) -> set[str]:
     """Return the names of a crontab's moved jobs whose line is still commented out.
 
     Such a job already has a line, so an import must not match it with another, even an identical
@@ -315,10 +278,10 @@ def _say_findings(crontab: Crontab, equal_findings: Sequence[Finding]) -> None:
         say(t"  hint: {first.hint}")
 
 
-def finding(crontab: Crontab, notice: Finding) -> dict[str, Any]:
+def finding(file: str, notice: Finding) -> dict[str, Any]:
     """Return a finding for JSON output."""
     return {
-        "file": crontab.source.name,
+        "file": file,
         "line": notice.line,
         "column": notice.column,
         "level": notice.level,
@@ -326,3 +289,8 @@ def finding(crontab: Crontab, notice: Finding) -> dict[str, Any]:
         "message": notice.message,
         "hint": notice.hint,
     }
+
+
+def findings_of(crontabs: Sequence[Crontab]) -> list[dict[str, Any]]:
+    """Return the findings about crontabs for JSON output."""
+    return [finding(table.source.name, notice) for table in crontabs for notice in table.findings]

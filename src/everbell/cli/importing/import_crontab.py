@@ -20,7 +20,6 @@ from everbell.cli.values import DURATION, field_type
 from everbell.compat.crontab import (
     Choices,
     Crontab,
-    Owner,
     files,
 )
 from everbell.compat.crontab.model import Dialect
@@ -30,8 +29,8 @@ from everbell.domain.jobs.definition import Definition
 from everbell.domain.messages import Do
 from everbell.importing.source_files import CrontabReader
 from everbell.system import SystemClock
-lazy from everbell.cli.importing.watch_crontab import watch
-lazy from everbell.usecases.importing.crontab_jobs import Fitted
+lazy from everbell.cli.importing import watch_crontab
+lazy from everbell.usecases.importing.crontab_jobs import Fitted, fit
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import PlanJson, Response
@@ -127,10 +126,7 @@ def crontab(
     to this host, user and path, so an import never changes the jobs of another crontab. In a
     cluster, and on the machine of an agent, they run on this machine.
     """
-    if keep and prune:
-        raise UsageError("--keep and --prune can't be combined")
-    if watch and file != "-" and Path(file).is_dir():
-        raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
+    _check_options(file, keep=keep, prune=prune, watch=watch)
     if files.is_spool(Path(file)):
         return _import_spool(file)
 
@@ -149,7 +145,7 @@ def crontab(
     # Only a dry run lists the general differences between cron and Everbell.
     if not _can_import(tables, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
         return EXIT_USAGE
-    if prune and not watch and any(table.errors for table in tables):
+    if prune and any(table.errors for table in tables):
         note("no job is removed, because it could belong to a line that can't be read")
         prune = False
 
@@ -160,13 +156,20 @@ def crontab(
         importing.check_zone(zone, is_moving=False)
     owner = files.owner_of(file, host, user)
 
+    if not any(table.entries for table in tables):
+        _check_empty(file, tables, prune=prune)
+
+    # `shared` has the fields that all our requests have.
+    api = connect(state(), changes=not dry_run)
+    project = importing.target_project(api, project)
+    shared = importing.request_fields(project, dry_run=dry_run)
+
     # With --watch, cron goes on running the lines, and the jobs only monitor them.
     if watch:
-        _watch(file, tables, reader, owner, project, dry_run=dry_run, prune=prune)
+        watch_crontab.watch(api, tables[0], reader(file), owner, shared)
         return None
 
-    # Turn each line into the body of a job. `body` is different: it has the fields that all our
-    # requests share.
+    # Turn each line into the body of a job.
     choices = Choices(
         user=user,
         as_node=as_node,
@@ -177,11 +180,6 @@ def crontab(
         delivery=delivery and delivery.replace("-", "_"),
         cron=crontab_steps.cron_variables(dialect, is_elsewhere=is_elsewhere),
     )
-    if not any(table.entries for table in tables):
-        _check_empty(file, tables, prune=prune)
-    api = connect(state(), changes=not dry_run)
-    project = importing.target_project(api, project)
-    body = importing.request_fields(project, dry_run=dry_run)
     nodes = api.call("nodes_list")["data"]
     bodies = crontab_steps.line_jobs(
         tables, file, choices, nodes, host, run_on, is_elsewhere=is_elsewhere
@@ -192,8 +190,8 @@ def crontab(
     # commented out is `reserved`, so that no other line takes it.
     entries = [entry for table in tables for entry in table.entries]
     without_zone = [index for index, entry in enumerate(entries) if not (tz or entry.has_cron_tz)]
-    stored = importing.stored_jobs(api, project or "default")
-    fitted = crontab_steps.fit_lines(
+    stored = importing.jobs_by_name(api, project)
+    fitted = fit(
         bodies,
         tables,
         stored,
@@ -204,30 +202,40 @@ def crontab(
         disables=True,
         prune=prune,
         has_delivery=delivery is not None,
-        reserved=crontab_steps.jobs_of_commented_lines(stored, owner),
+        reserved=crontab_steps.jobs_of_commented_lines(stored.values(), owner),
         without_zone=without_zone,
         can_mail_users=not is_elsewhere and crontab_steps.can_mail_users_on(host, nodes),
     )
 
-    names = {job["name"] for job in stored}
-    importing.refuse_sandbox(fitted.bodies, names, host, nodes, is_here=not is_elsewhere)
+    origins = crontab_steps.origins_of(tables)
+    for index, name in fitted.existing.items():
+        note(f"{origins[index]} gets no job, because `{name}` already does its work")
+    crontab_steps.say_remarks(*fitted.remarks)
+
+    importing.refuse_sandbox(fitted.bodies, stored, host, nodes, is_here=not is_elsewhere)
     is_doubled = not is_elsewhere and crontab_steps.check_live_lines(
         fitted, file, allowed=beside_original, dry_run=dry_run
     )
     if not keep:
         crontab_steps.confirm_disabling(fitted.lineless.gone, yes=yes, dry_run=dry_run)
-    answer = _apply(api, fitted, tables, owner, body, keep=keep, prune=prune, yes=yes)
+    answer = _apply(api, fitted, tables, shared, keep=keep, prune=prune, yes=yes)
     _show_import(answer, fitted.bodies, tables, skipped)
     if state().form == "table" and answer["data"]["applied"] and answer["data"]["added"]:
         _say_next_steps("" if no_notes else file, is_doubled=is_doubled)
     return None
 
 
+def _check_options(file: str, *, keep: bool, prune: bool, watch: bool) -> None:
+    if prune and (keep or watch):
+        raise UsageError(f"{'--keep' if keep else '--watch'} and --prune can't be combined")
+    if watch and file != "-" and Path(file).is_dir():
+        raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
+
+
 def _apply(
     api: Api,
     fitted: Fitted,
     tables: Sequence[Crontab],
-    owner: Owner,
     shared_fields: Mapping[str, Any],
     *,
     keep: bool,
@@ -235,6 +243,7 @@ def _apply(
     yes: bool,
 ) -> Response[PlanJson]:
     """Store or plan the jobs of a crontab, and its alerts. Raises ApiError, UsageError, Abort."""
+    owner = fitted.owner
     without_line = fitted.lineless.bodies(keep=keep)
     # --prune removes the owner's jobs that aren't in the request, so add the moved ones: their
     # lines are comments, but they must keep running.
@@ -300,25 +309,6 @@ def _can_import(
     return skip_bad or not errors
 
 
-def _watch(
-    file: str,
-    tables: Sequence[Crontab],
-    reader: Callable[[str], str],
-    owner: Owner,
-    project: str | None,
-    *,
-    dry_run: bool,
-    prune: bool,
-) -> None:
-    if prune:
-        raise UsageError("--watch and --prune can't be combined")
-    if not tables[0].entries:
-        _check_empty(file, tables, prune=False)
-    api = connect(state(), changes=not dry_run)
-    project = importing.target_project(api, project)
-    watch(api, tables[0], reader(file), owner, importing.request_fields(project, dry_run=dry_run))
-
-
 def _show_import(
     answer: Response[PlanJson],
     bodies: Sequence[dict[str, Any]],
@@ -327,9 +317,7 @@ def _show_import(
 ) -> None:
     """Print the result of importing crontabs."""
     if state().form != "table":
-        findings = [
-            crontab_steps.finding(table, finding) for table in tables for finding in table.findings
-        ]
+        findings = crontab_steps.findings_of(tables)
         data = {**answer["data"], "findings": findings, "jobs": bodies, "skipped": skipped}
         print_json({**answer, "data": data})
         return

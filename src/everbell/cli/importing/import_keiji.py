@@ -48,10 +48,8 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
 
     # In a cluster, set `run_on`, so that the commands keep running on this machine.
     importing.bind(api.call("nodes_list")["data"], bodies, state().host())
-    body = {"jobs": bodies, "owner": f"keiji:{state().host()}", "prune": False, "plan": dry_run}
-    body["uuids"] = uuids
-    if project:
-        body["project"] = project
+    body = importing.request_fields(project, dry_run=dry_run)
+    body |= {"jobs": bodies, "owner": f"keiji:{state().host()}", "prune": False, "uuids": uuids}
     answer = send(api, body, [f"task `{task['name']}`" for task in tasks])
 
     if state().form != "table":

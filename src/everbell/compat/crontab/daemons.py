@@ -10,6 +10,7 @@ import re
 import stat
 from pathlib import Path
 
+from everbell.compat.both_days import MONTHS, WEEKDAYS
 from everbell.compat.crontab.installed import Cron
 from everbell.compat.crontab.model import Dialect
 from everbell.compat.crontab.moved import ENTRY, lines_of
@@ -25,9 +26,7 @@ _LIKE_DEBIAN = ("debian", "none")
 _NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
 _CRONIE_SKIPS = re.compile(r"[.#]|.*(?:~|.\.rpm(?:save|orig|new))\Z")
 _WORDS = {"reboot", "yearly", "annually", "monthly", "weekly", "daily", "midnight", "hourly"}
-_MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
-_DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
-_FIELDS = ((0, 59, ()), (0, 23, ()), (1, 31, ()), (1, 12, _MONTHS), (0, 7, _DAYS))
+_FIELDS = ((0, 59, ()), (0, 23, ()), (1, 31, ()), (1, 12, MONTHS), (0, 7, WEEKDAYS))
 # One item of a time field, such as `*/5` or `mon-fri`. The groups are first, last and step.
 _RANGE = re.compile(r"(?:\*|([^\W_]+)(?:-([^\W_]+))?)(?:/([^\W_]*))?", re.ASCII)
 # `NAME = value`. The value (`_VALUE`) is completely quoted, or doesn't begin with a quote.

@@ -77,18 +77,15 @@ def parse_crontab(text: str, source: Source, names: Names | None = None) -> Cron
     """
     reader = _Reader(source, names or Names())
     lines = text.split("\n")
-    for number, line in enumerate(lines, 1):
+    for line in lines:
         check_budget()
-        reader.read(number, line)
+        reader.read(line)
     reader.remove_passwords_from_names()
     if lines[-1].strip() and not lines[-1].lstrip().startswith("#"):
-        reader.report(
-            "warning",
-            "no_line_end",
-            "the last line has no newline: cron ignores it",
-            line=len(lines),
-            hint="it is imported; check that the command should run",
-        )
+        message = "the last line has no newline: cron ignores it"
+        hint = "it is imported; check that the command should run"
+        reader.report("warning", "no_line_end", message, hint)
+
     findings = (*of_file(source, reader.entries), *reader.findings)
     ordered = sorted(findings, key=lambda finding: finding.line)
     return Crontab(
@@ -169,6 +166,7 @@ class _Reader:
         self.entries: list[Entry] = []
         self.findings: list[Finding] = []
         self._variables = _Variables()
+        self._number = 0  # of the line that was read last
         self._size = 0
         self._zone = source.timezone
         self._has_cron_tz = False
@@ -178,9 +176,10 @@ class _Reader:
         self._comments: list[str] = []
         self._names = names
 
-    def report(self, level: Level, code: str, message: str, *, line: int, hint: Text = "") -> None:
-        """Add a finding about a line."""
-        self._add_finding(Finding(level=level, code=code, message=message, line=line, hint=hint))
+    def report(self, level: Level, code: str, message: str, hint: Text = "") -> None:
+        """Add a finding about the line that was read last."""
+        finding = Finding(level=level, code=code, message=message, line=self._number, hint=hint)
+        self._add_finding(finding)
 
     def _add_finding(self, finding: Finding) -> None:
         texts = (finding.message, finding.text, finding.hint)
@@ -192,17 +191,13 @@ class _Reader:
         if self.source.limits is not None and self._size > self.source.limits.size:
             raise TooLargeError
 
-    def read(self, number: int, raw: str) -> None:
-        """Read one line."""
+    def read(self, raw: str) -> None:
+        """Read the next line."""
+        self._number += 1
         line = raw.removesuffix("\r")
         if line != raw and line.strip():
-            self.report(
-                "warning",
-                "carriage_return",
-                "the carriage return at the end is removed",
-                line=number,
-                hint="cron passes it to the command",
-            )
+            message = "the carriage return at the end is removed"
+            self.report("warning", "carriage_return", message, "cron passes it to the command")
         bare = line.strip()
         # `MARK` comments out a line that a job has taken over. Neither that line nor the comments
         # above it describe the next entry.
@@ -211,24 +206,24 @@ class _Reader:
         elif bare.startswith("#"):
             self._comments.append(bare)
         else:
-            self._statement(number, line)
+            self._statement(line)
             self._comments.clear()
 
-    def _statement(self, number: int, line: str) -> None:
+    def _statement(self, line: str) -> None:
         try:
-            self._check_text(number, line)
+            self._check_text(line)
             setting = _SETTING.match(line)
             if setting is not None:
-                self._set(number, setting)
+                self._set(setting)
             else:
-                self._entry(number, line)
+                self._entry(line)
         except _Refused as error:
             self._add_finding(
                 Finding(
                     level="error",
                     code=error.code,
                     message=error.message,
-                    line=number,
+                    line=self._number,
                     column=error.column,
                     text="".join(
                         character if character.isprintable() else " " for character in line
@@ -237,81 +232,60 @@ class _Reader:
                 )
             )
 
-    def _check_text(self, number: int, line: str) -> None:
+    def _check_text(self, line: str) -> None:
         """Refuse a line that isn't text, and remember a variable that it sets."""
         try:
             _check_characters(line)
         except _Refused:
             if variable := variable_of(line):
                 name, _ = variable
-                self._unreadable_variables[name] = number
+                self._unreadable_variables[name] = self._number
             raise
 
-    def _set(self, number: int, setting: re.Match[str]) -> None:
+    def _set(self, setting: re.Match[str]) -> None:
         name, value = _name_and_value(setting)
         if not _NAME.match(name):
             hint = "use letters, digits and underscores"
             raise _Refused("bad_variable", f"{name[:40]!r} is not a valid variable name", 1, hint)
         self._unreadable_variables.pop(name, None)
         if name == "CRON_TZ":
-            self._set_zone(number, value, setting)
+            self._set_zone(value, setting)
         elif name == "RANDOM_DELAY":
-            self._set_delay(number, value, setting)
+            self._set_delay(value, setting)
         elif name in _FIXED:
-            self.report(
-                "note",
-                "fixed_variable",
-                f"{name} is ignored: a job gets its user's name",
-                line=number,
-            )
+            self.report("note", "fixed_variable", f"{name} is ignored: a job gets its user's name")
         else:
             self._variables.set(name, value)
-            self._about_setting(number, name, value)
+            self._about_setting(name, value)
 
-    def _about_setting(self, number: int, name: str, value: str) -> None:
+    def _about_setting(self, name: str, value: str) -> None:
         if name == "TZ":
-            self.report(
-                "warning",
-                "tz",
-                f"TZ={value} only affects the commands, as in Debian's "
-                f"cron; times are in {self._zone}",
-                line=number,
-                hint="set CRON_TZ for the times",
-            )
+            message = f"TZ={value} only affects the commands, as in Debian's cron"
+            message += f"; times are in {self._zone}"
+            self.report("warning", "tz", message, "set CRON_TZ for the times")
         elif name == "MAILFROM":
             message = "MAILFROM is ignored: mail comes from the node's sender"
-            self.report(
-                "warning", "mailfrom", message, line=number, hint="set notifications.sender"
-            )
+            self.report("warning", "mailfrom", message, "set notifications.sender")
         elif "$" in value.replace("${secret.", ""):
-            self.report(
-                "warning",
-                "no_expansion",
-                f"{name} is not expanded, as under cron: the command gets {value[:60]!r}",
-                line=number,
-                hint="write the full value",
-            )
+            message = f"{name} is not expanded, as under cron: the command gets {value[:60]!r}"
+            self.report("warning", "no_expansion", message, "write the full value")
 
-    def _set_zone(self, number: int, value: str, setting: re.Match[str]) -> None:
+    def _set_zone(self, value: str, setting: re.Match[str]) -> None:
         zone = value.strip() or self.source.timezone
         try:
             parse_schedule("@hourly", zone)
         except ScheduleError as error:
-            self._bad_zone_line = number
+            self._bad_zone_line = self._number
             raise _Refused(
                 "bad_zone", error.statement, setting.start(4) + 1, error.advice
             ) from None
         self._zone = zone
         self._bad_zone_line = 0
         self._has_cron_tz = bool(value.strip())
-        self.report(
-            "note",
-            "cron_tz",
-            f"the times below are in {zone}, as with cronie; Debian's cron ignores CRON_TZ",
-            line=number,
-        )
+        message = f"the times below are in {zone}, as with cronie; Debian's cron ignores CRON_TZ"
+        self.report("note", "cron_tz", message)
 
-    def _set_delay(self, number: int, value: str, setting: re.Match[str]) -> None:
+    def _set_delay(self, value: str, setting: re.Match[str]) -> None:
         delay = _DELAY.fullmatch(value)
         if delay is None or int(delay[1]) > _MAX_DELAY_MINUTES:
             hint = f"minutes, 0 to {_MAX_DELAY_MINUTES}"
@@ -325,20 +299,14 @@ class _Reader:
             "random_delay",
             f"the jobs below start up to {minutes} minutes late; each "
             "job's delay never changes, while cronie chooses a new one at each start",
-            line=number,
         )
 
     # --- lines that run a command ----------------------------------------------------------------
 
-    def _entry(self, number: int, line: str) -> None:
+    def _entry(self, line: str) -> None:
         at = len(line) - len(line.lstrip())
         if line[at] == "-":
-            self.report(
-                "note",
-                "nosyslog",
-                "the `-` is ignored: it only affects cron's own log",
-                line=number,
-            )
+            self.report("note", "nosyslog", "the `-` is ignored: it only affects cron's own log")
             after_dash = line[at + 1 :].lstrip()
             at = len(line) - len(after_dash)
         fields = _LONG_FIELDS if self.source.dialect == "supercronic" else _FIELDS
@@ -352,7 +320,7 @@ class _Reader:
         user = None
         if self.source.system:
             user, at = self._user(line, at)
-        command = self._command(number, line, at)
+        command = self._command(line, at)
         stdin = None
         command_at = len(line.rstrip()) - len(command)
         if self.source.dialect == "cron":
@@ -379,7 +347,7 @@ class _Reader:
         word_before = line[:command_at].rsplit(maxsplit=1)[-1]
         is_flag = _FLAGS.fullmatch(f"{word_before} ") is not None
         entry = Entry(
-            line=number,
+            line=self._number,
             name=self._names.take(self.source.prefix, command, comment),
             schedule=text,
             timezone=self._zone,
@@ -428,7 +396,7 @@ class _Reader:
             raise _Refused("bad_user", f"{word[1][:40]!r} is not a valid user name", at + 1, hint)
         return user, word.end()
 
-    def _command(self, number: int, line: str, at: int) -> str:
+    def _command(self, line: str, at: int) -> str:
         if not self.source.system and _SIXTH.match(line, at):
             raise _Refused(
                 "six_fields",
@@ -446,7 +414,6 @@ class _Reader:
                 "bsd_flags",
                 f"{flags[0].strip()} is left out of the command: the output is stored "
                 "with the run, and a job never runs twice at the same time",
-                line=number,
             )
             at = flags.end()
         command = line[at:].rstrip()

@@ -233,10 +233,6 @@ async def list_credentials(request: ClientRequest) -> Record:
 @route("GET /credentials/{id}", "admin")
 async def get_credential(request: ClientRequest) -> Record:
     """Show a credential."""
-    return await _get_credential(request)
-
-
-async def _get_credential(request: ClientRequest) -> Record:
     response = await request.own("GET /credentials/{id}", request.key)
     return _credential(request, response["data"])
 
@@ -246,7 +242,7 @@ async def change_credential(request: ClientRequest) -> Record:
     """Revoke a credential if ``archived`` is true; nothing else can change."""
     if request.field("archived"):
         await _revoke(request)
-    credential = await _get_credential(request)
+    credential: Record = await get_credential.handler(request)
     if credential["archived"] and request.field("archived") is False:
         raise ConflictError("an archived credential stays archived", hint="create a new one")
     return credential

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from everbell.compat.crontab import live
+from everbell.domain.amounts import some
 from everbell.usecases.importing.crontab_jobs import Body, Fitted
 
 _SHOWN = 3
@@ -17,12 +18,10 @@ class Doubled(NamedTuple):
     @property
     def message(self) -> str:
         """What would run twice, and where cron reads it."""
-        names = _some([f"`{name}`" for name in self.names])
+        names = some([f"`{name}`" for name in self.names], _SHOWN)
         lines, they = ("line", "it") if len(self.names) == 1 else ("lines", "they")
-        return (
-            f"cron still runs the {lines} of {names} from {_some(self.places)}, so {they} would"
-            " run twice"
-        )
+        places = some(self.places, _SHOWN)
+        return f"cron still runs the {lines} of {names} from {places}, so {they} would run twice"
 
 
 def doubled_lines(fitted: Fitted) -> Doubled | None:
@@ -47,8 +46,3 @@ def _user_of_line(body: Body) -> str:
     user: str = body["action"].get("user") or ""
     # A job gets root by default when root imports a copy, which can be of anyone's crontab.
     return "" if user == "root" or user.isdigit() else user
-
-
-def _some(texts: list[str]) -> str:
-    shown = ", ".join(texts[:_SHOWN])
-    return f"{shown} and {len(texts) - _SHOWN:,} more" if len(texts) > _SHOWN else shown

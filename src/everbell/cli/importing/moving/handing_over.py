@@ -1,6 +1,5 @@
 """Makes a moved job run or skip its original's last slot; ``importing.delayed_slots`` says why."""
 
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from everbell.cli.api import Api
@@ -9,7 +8,7 @@ from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.domain.errors import ConflictError
 from everbell.domain.messages import Do
 from everbell.domain.schedule import parse_schedule
-from everbell.domain.times import DAY_US, HOUR_US, US, time_text
+from everbell.domain.times import DAY_US, HOUR_US, US, iso, parse_time, time_text
 from everbell.importing.batches import MovePlan
 from everbell.importing.delayed_slots import Stop, is_owed_by_cron
 from everbell.importing.record import Original
@@ -62,7 +61,7 @@ def hand_over(api: Api, job: JobJson, original: Original, line: str, stop: Stop)
     if slot_us is None or stop.at_us - slot_us > OLDEST_US:
         return
     following_us = schedule.next_us(slot_us)
-    next_run_us = _us(job["next_run"]) if job["next_run"] else None
+    next_run_us = parse_time(job["next_run"], None) if job["next_run"] else None
     is_planned = next_run_us is not None and (following_us is None or next_run_us < following_us)
     is_in_delay = stop.at_us - slot_us <= job["jitter"] * US
 
@@ -78,24 +77,16 @@ def hand_over(api: Api, job: JobJson, original: Original, line: str, stop: Stop)
         _ask_to_check(job, slot_us, "it is unknown whether the original has started that slot")
     elif is_owed and not is_planned:
         # The job's own time for the slot has passed, and is at most its jitter after the slot.
-        until_us = min(slot_us + int(job["jitter"] * US), _us(job["updated_at"]))
+        until_us = min(slot_us + int(job["jitter"] * US), parse_time(job["updated_at"], None))
         if following_us is not None:
             until_us = min(until_us, following_us - 1)
         _queue(api, job, slot_us, max(slot_us, until_us))
 
 
-def _us(text: str) -> int:
-    return round(datetime.fromisoformat(text).timestamp() * US)
-
-
-def _iso(at_us: int) -> str:
-    return datetime.fromtimestamp(at_us / US, UTC).isoformat()
-
-
 def _queue(api: Api, job: JobJson, slot_us: int, until_us: int) -> None:
     """Backfill the job's slot in a period. That starts nothing if the slot already has a run."""
     reason = "its original was still delaying this slot"
-    body = {"from": _iso(slot_us), "to": _iso(until_us), "max": 1, "reason": reason}
+    body = {"from": iso(slot_us), "to": iso(until_us), "max": 1, "reason": reason}
     try:
         filled = api.call("jobs_backfill", job["uuid"], body=body)["data"]
     except (Conflict, Forbidden, Invalid) as error:

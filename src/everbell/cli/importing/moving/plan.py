@@ -38,7 +38,7 @@ from everbell.importing.earlier_moves import Earlier, under_new_host
 from everbell.importing.live_timers import Timer
 from everbell.importing.record import Original
 from everbell.importing.sources import Sources, Table
-lazy from everbell.usecases.importing.crontab_jobs import Remark
+lazy from everbell.usecases.importing.crontab_jobs import Remark, fit
 
 if TYPE_CHECKING:
     from everbell.shapes.responses import JobJson, PlanJson, Response
@@ -247,7 +247,7 @@ class Planner:
                 jobs=tuple(self._earlier.moving(body) for body in bodies),
                 timer=timer.name,
                 service=timers[timer].service,
-                user=timer_jobs.user_of(timer),
+                user=timer.user,
                 links={str(link): str(link.readlink()) for link in self._inventory.links[timer]},
             )
             import_systemd.continue_interval(timer, timers[timer], bodies, self._jobs, is_here=True)
@@ -305,14 +305,14 @@ class Planner:
 
         # A job whose line is still commented out must not be given to another line. Search the
         # whole owner: it may be a directory, with further files that have nothing to import.
-        reserved = crontab_steps.jobs_of_commented_lines(list(self._jobs.values()), owner)
+        reserved = crontab_steps.jobs_of_commented_lines(self._jobs.values(), owner)
         for table in tables:
             reserved.update(map(self._earlier.name, self._earlier.in_state(table, "off")))
 
-        fitted = crontab_steps.fit_quietly(
+        fitted = fit(
             bodies,
             crontabs,
-            list(self._jobs.values()),
+            self._jobs,
             owner,
             take_over=False,
             is_here=True,

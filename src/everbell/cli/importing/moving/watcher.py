@@ -154,9 +154,8 @@ class Watcher:
         }
         importing.bind(self._nodes, [body], self._host)
 
-        request = {"jobs": [body], "owner": self._owner, "prune": False, "plan": False}
-        if self._project:
-            request["project"] = self._project
+        request = importing.request_fields(self._project, dry_run=False)
+        request |= {"jobs": [body], "owner": self._owner, "prune": False}
         self._api.call("jobs_apply", body=request)
         say(f"added `{name}`; your alerts report when it fails")
         return self._named(name)
