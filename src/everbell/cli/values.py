@@ -137,22 +137,24 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
         self._is_end = is_end
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Return ISO 8601 in UTC."""
+        """Return the time as ``read`` does."""
         try:
-            return _read(
-                str(value), local_zone(), past=self._past, usual="UTC", is_end=self._is_end
-            )
+            return self.read(str(value), ctx)
         except ValueError as error:
             self.fail(f"`{value}` {error}", param, ctx)
+
+    def read(self, text: str, ctx: click.Context | None) -> str:  # noqa: ARG002
+        """Return ISO 8601 in UTC. Raises ValueError."""
+        return _read(text, local_zone(), past=self._past, usual="UTC", is_end=self._is_end)
 
 
 class LaterTime(Time):
     """A time at which something begins or ends, for a field of the API that reads ``5m`` too."""
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+    def read(self, text: str, ctx: click.Context | None) -> str:
         """Return ISO 8601 in UTC, or a distance from now as it was typed."""
-        at = super().convert(value, param, ctx)
-        return for_server(str(value), at)
+        at = super().read(text, ctx)
+        return for_server(text, at)
 
 
 def for_server(typed: str, at: str) -> str:
@@ -170,11 +172,11 @@ class PeriodStart(Time):
     Its option needs ``is_eager``, so that click reads it before the end of the period.
     """
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+    def read(self, text: str, ctx: click.Context | None) -> str:
         """Return ISO 8601 in UTC, and keep the text for ``PeriodEnd``."""
         if ctx is not None:
-            ctx.meta[_TYPED_START] = str(value)
-        return super().convert(value, param, ctx)
+            ctx.meta[_TYPED_START] = text
+        return super().read(text, ctx)
 
 
 class PlannedEnd(LaterTime):
@@ -184,16 +186,13 @@ class PlannedEnd(LaterTime):
     ``from_`` needs ``is_eager``, so that click reads it first.
     """
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+    def read(self, text: str, ctx: click.Context | None) -> str:
         """Return the time to send; a duration or a time of day counts from the start."""
         start = None if ctx is None else ctx.params.get("from_")
-        if not isinstance(start, str) or not counts_from_start(str(value)):
-            return super().convert(value, param, ctx)
-        try:
-            at = _read(str(value), local_zone(), past=False, after=start)
-        except ValueError as error:
-            self.fail(f"`{value}` {error}", param, ctx)
-        return for_server(str(value), at)
+        if not isinstance(start, str) or not counts_from_start(text):
+            return super().read(text, ctx)
+        at = _read(text, local_zone(), past=False, after=start)
+        return for_server(text, at)
 
 
 class PeriodEnd(Time):
@@ -202,13 +201,10 @@ class PeriodEnd(Time):
     Typed at noon, ``23:59`` means tonight, unless the start is a time of day too.
     """
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+    def read(self, text: str, ctx: click.Context | None) -> str:
         """Return ISO 8601 in UTC."""
         start = "" if ctx is None else ctx.meta.get(_TYPED_START, "")
-        try:
-            return _read(str(value), local_zone(), past=True, usual="UTC", period_start=start)
-        except ValueError as error:
-            self.fail(f"`{value}` {error}", param, ctx)
+        return _read(text, local_zone(), past=True, usual="UTC", period_start=start)
 
 
 class Cutoff(Time):
@@ -218,10 +214,10 @@ class Cutoff(Time):
     existing scripts start or delete more than they did.
     """
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+    def read(self, text: str, ctx: click.Context | None) -> str:
         """Return ISO 8601 in UTC."""
-        cutoff = super().convert(value, param, ctx)
-        note_if_yesterday(str(value), local_zone())
+        cutoff = super().read(text, ctx)
+        note_if_yesterday(text, local_zone())
         return cutoff
 
 

@@ -110,7 +110,8 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     counts = {name: digest.rows for name, digest in tables.items()}
     rows = sum(counts.values())
     shown: dict[str, Any] = {
-        **_sides_shown(moved.move.source, moved.move.target),
+        "from": moved.move.source,
+        "to": moved.move.target,
         "state": "done" if not moved.already else "already done",
         "at": iso(moved.move.at_us),
         "id": moved.move.id,
@@ -129,7 +130,7 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
         ],
     }
     print_record({"data": shown}, COLUMNS)
-    _show_next(loaded, source_state, moved, target_url)
+    _show_next(loaded, moved, target_url)
     return EXIT_OK
 
 
@@ -145,7 +146,8 @@ async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
     mark = source_state.move
     is_moved = mark is not None and mark.state == "moved" and obstacle is None
     shown: dict[str, Any] = {
-        **_sides_shown(source_state.where, target.where),
+        "from": source_state.where,
+        "to": target.where,
         "state": "already moved" if is_moved else "planned",
         "jobs": source_state.rows.get("jobs", 0),
         "runs": source_state.rows.get("runs", 0),
@@ -162,10 +164,6 @@ async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
     }
     print_record({"data": shown}, COLUMNS)
     return EXIT_OK if obstacle is None else EXIT_CONFLICT
-
-
-def _sides_shown(source: str, target: str) -> dict[str, Any]:
-    return {"from": source, "to": target}
 
 
 def _schemas(source_state: Source, target_state: TargetState) -> str:
@@ -204,16 +202,16 @@ def _show_next_in_django(loaded: Loaded, target_url: str) -> None:
     say(t"      {start}")
 
 
-def _show_next(loaded: Loaded, source_state: Source, moved: Moved, target_url: str) -> None:
+def _show_next(loaded: Loaded, moved: Moved, target_url: str) -> None:
     if moved.already:
         say(f"{moved.move.source} was moved before; nothing was copied again")
     if moved.copied.replaced:
         texts = count(moved.copied.replaced, "text")
         note(f"replaced characters that PostgreSQL can't store in {texts}")
-    if source_state.active and not moved.already:
-        active_runs = count(source_state.active, "run")
+    if moved.source.active and not moved.already:
+        active_runs = count(moved.source.active, "run")
         say(f"the first node that starts recovers {active_runs} of a killed node")
-    secrets = _secrets(loaded, source_state.secret_check)
+    secrets = _secrets(loaded, moved.source.secret_check)
     if secrets != "ok":
         path = secrets_path(loaded.secrets_home)
         note(f"{path}: {secrets}; nodes need the file that belongs to {moved.move.source}")

@@ -23,8 +23,9 @@ import msgspec
 from everbell import presence
 from everbell.bootstrap import left_behind
 from everbell.cli.advice import WITH_APP
-from everbell.cli.api import sudo_user
+from everbell.cli.api import local_actor
 from everbell.cli.base import Command, state, yes_option
+from everbell.cli.database.backup import require_parent
 from everbell.cli.messages import confirm, note, plain, say, warn
 from everbell.cli.output import Column, count, local_time, print_record
 from everbell.cli.progress import progress
@@ -62,7 +63,6 @@ lazy from everbell.bootstrap.replaced import Replaced, with_database
 lazy from everbell.bootstrap.restoring import Restarts
 lazy from everbell.bootstrap.storage import database_copies
 lazy from everbell.domain.work.each_slot import as_planned
-lazy from everbell.usecases.context import LOCAL, Actor
 lazy from everbell.usecases.database.done_work import Outlook
 lazy from everbell.usecases.database.restoring import AgentCommand
 lazy from everbell.usecases.database.revocations import Access
@@ -171,7 +171,7 @@ def _activate(options: _Options) -> None:
     _carry_over(loaded, secrets, previous)
     if source := _previous_database(options, loaded):
         _carry_work(loaded, secrets, source)
-    was_copy = asyncio.run(restoring.activate(loaded, secrets, _actor()))
+    was_copy = asyncio.run(restoring.activate(loaded, secrets, local_actor()))
     if state().form != "table":
         print_record({"data": {"copy": False}}, RESTORED[-2:-1])
     if not was_copy:
@@ -218,9 +218,10 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
     """Replace the database with a backup, after showing what nodes would start from it."""
     loaded = state().load_here("restore", own=True)
     backup = Path(file).expanduser().absolute()
+    of_backup = _with_file(loaded, backup)
     database = restore_target(loaded)
     target = database.path
-    _require_directory(target.parent)
+    require_parent(target)
     now_us = SystemClock().now_us()
 
     # 1. Check the backup, and find its secrets. They come from FILE.everbell with --with-secrets,
@@ -228,11 +229,11 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
     with progress("checking the backup"):
         content = database_copies.examine(backup, now_us)
         database_copies.refuse_in_use(backup)
-    program_secrets = None if with_secrets else _program_secrets(_with_file(loaded, backup))
+    program_secrets = None if with_secrets else _program_secrets(of_backup)
     secrets = program_secrets or _secrets_for(
         loaded, backup, content.secret_check, with_secrets=with_secrets
     )
-    skipped_ids = _skipped_ids(_with_file(loaded, backup), content.restarts, options.skip)
+    skipped_ids = _skipped_ids(of_backup, content.restarts, options.skip)
 
     # 2. Inspect the current database. `release` raises ConflictError if its file is in use, so a
     # dry run reports that too. It returns the last ids and fencing token, which the restored
@@ -240,14 +241,14 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
     on_agents = asyncio.run(restoring.commands_on_agents(loaded)) if database.exists() else []
     released = database.release()
     old = _free_name(target, now_us)
-    previous = _read_previous(options, loaded, backup)
-    current = _examine_replaced(loaded, backup, database)
+    previous = _read_previous(options, loaded, of_backup)
+    current = _examine_replaced(loaded, of_backup, database)
     is_copy = current.relation.gives_copy and database.can_be_copy and not options.activates
 
     # 3. Show what will happen, and ask.
     own_database = loaded if current.relation is Relation.OWN else None
     source = _previous_database(options, loaded) or own_database
-    outlook = _foresee(_with_file(loaded, backup), source)
+    outlook = _foresee(of_backup, source)
     _show_plan(content, outlook, skipped_ids, held=options.held)
     _show_access(is_carried=previous is not None or current.access is not None, is_copy=is_copy)
     _show_agents(on_agents)
@@ -261,8 +262,8 @@ def _restore_file(file: str, options: _Options, *, with_secrets: bool) -> None:
         return
     confirm(f"Replace {database.name} with {file}?", yes=options.yes)
     # Access may have been revoked during the question, above all on a cluster's running nodes.
-    previous = _read_previous(options, loaded, backup)
-    latest = _examine_replaced(loaded, backup, database)
+    previous = _read_previous(options, loaded, of_backup)
+    latest = _examine_replaced(loaded, of_backup, database)
     if latest.relation is not current.relation:
         raise ConflictError(f"{database.name} has changed meanwhile", hint="try again")
 
@@ -321,11 +322,6 @@ def _held_cluster(loaded: Loaded, secrets: Secrets, directory: Path) -> Iterator
         if hold_id is not None:
             asyncio.run(restoring.release_cluster(loaded, secrets, hold_id))
         raise
-
-
-def _require_directory(path: Path) -> None:
-    if not presence.is_dir(path):
-        raise UsageError(f"{path} doesn't exist", hint="create the directory first")
 
 
 def _install_secrets(loaded: Loaded, backup: Path, secrets: Secrets, now_us: int) -> None:
@@ -570,17 +566,14 @@ def _with_file(loaded: Loaded, path: Path) -> Loaded:
     return with_database(loaded, f"sqlite:///{path}")
 
 
-def _actor() -> Actor:
-    return msgspec.structs.replace(LOCAL, name=sudo_user() or LOCAL.name)
-
-
-def _read_previous(options: _Options, loaded: Loaded, backup: Path | None = None) -> Access | None:
+def _read_previous(
+    options: _Options, loaded: Loaded, backup: Loaded | None = None
+) -> Access | None:
     """Check and read the database of ``--replaces``; None = that option isn't given."""
     if options.replaces is None:
         return None
-    of_backup = None if backup is None else _with_file(loaded, backup)
     with progress("reading the previous database"):
-        return asyncio.run(replaced.read_previous(options.replaces, loaded, of_backup))
+        return asyncio.run(replaced.read_previous(options.replaces, loaded, backup))
 
 
 def _previous_database(options: _Options, loaded: Loaded) -> Loaded | None:
@@ -604,8 +597,8 @@ def _carry_work(loaded: Loaded, secrets: Secrets, source: Loaded) -> None:
         warn(t"some runs since the backup can't be read, and may be repeated: {error.statement}")
 
 
-def _examine_replaced(loaded: Loaded, backup: Path, database: RestoreTarget) -> Replaced:
-    identity = asyncio.run(replaced.identity(_with_file(loaded, backup)))
+def _examine_replaced(loaded: Loaded, backup: Loaded, database: RestoreTarget) -> Replaced:
+    identity = asyncio.run(replaced.identity(backup))
     return asyncio.run(replaced.examine(loaded, identity, exists=database.exists()))
 
 
@@ -614,7 +607,7 @@ def _carry_over(
 ) -> None:
     revoked = asyncio.run(
         restoring.carry_over(
-            loaded, secrets, _actor(), previous=previous, replaced=replaced, warn=note
+            loaded, secrets, local_actor(), previous=previous, replaced=replaced, warn=note
         )
     )
     if revoked:
@@ -644,4 +637,4 @@ def _prepare(
         _carry_work(loaded, secrets, source)
     asyncio.run(restoring.prepare(loaded, secrets, skipped_ids, held=options.held, warn=note))
     if options.activates:
-        asyncio.run(restoring.activate(loaded, secrets, _actor()))
+        asyncio.run(restoring.activate(loaded, secrets, local_actor()))

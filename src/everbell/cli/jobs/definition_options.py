@@ -6,7 +6,7 @@ from typing import Any
 import click
 from msgspec import Struct
 
-from everbell.cli.base import RepeatingOption
+from everbell.cli.base import RepeatingOption, all_of
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.jobs.job_action import ACTION_OPTIONS
 from everbell.cli.values import DURATION, default_help, field_type, zones
@@ -105,8 +105,5 @@ _OTHER_JOBS = (
 )
 
 
-def definition_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add all options that define a job."""
-    for option in reversed((*_SCHEDULE, *ACTION_OPTIONS, *_OTHER_JOBS, *_PLAIN.values())):
-        function = option(function)
-    return function
+definition_options = all_of(*_SCHEDULE, *ACTION_OPTIONS, *_OTHER_JOBS, *_PLAIN.values())
+"""Adds all options that define a job."""

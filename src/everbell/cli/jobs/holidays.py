@@ -10,6 +10,7 @@ from everbell.cli.input_files import CALENDAR
 from everbell.cli.messages import note, say
 from everbell.cli.output import count
 from everbell.config.limited_files import reading
+from everbell.domain.amounts import some
 from everbell.domain.errors import UsageError
 from everbell.domain.fields import MAX_EXCLUSIONS
 from everbell.domain.jobs.holidays import coming_exclusions, day_of
@@ -79,9 +80,8 @@ def _summary(coming: Mapping[date, str]) -> str:
     text = f"excludes {count(len(coming), 'day')} of the next 12 months"
     if not coming:
         return text
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
     weekdays = sum(day.weekday() < 5 for day in coming)
-    return f"{text} ({weekdays} from Monday to Friday): {', '.join(names[:NAMES_SHOWN])}{more}"
+    return f"{text} ({weekdays} from Monday to Friday): {some(names, NAMES_SHOWN)}"
 
 
 def change_exclusions(change: dict[str, Any], options: dict[str, Any], job: JobJson) -> None:
@@ -98,7 +98,6 @@ def change_exclusions(change: dict[str, Any], options: dict[str, Any], job: JobJ
         dropped = [entry for entry in job["exclude"] if entry not in given]
         coming = coming_exclusions(dropped, day_of(SystemClock().now_us()))
         if coming:
-            more = f" and {len(coming) - NAMES_SHOWN} more" if len(coming) > NAMES_SHOWN else ""
-            listed = ", ".join(f"`{entry:.80}`" for entry in coming[:NAMES_SHOWN])
+            listed = some([f"`{entry:.80}`" for entry in coming], NAMES_SHOWN)
             hint = "to keep them, use --add-exclude instead; to replace them, add --no-exclude"
-            raise UsageError(f"--exclude would drop these exclusions: {listed}{more}", hint=hint)
+            raise UsageError(f"--exclude would drop these exclusions: {listed}", hint=hint)

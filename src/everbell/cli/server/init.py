@@ -7,7 +7,6 @@ from typing import Literal, NamedTuple
 lazy import asyncio
 
 import click
-from msgspec.structs import replace
 
 from everbell import presence
 from everbell.bootstrap import left_behind
@@ -32,11 +31,10 @@ from everbell.config.template import switch_reminders_on, write_config, write_da
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.messages import Do, Message
 from everbell.system import SystemEntropy
-lazy from everbell.bootstrap.first_admin import ADMIN_SCOPES, create_first_admin
+lazy from everbell.bootstrap.first_admin import create_first_admin
 lazy from everbell.bootstrap.known_databases import database_exists
 lazy from everbell.bootstrap.standalone import open_local_api, open_services
-lazy from everbell.cli.api import Api, in_process, sudo_user
-lazy from everbell.usecases.context import LOCAL
+lazy from everbell.cli.api import Api, in_process, local_actor
 
 
 def target_directory(directory: str | None) -> Path:
@@ -202,13 +200,22 @@ def set_up(cli_state: State, home: Path, *, new: bool = False) -> Loaded:
 def set_up_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> None:
     """Create and print an admin credential, unless the database has any credential.
 
-    ``create`` is about the database: if that is missing, create it instead of raising an error.
+    ``create`` is about the database: if that is missing, create it. Otherwise that raises
+    DatabaseMissing.
     """
-    admin_key = create_admin(loaded, secrets, create=create)
+
+    async def create_key() -> CliKey | None:
+        async with open_services(loaded, secrets, create=create, upgrade=note) as services:
+            return await create_first_admin(services, local_actor())
+
+    admin_key = asyncio.run(create_key())
     if admin_key is None:
         return
     file = secrets_path(loaded.secrets_home)
-    where = f"stored in {file.name} for commands here" if file.exists() else "shown only once"
+    where = "shown only once"
+    if file.exists():
+        save_cli_key(loaded.secrets_home, admin_key)
+        where = f"stored in {file.name} for commands here"
     say(f"created an admin credential ({where}):")
     click.echo(f"api_key     {admin_key.api_key}")
     click.echo(f"api_secret  {admin_key.api_secret}")
@@ -227,28 +234,3 @@ def generate_secrets() -> Secrets:
 def open_api(loaded: Loaded, secrets: Secrets) -> Api:
     """Upgrade the database of some settings, and return its API; the caller closes it."""
     return Api(in_process(open_local_api(loaded, secrets, upgrade=note)))
-
-
-def create_admin_key(api: Api, name: str) -> CliKey:
-    """Create a credential with all scopes."""
-    body = {"name": name, "scopes": ADMIN_SCOPES}
-    credential = api.call("credentials_create", body=body)["data"]
-    assert credential["api_secret"] is not None
-    return CliKey(api_key=credential["api_key"], api_secret=credential["api_secret"])
-
-
-def create_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> CliKey | None:
-    """Create an admin credential unless there is any credential; store it for commands here.
-
-    With ``create``, a missing database is created first. Without it, that raises DatabaseMissing.
-    """
-    actor = replace(LOCAL, name=sudo_user() or LOCAL.name)
-
-    async def create_key() -> CliKey | None:
-        async with open_services(loaded, secrets, create=create, upgrade=note) as services:
-            return await create_first_admin(services, actor)
-
-    key = asyncio.run(create_key())
-    if key is not None and secrets_path(loaded.secrets_home).exists():
-        save_cli_key(loaded.secrets_home, key)
-    return key

@@ -17,10 +17,9 @@ from everbell.cli.server.service_install_plan import (
     run_as_service,
 )
 from everbell.config.service import config_in
+from everbell.domain.amounts import some
 from everbell.domain.errors import UsageError
 
-NAMED = 10
-"""How many running jobs a warning lists."""
 LAZY = {
     "uninstall": (
         "everbell.cli.server.service_uninstall:uninstall",
@@ -90,8 +89,7 @@ def _print_plan(plan: InstallPlan) -> None:
             " after execution.shutdown_grace are stopped"
         )
     if (names := plan.running_jobs) is not None:
-        more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
-        say(f"running now: {', '.join(names[:NAMED]) or 'no job'}{more}")
+        say(f"running now: {some(names) or 'no job'}")
     for step in plan.steps:
         say(f"will {step.text}")
     if plan.unused_database:

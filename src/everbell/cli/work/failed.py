@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, get_args
 import click
 import msgspec
 
-from everbell.cli.base import LazyGroup, project_option, state, yes_option
+from everbell.cli.base import LazyGroup, all_of, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job, job_in_hint
 from everbell.cli.messages import confirm, note, plain, say
 from everbell.cli.output import (
@@ -69,11 +69,9 @@ _dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be
 _SCHEDULED_HELP = "`scheduled` adds slots to a --yes that has neither --job nor ids."
 
 
-def _selection(
-    event: str, end_type: Time = CUTOFF
-) -> Callable[[Callable[..., None]], Callable[..., None]]:
+def _selection(event: str, end_type: Time = CUTOFF) -> Callable[[Any], Any]:
     """Return a decorator that adds the filter options. ``event`` begins the help of the times."""
-    options = (
+    return all_of(
         click.option("--job", "job_key", metavar="JOB", help="Only this job."),
         project_option,
         click.option(
@@ -85,13 +83,6 @@ def _selection(
         ),
         click.option("--until", "to", type=end_type, help=f"{event} before."),
     )
-
-    def add(command: Callable[..., None]) -> Callable[..., None]:
-        for option in reversed(options):
-            command = option(command)
-        return command
-
-    return add
 
 
 def _selected(api: Api, job_key: str | None, **options: Any) -> dict[str, Any]:
