@@ -53,7 +53,6 @@ EXAMPLES = {
         pattern for _, _, patterns in module._FORMATS for pattern in patterns
     ],
     "compat/systemd/service.py tests": lambda _: ["Condition[A-Za-z]+"],
-    "domain/advice/respelling.py respell": lambda module: [row.pattern for row in module._ROWS],
     "domain/jobs/action_rules.py CHAT": lambda module: [module.CHAT.pattern],
     "domain/rights/access.py _fits": lambda module: [module._as_regex("*a*a*a")],
     "domain/secrets/lookalikes.py _SECRETS": lambda module: [

@@ -147,14 +147,10 @@ class At(Value):
         self.at_us = at_us
 
 
-class Options(Value):
-    """Options of a job, each with its value, such as ``--tz UTC``. A form has fields for them."""
+class Option(Value):
+    """An option of a job, with or without a value, such as ``--tz UTC``. A form has its field."""
 
-    __slots__ = ("options",)
-
-    def __init__(self, *options: str) -> None:
-        super().__init__(" ".join(options))
-        self.options = options
+    __slots__ = ()
 
 
 class AboutApp(Value):

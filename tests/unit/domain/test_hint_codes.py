@@ -10,7 +10,7 @@ from everbell.domain.hint_codes import (
     not_on_pages,
 )
 from everbell.domain.jobs.notes import CodedNote, code_of, joined_notes
-from everbell.domain.messages import At, Do, Message, Options
+from everbell.domain.messages import At, Do, Message, Option
 from everbell.web.shared.hints import Link, link_of, time_words, worded
 from everbell.web.shared.words import prose, sentence
 
@@ -38,10 +38,10 @@ def test_only_the_command_of_a_text_is_marked_as_one():
     assert html == 'Raise <code>grace</code>, or use <code class="command">everbell stop</code>'
 
 
-def test_each_option_becomes_a_control():
-    text = t"add `{Options('--tz UTC', '--run-now')}`"
+def test_an_option_becomes_a_control():
+    text = t"add `{Option('--tz UTC')}`"
 
-    assert worded(text) == "add `UTC` in the field “Time zone” and the button “Create and run now”"
+    assert worded(text) == "add `UTC` in the field “Time zone”"
 
 
 def test_notes_that_are_merged_keep_both_codes():

@@ -8,7 +8,7 @@ table. ``rules`` lists those that need only a job's old and new version. Other a
 - ``lost_tags``: a removed tag, and the alerts that selected it
 - ``needs``: a job and one that it needs
 - ``overwritten``: an edit that the job's program will undo, and its author
-- ``respelling`` and ``typos``: a schedule that was refused
+- ``refused_texts`` and ``typos``: a schedule that was refused
 
 The rules that read a command are in ``domain.command_checks``.
 """

@@ -29,7 +29,7 @@ from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.own_start import is_from_run_time
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.jobs.typed_schedule import bare_schedule
-from everbell.domain.messages import Message, Options, Text, Written
+from everbell.domain.messages import Message, Option, Text, Written
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.base import MAX_US, aware, to_us
 from everbell.domain.schedule.intervals import EverySchedule
@@ -134,7 +134,7 @@ def start_notes(old: Definition | None, new: Definition, now_us: int) -> list[Te
     anchor_us = _missing_anchor_us(new, now_us)
     if anchor_us is None or (old is not None and anchor_us == _missing_anchor_us(old, now_us)):
         return []
-    anchor = Options(f"--anchor-at {iso(anchor_us)}")
+    anchor = Option(f"--anchor-at {iso(anchor_us)}")
     advice: Written = t"count intervals from an earlier anchor: `{anchor}`"
     if phrase := _as_days_at_a_time(new):
         advice = f"and at the same local time all year, use the schedule `{phrase}`"

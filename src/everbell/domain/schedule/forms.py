@@ -31,7 +31,7 @@ UNITS = {
     "week": 7 * DAY_S,
 }
 _EVERY_HINT = "write every 10 seconds, every 5 minutes, every 2 hours, every 3 days or every minute"
-_MONTHS_HINT = "write monthly, yearly, or the 1st of January and July at 00:00"
+_MONTHS_HINT = "write monthly, yearly, or every 3 months on the 1st at 00:00, with a start"
 # The maximum of Go's time.Duration: 292 years.
 _LONGEST_US = ((1 << 63) - 1) // 1000
 _INTERVAL = re.compile(r"([0-9]{1,4}):([0-9]{2})(?::([0-9]{2}))?")

@@ -8,7 +8,7 @@ weekday and last weekday of the month``.
 
 import re
 
-from everbell.domain.messages import Message, Options, Text
+from everbell.domain.messages import Message, Option, Text
 
 _END = r"(?:first|1st|last)"
 _AND = r"(?:\s*+,\s*+(?:and\s++)?|\s++and\s++)(?:the\s++)?"
@@ -63,7 +63,7 @@ def working_day_warnings(days: str) -> tuple[Text, ...]:
     warning = Message(
         t"{word} counts working days here, and is not a date: write `{word} working day` to"
         t" confirm that; for the date, write `{word} and last day` and add"
-        t" `{Options('--on-day-off previous')}`"
+        t" `{Option('--on-day-off previous')}`"
     )
     return (warning,)
 

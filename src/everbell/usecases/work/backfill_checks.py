@@ -5,7 +5,7 @@ from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
 from everbell.domain.hint_codes import HintCode, coded_hint, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.job_rules import read_schedule
-from everbell.domain.messages import At, Do, Message, Options
+from everbell.domain.messages import At, Do, Message, Option
 from everbell.domain.run import RunKey
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.times import DAY_US
@@ -73,7 +73,7 @@ def no_slot_error(job: Job, from_us: int, to_us: int) -> ConflictError:
     # An interval counts from the job's creation, unless the job has a start.
     rule, _ = schedule.core()
     if isinstance(rule, EverySchedule) or job.definition.start_us is not None:
-        hint = Message(t"{hint}; for earlier ones, edit the job's `{Options('--start-at')}`")
+        hint = Message(t"{hint}; for earlier ones, edit the job's `{Option('--start-at')}`")
     return ConflictError(message, hint=hint)
 
 

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from everbell.domain.errors import UserError
 from everbell.domain.hint_codes import HintCode, advising_hint, without_hints
-from everbell.domain.messages import At, Do, Options, Value, Wording, Written
+from everbell.domain.messages import At, Do, Option, Value, Wording, Written
 from everbell.domain.times import time_text
 
 
@@ -64,7 +64,6 @@ _CONTROLS = {
     "--end-at": "the field “Not after”",
     "--exclude": "the field “Dates and times to leave out”",
     "--on-day-off": "the choice “If a run is on a weekend or one of these days”",
-    "--run-now": "the button “Create and run now”",
     "--start-at": "the field “Not before”",
     "--tz": "the field “Time zone”",
 }
@@ -80,8 +79,8 @@ class _OnPage(Wording):
         match value:
             case Do():
                 return f"``{value}``"  # no page can do this; `prose` marks it as a command
-            case Options():
-                return " and ".join(map(_as_control, value.options))
+            case Option():
+                return _as_control(value.text)
             case At():
                 return time_words.get()(value.at_us)
         return super().value(value, is_quoted=is_quoted, before=before)
@@ -101,8 +100,6 @@ def _as_control(given: str) -> str:
     """Return an option such as ``--tz UTC`` as the control that takes its value."""
     option, _, value = given.partition(" ")
     control = _CONTROLS.get(option, f"`{option}`")
-    if value.startswith("@"):  # only the command line reads a file
-        return f"their dates in {control}"
     return f"`{value}` in {control}" if value else control
 
 

@@ -102,7 +102,7 @@ async def backfill_of_a_disabled_job(world, admin):
         (system_crontab, "Tick “Each line names a user”", ""),
         (stale_undo, "Check what has changed, and try again", "Open the job"),
         (once_in_the_past, "Give a time in the future.", ""),
-        (schedule_with_a_zone, "with UTC in the field “Time zone”", ""),
+        (schedule_with_a_zone, "and use the field “Time zone”", ""),
         (edit_under_an_override, "when you remove the override.", ""),
         (missing_secret, "Set it first.", "Show the secrets"),
         (deleting_a_used_secret, "would fail", ""),

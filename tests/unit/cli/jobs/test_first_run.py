@@ -85,24 +85,11 @@ def test_the_advice_for_a_period_with_a_start_runs_on_that_day(cli, period):
     assert next_run(cli) == "2090-03-15T00:00:00Z"
 
 
-@pytest.mark.parametrize("text", ["every 4 months", "quarterly", "quarterly on the 12th at 00:00"])
-def test_the_advice_for_months_begins_with_the_month_of_the_start(cli, text):
-    assert create(cli, text, "--start-at", "2090-03-12") == 2
+def test_the_advice_for_a_missing_date_leaves_the_date_open(cli):
+    assert create(cli, "every 7 months on the 1st at 00:00") == 2
     [advised] = quoted_after("hint: ", cli.err)
 
-    create(cli, advised.replace("HH:MM", "00:00"), "--start-at", "2090-03-12")
-
-    assert next_run(cli) == "2090-03-12T00:00:00Z"
-
-
-@pytest.mark.parametrize(
-    "text", ["every 7 months on the 1st at 00:00", "every 30 hours starting tomorrow"]
-)
-def test_the_advice_for_a_missing_date_leaves_the_date_open(cli, text):
-    assert create(cli, text) == 2
-    [advised] = quoted_after("hint: ", cli.err)
-
-    create(cli, advised.replace("YYYY-MM", "2090-05").replace("DD", "01"))
+    create(cli, advised.replace("YYYY-MM", "2090-05"))
 
     assert next_run(cli) == "2090-05-01T00:00:00Z"
 
@@ -124,15 +111,6 @@ def test_a_month_step_that_starts_again_gets_a_note(cli, months, has_note):
     create(cli, f"0 0 1 {months} *")
 
     assert ("starts again each year" in cli.err) == has_note
-
-
-def test_now_and_then_leads_to_one_manual_run(cli):
-    assert create(cli, "now and then every 9 hours") == 2
-    advised, option = quoted_after("hint: ", cli.err)
-
-    assert create(cli, advised, option) == 0
-
-    assert [run["trigger"] for run in data(cli, "run", "list")] == ["manual"]
 
 
 def test_a_disabled_job_with_run_now_is_not_created(cli):
