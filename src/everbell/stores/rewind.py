@@ -33,7 +33,6 @@ DECIDED_TOO_EARLY = f"""
 """Whether the run ``r``, whose slot is ahead, can be deleted and decided again.
 
 It is a planned slot (an empty ``trigger_id``) that never started, and that no user has skipped.
-``domain.ledger.rewind.decided_too_early`` has the same rule.
 """
 
 

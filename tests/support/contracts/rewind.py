@@ -10,11 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.ledger.decision import UnclaimedSlot
+from everbell.domain.ledger.rewind import AHEAD_US, AheadJob, rewind
 from everbell.domain.ledger.rewind import AHEAD_US as TOLERANCE_US
-from everbell.domain.ledger.rewind import AheadJob, decided_too_early, rewind
 from everbell.domain.rights.levels import Rights
-from everbell.domain.run import RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import later_key
+from everbell.domain.runs.states import NOT_RUN
 from everbell.ports.store import RunFilter, Verdict
 from support.contracts.making import (
     NOW,
@@ -36,6 +37,19 @@ MINUTE = 60 * SEC
 HOUR = 3600 * SEC
 AHEAD = NOW + HOUR
 EVERY_MINUTE = "* * * * *"
+
+
+def decided_too_early(run: Run, now_us: int) -> bool:
+    """Return whether the row of a slot, or range of slots, was written too early and never ran.
+
+    A correct clock never creates a range that extends into the future.
+    """
+    last_us = run.key.slot_us if run.until_us is None else run.until_us + AHEAD_US
+    if not run.key.is_planned or last_us <= now_us + AHEAD_US or run.started_us is not None:
+        return False
+    if run.state == "queued":
+        return run.attempt == 1
+    return run.state in NOT_RUN and run.skip_note is None
 
 
 async def undo(store, now_us=NOW):

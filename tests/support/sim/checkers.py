@@ -93,7 +93,11 @@ def _account(job: Job, history: History, rows: list[Run]) -> Iterator[Violation]
     highest = {versions[-1].version: history.highest_us} if versions else {}
     for change in changes:
         highest[change.version] = max(change.highest_us, highest.get(change.version, 0))
-    periods = periods_of(versions, history.end_wall_us, history.look_ahead_us, highest)
+    periods = []
+    for period in periods_of(versions, history.end_wall_us, history.look_ahead_us):
+        # A version may have rows up to the latest time that the clock showed during it.
+        highest_reach_us = highest.get(period.version.version, 0) + history.look_ahead_us
+        periods.append(period._replace(reach_us=max(period.reach_us, highest_reach_us)))
     # Times that a clock passed before it was set back aren't checked.
     twice = [(change.now_us, change.highest_us) for change in changes]
     account = Account(job, versions, periods, twice=twice)

@@ -148,16 +148,6 @@ def _of_one_machine(nodes: list[Node], now_us: int) -> list[Node]:
     return shared
 
 
-def spread(
-    nodes: Sequence[NodeCapacity], loads: Mapping[int, float], owners: Sequence[str]
-) -> dict[str, tuple[int, float]]:
-    """Return how many shards each node with capacity owns, and their load."""
-    balancer = _Balancer(nodes, loads)
-    balancer.inherit(owners, {})
-    counted = zip(balancer.nodes, balancer.counts, balancer.loads, strict=True)
-    return {node.id: (count, load) for node, count, load in counted}
-
-
 def ratio(
     nodes: Sequence[NodeCapacity], loads: Mapping[int, float], owners: Sequence[str]
 ) -> float:

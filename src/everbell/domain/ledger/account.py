@@ -11,7 +11,7 @@ every second. Call ``Account.slots`` and ``Account.page`` in turn, and finally `
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple
 
 from everbell.domain.errors import ScheduleError
@@ -71,16 +71,10 @@ class Slots(NamedTuple):
     """For each slot, True if it must have a row, and False if it only may."""
 
 
-def periods_of(
-    versions: Sequence[JobVersion],
-    end_us: int,
-    look_ahead_us: int,
-    highest: Mapping[int, int] | None = None,
-) -> list[Period]:
+def periods_of(versions: Sequence[JobVersion], end_us: int, look_ahead_us: int) -> list[Period]:
     """Return the times in which a job's versions were enabled, up to ``end_us``.
 
-    Slots within the last look-ahead may lack a row. ``highest``: the latest time that the clock
-    showed, for versions during which it was set back.
+    Slots within the last look-ahead may lack a row.
     """
     periods: list[Period] = []
     for index, version in enumerate(versions):
@@ -92,9 +86,7 @@ def periods_of(
         else:
             version_end_us = versions[index + 1].since_us
             until_us = version_end_us
-        highest_us = (highest or {}).get(version.version, version_end_us)
-        reach_us = max(version_end_us, highest_us) + look_ahead_us
-        periods.append(Period(version, until_us, reach_us))
+        periods.append(Period(version, until_us, reach_us=version_end_us + look_ahead_us))
     return periods
 
 

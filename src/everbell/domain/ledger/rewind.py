@@ -19,8 +19,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.record import Record
-from everbell.domain.run import UNDECIDED_MAX, Run
-from everbell.domain.runs.states import NOT_RUN
+from everbell.domain.run import UNDECIDED_MAX
 from everbell.domain.times import US
 
 AHEAD_US = US
@@ -68,19 +67,6 @@ class Rewind(Record, frozen=True):
     created_us: int
     next_slot_us: int | None
     kept: tuple[RangePart, ...] = ()
-
-
-def decided_too_early(run: Run, now_us: int) -> bool:
-    """Return whether the row of a slot, or range of slots, was written too early and never ran.
-
-    A correct clock never creates a range that extends into the future.
-    """
-    last_us = run.key.slot_us if run.until_us is None else run.until_us + AHEAD_US
-    if not run.key.is_planned or last_us <= now_us + AHEAD_US or run.started_us is not None:
-        return False
-    if run.state == "queued":
-        return run.attempt == 1
-    return run.state in NOT_RUN and run.skip_note is None
 
 
 def lease_is_ahead(node: Node, now_us: int) -> bool:

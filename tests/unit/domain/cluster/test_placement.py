@@ -26,7 +26,6 @@ from everbell.domain.cluster.placement import (
     place,
     ratio,
     shard_of,
-    spread,
     weight,
 )
 from everbell.domain.times import US
@@ -97,6 +96,16 @@ def join_one_by_one(nodes, loads):
     for count in range(1, len(nodes) + 1):
         owners = place(nodes[:count], loads, owners)
     return owners
+
+
+def spread(nodes, loads, owners):
+    """Return how many shards each node with capacity owns, and their load."""
+    shares = {}
+    for node in nodes:
+        if node.capacity > 0:
+            owned = [shard for shard, owner in enumerate(owners) if owner == node.id]
+            shares[node.id] = (len(owned), sum(loads.get(shard, 0.0) for shard in owned))
+    return shares
 
 
 def load_by_node(nodes, loads, owners):
