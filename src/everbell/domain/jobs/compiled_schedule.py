@@ -11,7 +11,7 @@ lazy from everbell.domain.schedule.base import EPOCH, aware
 lazy from everbell.domain.schedule.intervals import EverySchedule
 lazy from everbell.domain.schedule.ordinals import as_stored
 lazy from everbell.domain.schedule.own_bounds import split_bounds
-lazy from everbell.domain.schedule.pinned import Exchange, PinnedSchedule
+lazy from everbell.domain.schedule.pinned import PinnedSchedule
 
 
 def compile_schedule(
@@ -37,11 +37,7 @@ def compile_schedule(
     if not definition.pins:
         return schedule
 
-    pins = (
-        Exchange(pin.at_us, pin.calendar_us, pin.is_shared, pin.is_period_start)
-        for pin in definition.pins
-    )
-    return PinnedSchedule(schedule, tuple(pins))
+    return PinnedSchedule(schedule, definition.pins)
 
 
 def with_own_bounds(definition: Definition) -> Definition:

@@ -55,10 +55,6 @@ class CronWords(NamedTuple):
         """Return whether each of these fields allows all values."""
         return all(self.field(name).every for name in names)
 
-    def with_fields(self, words_by_name: dict[str, str]) -> CronWords:
-        """Return the expression with some fields replaced."""
-        return self._replace(**words_by_name)
-
     def position(self, name: str, text: str) -> int:
         """Return where a field begins in the text that these words were read from."""
         index = self._fields.index(name) - (0 if self.second else 1)

@@ -8,24 +8,12 @@ Here, the ``calendar`` is the schedule without pins. ``domain.jobs.carry_over`` 
 """
 
 from bisect import bisect_left, bisect_right
-from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from everbell.domain.messages import Text
 from everbell.domain.schedule.base import LINT_FROM_US, Schedule
 from everbell.domain.times import local_text
-
-
-class Exchange(NamedTuple):
-    """A pin: it exchanges one slot of the calendar for another time."""
-
-    at_us: int | None  # the time that counts; None = the run doesn't happen
-    calendar_us: int | None  # the time that the calendar gives; None = it gives none
-    # `calendar_us` stays a slot, because another run needs it, as when Saturday's and Sunday's runs
-    # both move to Monday and only one is pinned.
-    is_shared: bool
-    # It also replaces the slots of the calendar between the two times.
-    covers_between: bool = False
+lazy from everbell.domain.jobs.definition import Pin
 
 
 class PinnedSchedule(Schedule):
@@ -33,7 +21,7 @@ class PinnedSchedule(Schedule):
 
     __slots__ = ("_added", "_covered", "_gone", "_pins", "calendar")
 
-    def __init__(self, calendar: Schedule, pins: tuple[Exchange, ...]) -> None:
+    def __init__(self, calendar: Schedule, pins: tuple[Pin, ...]) -> None:
         super().__init__(calendar.text, calendar.tz, (*calendar.key, pins))
         self.calendar = calendar
         self._pins = pins
@@ -42,7 +30,7 @@ class PinnedSchedule(Schedule):
         spans = (
             range(pin.at_us + 1, pin.calendar_us + 1)
             for pin in pins
-            if pin.covers_between and pin.at_us and pin.calendar_us
+            if pin.is_period_start and pin.at_us and pin.calendar_us
         )
         self._covered = next(spans, range(0))  # a job has at most one such pin
 
@@ -93,7 +81,7 @@ class PinnedSchedule(Schedule):
         for pin in self._pins:
             if not pin.calendar_us:
                 continue
-            if pin.covers_between:
+            if pin.is_period_start:
                 if first_us <= pin.calendar_us and end_us > (pin.at_us or 0):
                     return "the job got this schedule later, and its next run covers this time"
             elif any(first_us <= at < end_us for at in (pin.calendar_us, pin.at_us or 0)):

@@ -9,10 +9,11 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from everbell.domain.jobs.definition import Pin
 from everbell.domain.schedule import days_off, diff, parse_schedule
 from everbell.domain.schedule.base import to_us
 from everbell.domain.schedule.explain import explain
-from everbell.domain.schedule.pinned import Exchange, PinnedSchedule
+from everbell.domain.schedule.pinned import PinnedSchedule
 from everbell.domain.schedule.wall import WallSchedule
 
 EVERY_SECOND = "0-59 0-59 0-23 1-31 * *"
@@ -51,7 +52,7 @@ def unpinned(schedule, at_us):
 
 def pinned(schedule, at_us):
     """Move one run, ten days after `at_us`, to the day before."""
-    pin = Exchange(at_us=at_us + 9 * DAY_US + 1, calendar_us=at_us + 10 * DAY_US, is_shared=False)
+    pin = Pin(at_us=at_us + 9 * DAY_US + 1, calendar_us=at_us + 10 * DAY_US, is_shared=False)
     return PinnedSchedule(schedule, (pin,))
 
 

@@ -9,10 +9,11 @@ from datetime import UTC, datetime
 
 import pytest
 
+from everbell.domain.jobs.definition import Pin
 from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.base import to_us
 from everbell.domain.schedule.occurrences import can_move, can_name, occurrences
-from everbell.domain.schedule.pinned import Exchange, PinnedSchedule
+from everbell.domain.schedule.pinned import PinnedSchedule
 from support.effort import EFFORT
 
 pytestmark = pytest.mark.first_case_is_basic
@@ -99,7 +100,7 @@ def test_only_dates_and_ranks_with_a_few_times_a_day_have_names(text, has_names)
 def random_pins(slots_us, rng):
     """Pin four of the inner slots: each to no time, to a new time, or onto another slot."""
     return tuple(
-        Exchange(
+        Pin(
             at_us=rng.choice([None, calendar_us + 7, *slots_us[2:9]]),
             calendar_us=calendar_us,
             is_shared=rng.random() < 0.3,  # another occurrence has the same slot, so it stays
