@@ -5,6 +5,8 @@ import re
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 
+lazy from everbell.domain.amounts import span
+
 US = 1_000_000
 """Microseconds in a second. All times in Everbell are whole microseconds since the epoch."""
 MINUTE_US = 60 * US
@@ -95,15 +97,8 @@ def duration_text(seconds: float, *, days: bool = True) -> str:
 
 def rough_duration(seconds: float) -> str:
     """Return a duration in its two largest units."""
-    left = round(abs(seconds))
-    parts: list[str] = []
-    for unit, size in (("d", 86400), ("h", 3600), ("min", 60), ("s", 1)):
-        if left >= size and len(parts) < 2:
-            parts.append(f"{left // size} {unit}")
-            left %= size
-        elif parts:
-            break
-    return " ".join(parts) or "0 s"
+    whole_s = round(abs(seconds))
+    return span(whole_s) if whole_s else "0 s"
 
 
 def time_text(at_us: int) -> str:
@@ -306,14 +301,14 @@ def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool)
 def _span_us(text: str) -> int | None:
     """Return the distance from now of a text such as ``2h ago``; None for any other text."""
     sign = -1 if text.endswith(" ago") else 1
-    span = text.removesuffix(" ago").removeprefix("in ").strip()
+    distance = text.removesuffix(" ago").removeprefix("in ").strip()
     if signed := _FROM_NOW.fullmatch(text):
         sign = -1 if signed[1] == "-" else 1
-        span = signed[2]
-    if not span or span[-1].isdigit():
+        distance = signed[2]
+    if not distance or distance[-1].isdigit():
         return None  # a number alone could be anything
     try:
-        return sign * round(parse_duration(span) * US)
+        return sign * round(parse_duration(distance) * US)
     except ValueError:
         return None
 

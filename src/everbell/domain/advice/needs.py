@@ -13,13 +13,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import DAY_S
 from everbell.domain.hint_codes import restated
 from everbell.domain.job import Job
-from everbell.domain.jobs.compiled_schedule import compile_schedule
-from everbell.domain.jobs.definition import Definition
-from everbell.domain.jobs.holidays import day_of, last_day
+from everbell.domain.jobs.edited_job import readable_schedule, with_fields
+from everbell.domain.jobs.holidays import coming_exclusions, day_of
 from everbell.domain.jobs.run_values import depends_on_schedule
 from everbell.domain.messages import At, Do, Message, Text
 from everbell.domain.pipelines.needs import wait_us
@@ -88,21 +86,16 @@ def _catches_up_alone(job: Job, needed: Job) -> bool:
 def _extra_exclusion(needed: Job, job: Job, now_us: int) -> str:
     """Return an exclusion that only ``needed`` has, and that isn't over; "" = there is none."""
     job_exclusions = set(job.definition.exclude)
-    today = day_of(now_us).isoformat()
-    for exclusion in needed.definition.exclude:
-        if exclusion in job_exclusions:
-            continue
-        end_day = last_day(exclusion)
-        if not end_day or end_day >= today:
-            return exclusion
-    return ""
+    coming = coming_exclusions(needed.definition.exclude, day_of(now_us))
+    return next((exclusion for exclusion in coming if exclusion not in job_exclusions), "")
 
 
 def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[Text]:
-    schedule = _schedule(job, job.definition)
+    # With ``on_each``, a job has no slots itself, so read its schedule as for one machine.
+    schedule = readable_schedule(with_fields(job, run_on=""))
     # A needed run counts at its written time.
-    written = replace(needed.definition, jitter_s=0.0, pins=())
-    needed_schedule = _schedule(needed, written)
+    written = with_fields(needed, run_on="", jitter_s=0.0, pins=())
+    needed_schedule = readable_schedule(written)
     if schedule is None or needed_schedule is None:
         return
     if schedule.next_us(now_us) is None:
@@ -115,8 +108,8 @@ def _about_times(job: Job, needed: Job, now_us: int) -> Iterator[Text]:
     gapless = needed_schedule
     dst = needed.definition.dst
     if dst.gap == "skip":
-        without_gaps = replace(written, dst=replace(dst, gap="run_after"))
-        gapless = _schedule(needed, without_gaps) or needed_schedule
+        without_gaps = with_fields(written, dst=replace(dst, gap="run_after"))
+        gapless = readable_schedule(without_gaps) or needed_schedule
 
     if overtaken := _overtaken(job, schedule, needed, now_us):
         pinned_time = time_text(overtaken.meant_us)
@@ -215,12 +208,3 @@ def _clock_changes(schedule: Schedule, now_us: int) -> list[int]:
     year = datetime.fromtimestamp(now_s, UTC).year
     changes = get_zone(schedule.tz, schedule.tz, 0).transitions(year, year + 1)
     return [change.start * US - 1 for change in changes if now_s < change.start <= now_s + AHEAD_S]
-
-
-def _schedule(job: Job, definition: Definition) -> Schedule | None:
-    # With ``on_each``, a job has no slots itself, so read its schedule as for one machine.
-    for_one_machine = replace(definition, run_on="")
-    try:
-        return compile_schedule(for_one_machine, job.uuid, job.created_us)
-    except ScheduleError:
-        return None

@@ -23,8 +23,8 @@ from everbell.domain.hint_codes import not_on_pages, restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import ExternalAction
 from everbell.domain.jobs.carry_over import kept_first_day
-from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.own_start import is_from_run_time
 from everbell.domain.jobs.policies import Misfire
@@ -201,10 +201,7 @@ def _with_old_start(old: Definition, new: Definition) -> Definition | None:
 def _next_run_text(definition: Definition, job: Job, now_us: int) -> str:
     """Return the next slot that a definition gives a job or its copies; "" = there is none."""
     plain = replace(definition, run_on="", pins=())
-    try:
-        schedule = compile_schedule(plain, job.uuid, job.created_us)
-    except ScheduleError:
-        return ""
+    schedule = readable_schedule(replace(job, definition=plain))
     if schedule is None:
         return ""
     next_us = schedule.next_us(now_us)

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 
 from everbell.domain.cluster.node import Node
 
-_GONE = frozenset({"dead", "left"})
 WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "only agents run jobs"}
 """What happens if no live node has a role."""
 
@@ -21,7 +20,8 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
     """
     if node.is_agent or node.is_finishing:
         return {}
-    peers = [other for other in others if other.id != node.id and _is_live_node(other, now_us)]
+    live = [other for other in others if other.is_up and other.lease_until_us >= now_us]
+    peers = [other for other in live if other.id != node.id]
     peers.sort(key=lambda peer: (peer.name, peer.started_us, peer.id))
     warnings: dict[str, str] = {}
     roles = set(node.roles)
@@ -37,12 +37,6 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
     if about_roles:
         warnings["roles"] = f"{'; '.join(about_roles)}, see node.roles"
     return warnings
-
-
-def _is_live_node(node: Node, now_us: int) -> bool:
-    if node.is_agent or node.is_finishing:
-        return False
-    return node.state not in _GONE and node.lease_until_us >= now_us
 
 
 def _differences(node: Node, other: Node) -> dict[str, str]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from everbell.domain.jobs.actions import Action
 from everbell.domain.jobs.program_defaults import names_no_directory
-from everbell.domain.jobs.programs import SEARCHED_LENGTH, command_with_text
+from everbell.domain.jobs.programs import SEARCHED_LENGTH, TO_FILE, command_with_text
 from everbell.domain.shell.calls import POSIX_SHELL, shell_calls
 from everbell.domain.shell.lines import FUNCTION, SUBSTITUTION, read_line
 from everbell.domain.shell.wrappers import Unwrapped, unwrapped
@@ -37,7 +37,6 @@ _EXTRACTING_TAR = re.compile(r"-[A-Za-z]{0,9}x[A-Za-z]{0,9}|--extract|--get")
 _LIKE_A_PATH = re.compile(r"(?!-)[^/:$~]*+[/:$~]")
 _LOGIN_OF_SU = re.compile(r"-|-[fmpP]*l.*|--login")
 _DIRECTORY_OF_TAR = re.compile(r"-[A-Za-z]{0,9}C|--directory=?")
-_WRITING_OPERATORS = frozenset({">", ">>", ">|", "&>", "&>>"})
 _SHELL_DEPTH_MAX = 3
 
 
@@ -125,8 +124,7 @@ def _commands_of_line(text: str, depth: int) -> Iterator[_Command]:
             for inner in _commands_here(command.argv, depth):
                 yield inner._replace(is_in_block=inner.is_in_block or bool(command.blocks))
             may_create_file = any(
-                one.operator in _WRITING_OPERATORS
-                and not one.target.value.startswith(("/", "$", "~"))
+                one.operator in TO_FILE and not one.target.value.startswith(("/", "$", "~"))
                 for one in command.redirections
             )
             yield _Command(Unwrapped((), is_moved=False), may_create_file)

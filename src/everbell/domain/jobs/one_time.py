@@ -9,16 +9,14 @@ To prevent that, the new version gets a *pin*: a stored exception saying that th
 """
 
 from collections.abc import Collection
-from contextlib import suppress
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job
-from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition, Pin
+from everbell.domain.jobs.edited_job import readable_schedule, with_fields
 from everbell.domain.jobs.edits import has_same_run, reschedules
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import DAY_S
@@ -45,11 +43,7 @@ def _schedule(job: Job, **fields: object) -> Schedule | None:
     A job that runs on each machine has no slots itself. Clearing ``run_on`` gives those that its
     copies for the machines have.
     """
-    with suppress(ScheduleError):
-        return compile_schedule(
-            replace(job.definition, run_on="", **fields), job.uuid, job.created_us
-        )
-    return None
+    return readable_schedule(with_fields(job, run_on="", **fields))
 
 
 def _only_slot(job: Job, **fields: object) -> int | None:

@@ -22,7 +22,7 @@ from everbell.domain.schedule.base import MAX_US, aware, midnight_us
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.schedule.own_bounds import read_bound, split_bounds
 from everbell.domain.schedule.phrases import counts_from_start
-from everbell.domain.schedule.typed_start import with_iso_start
+from everbell.domain.schedule.typed_start import time_of_daily_interval, with_iso_start
 from everbell.domain.schedule.words import clock_words
 from everbell.domain.schedule.working_days import DAYS_MAX
 from everbell.domain.times import DAY_US, US
@@ -38,11 +38,6 @@ _WHOLE_DAYS = re.compile(
     r"(?P<zone>(?:CRON_)?TZ=\S++\s++)?every(?:\s++(?:[0-9]{1,3}\s++)?(?:day|week)s?){1,2}",
     re.IGNORECASE,
 )
-_DAYS_AT_A_TIME = re.compile(
-    r"(?:(?:CRON_)?TZ=\S++ )?every (?:day|[0-9]{1,3} days)"
-    r" at (?P<time>(?:[01][0-9]|2[0-3])(?::[0-5][0-9]){1,2})"
-)
-_CLOCK = re.compile(r"[0-9]{2}:[0-9]{2}(?::[0-9]{2})?")
 
 
 def as_typed(new: Definition, stored: Definition | None, created_us: int) -> Definition:
@@ -140,7 +135,7 @@ class _Days(NamedTuple):
     def is_counted_by(self, text: str | None) -> bool:
         """Return whether a schedule is a result of ``text_from``."""
         bounds = split_bounds(text)
-        is_at_a_time = _CLOCK.fullmatch(bounds.times.removeprefix(self._opening)) is not None
+        is_at_a_time = bounds.times == self._opening + time_of_daily_interval(bounds.times)
         return is_at_a_time and bool(bounds.starting) == (self.number > 1)
 
 
@@ -201,10 +196,10 @@ def _from_creation(
 
 def _at_stored_time(at: datetime, stored: Definition) -> datetime:
     """Return a date at the time of day of a stored interval in days, if the job has one."""
-    match = _DAYS_AT_A_TIME.fullmatch(split_bounds(stored.schedule).times.strip())
-    if match is None:
+    clock = time_of_daily_interval(split_bounds(stored.schedule).times)
+    if not clock:
         return at
-    return datetime.combine(at.date(), time.fromisoformat(match["time"]), at.tzinfo)
+    return datetime.combine(at.date(), time.fromisoformat(clock), at.tzinfo)
 
 
 def _on_date_of_start(job: Definition, stored: Definition | None) -> Definition:

@@ -14,6 +14,8 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from everbell.domain.cluster.node import Node
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, JobVersion
@@ -21,6 +23,7 @@ from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.record import Record
 from everbell.domain.run import UNDECIDED_MAX
 from everbell.domain.times import US
+lazy from everbell.domain.jobs.edited_job import readable_schedule
 
 AHEAD_US = US
 """A correct clock never decides a slot this long (microseconds) before its time."""
@@ -128,10 +131,7 @@ def _parts(job: Job, versions: Sequence[JobVersion], range_us: int) -> Iterator[
     for version, following in pairwise(versions):
         if following.since_us < range_us:
             continue
-        try:
-            schedule = compile_schedule(version.definition, job.uuid, job.created_us)
-        except ScheduleError:
-            schedule = None
+        schedule = readable_schedule(replace(job, definition=version.definition))
         if version.enabled and schedule is not None:
             after_us = max(range_us, version.since_us)
             slots += schedule.slots_us(after_us, UNDECIDED_MAX, following.since_us)

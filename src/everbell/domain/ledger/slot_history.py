@@ -2,10 +2,11 @@
 
 from collections.abc import Sequence
 
-from everbell.domain.errors import ScheduleError
+from msgspec.structs import replace
+
 from everbell.domain.job import Job, JobVersion
-from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import US
@@ -67,10 +68,7 @@ class SlotHistory:
         """Return the schedule of a version; None = it has none, is disabled or unreadable."""
         if not version.enabled:
             return None
-        try:
-            return compile_schedule(version.definition, self._job.uuid, self._job.created_us)
-        except ScheduleError:
-            return None
+        return readable_schedule(replace(self._job, definition=version.definition))
 
     def definition_of(self, run: Run) -> Definition:
         """Return the definition of a run's version, or the present one if that is gone."""

@@ -18,6 +18,10 @@ _PERIOD = re.compile(
     r"|every (?P<step>[0-9]{1,2}) months)(?: at (?P<time>.+))?",
     re.IGNORECASE,
 )
+_DAYS_AT_A_TIME = re.compile(
+    r"(?:(?:CRON_)?TZ=\S++\s++)?every (?:day|[0-9]{1,3} days)"
+    r" at (?P<time>(?:[01][0-9]|2[0-3])(?::[0-5][0-9]){1,2})"
+)
 _SHORTEST_MONTH = 28
 
 
@@ -31,6 +35,15 @@ def with_iso_start(text: str) -> str:
         return text
     start = f"{match['day']}T{match['time']}" if match["time"] else match["day"]
     return f"{text[: match.start()]} starting {start}{text[match.end() :]}"
+
+
+def time_of_daily_interval(times: str) -> str:
+    """Return the ``09:00`` of ``every 2 days at 09:00``; "" = the text has another form.
+
+    A typed interval in days or weeks is stored in this form (``jobs.typed_schedule``).
+    """
+    match = _DAYS_AT_A_TIME.fullmatch(times.strip())
+    return match["time"] if match else ""
 
 
 def day_in_words(day: int) -> str:
