@@ -50,7 +50,6 @@ EXAMPLES = {
     "cli/files/job_file/syntax.py _cause": lambda module: [cause[0] for cause in module._CAUSES],
     "compat/both_days.py month_field": lambda module: [f"{name}[a-z]*" for name in module.MONTHS],
     "compat/systemd/service.py tests": lambda _: ["Condition[A-Za-z]+"],
-    "domain/advice/respelling.py respell": lambda module: [row.pattern for row in module._ROWS],
     "domain/jobs/action_rules.py CHAT": lambda module: [module.CHAT.pattern],
     "domain/rights/access.py _fits": lambda module: [module._as_regex("*a*a*a")],
     "domain/secrets/lookalikes.py _SECRETS": lambda module: [

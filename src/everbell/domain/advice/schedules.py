@@ -23,13 +23,13 @@ from everbell.domain.hint_codes import not_on_pages, restated
 from everbell.domain.job import Job
 from everbell.domain.jobs.actions import ExternalAction
 from everbell.domain.jobs.carry_over import kept_first_day
-from everbell.domain.jobs.compiled_schedule import compile_schedule
 from everbell.domain.jobs.definition import Definition
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.jobs.edits import counts_from_creation
 from everbell.domain.jobs.own_start import is_from_run_time
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.jobs.typed_schedule import bare_schedule
-from everbell.domain.messages import Message, Options, Text, Written
+from everbell.domain.messages import Message, Option, Text, Written
 from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.schedule.base import MAX_US, aware, to_us
 from everbell.domain.schedule.intervals import EverySchedule
@@ -134,7 +134,7 @@ def start_notes(old: Definition | None, new: Definition, now_us: int) -> list[Te
     anchor_us = _missing_anchor_us(new, now_us)
     if anchor_us is None or (old is not None and anchor_us == _missing_anchor_us(old, now_us)):
         return []
-    anchor = Options(f"--anchor-at {iso(anchor_us)}")
+    anchor = Option(f"--anchor-at {iso(anchor_us)}")
     advice: Written = t"count intervals from an earlier anchor: `{anchor}`"
     if phrase := _as_days_at_a_time(new):
         advice = f"and at the same local time all year, use the schedule `{phrase}`"
@@ -201,10 +201,7 @@ def _with_old_start(old: Definition, new: Definition) -> Definition | None:
 def _next_run_text(definition: Definition, job: Job, now_us: int) -> str:
     """Return the next slot that a definition gives a job or its copies; "" = there is none."""
     plain = replace(definition, run_on="", pins=())
-    try:
-        schedule = compile_schedule(plain, job.uuid, job.created_us)
-    except ScheduleError:
-        return ""
+    schedule = readable_schedule(replace(job, definition=plain))
     if schedule is None:
         return ""
     next_us = schedule.next_us(now_us)
