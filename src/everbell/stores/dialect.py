@@ -1,9 +1,11 @@
 """The parts of a statement in which SQLite and PostgreSQL differ. rqlite uses SQLite's."""
 
+from collections.abc import Iterable, Sequence
 from functools import cache
 from string.templatelib import Template
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from everbell.stores.rows import json_list
 from everbell.stores.statements import for_sqlite
 
 
@@ -35,14 +37,18 @@ class Dialect(NamedTuple):
     has_summaries: bool = True
     """False if a statement reads the tables of an earlier release, without ``run_summaries``."""
 
-    def given(self, columns: str, lists_json: str) -> Template:
-        """Return the table ``g``, whose rows are the items of a JSON list of lists.
+    def given(self, columns: str, rows: Iterable[Sequence[Any]]) -> Template:
+        """Return the table ``g`` with these rows, which are passed as one JSON parameter.
 
-        ``columns`` names the items of each inner list. They are numbers, unless their name is
+        ``columns`` names the items of each row. They are numbers, unless their name is
         followed by ``:text``, as in ``"slot job trigger:text"``.
         """
         source = "json_each" if self.is_sqlite else "jsonb_array_elements"
-        return t"(SELECT {_fields_of_list(columns):sql} FROM {source:sql}({lists_json})) g"
+        return t"(SELECT {_fields_of_list(columns):sql} FROM {source:sql}({json_list(rows)})) g"
+
+    def given_ids(self, job_ids: Iterable[int]) -> Template:
+        """Return the table ``g``, with each of these ids once in its column ``job``."""
+        return self.given("job", ([job_id] for job_id in sorted(set(job_ids))))
 
     def lookup(self, table: str, alias: str, condition: str, *, is_optional: bool = False) -> str:
         """Return a join that searches an index for each row, whatever the statistics say."""

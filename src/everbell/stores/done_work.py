@@ -19,7 +19,7 @@ from everbell.stores import restoring, rows
 from everbell.stores.conditions import IS_RETIRED
 from everbell.stores.sql import Sql
 from everbell.stores.statements import joined
-from everbell.stores.work.fragments import GIVEN, KEY_COLUMNS, has_key, keys_json
+from everbell.stores.work.fragments import GIVEN, given_keys, has_key
 
 _TABLES_OF_RUN = (
     "runs",
@@ -72,7 +72,7 @@ async def _column_types(sql: Sql, table: str) -> dict[str, str]:
 async def export_runs(sql: Sql, keys: Collection[RunKey], versions: Mapping[int, int]) -> TableRows:
     """See DoneWorkStore."""
     dialect = sql.dialect
-    given = dialect.given(KEY_COLUMNS, keys_json(keys))
+    given = given_keys(dialect, keys)
     tables: TableRows = {}
     for table in _TABLES_OF_RUN:
         columns = await _column_types(sql, table)
@@ -106,7 +106,7 @@ async def import_rows(sql: Sql, tables: TableRows, outdated: Collection[RunKey] 
     """See DoneWorkStore."""
     dialect = sql.dialect
     if outdated:
-        keys = t"SELECT {GIVEN:sql} FROM {dialect.given(KEY_COLUMNS, keys_json(outdated))}"
+        keys = t"SELECT {GIVEN:sql} FROM {given_keys(dialect, outdated)}"
         for table in dict.fromkeys(("runs", dialect.ended_runs, "attempts", "output", "run_links")):
             await sql.execute(t"DELETE FROM {table:sql} WHERE ({rows.KEY:sql}) IN ({keys})")
 
@@ -120,7 +120,7 @@ async def import_rows(sql: Sql, tables: TableRows, outdated: Collection[RunKey] 
         range_ends = {row["job_id"]: row["until_us"] for row in new_rows if row["until_us"]}
         extend = t"""
             UPDATE jobs SET ranged_until_us = g.range_end
-            FROM {dialect.given("job range_end", rows.json_list(range_ends.items()))}
+            FROM {dialect.given("job range_end", range_ends.items())}
             WHERE id = g.job AND ranged_until_us < g.range_end
         """
         await sql.execute(extend)
@@ -163,7 +163,7 @@ async def continue_jobs(sql: Sql, continuations: Sequence[Continuation]) -> None
         for version in job.versions
     ]
     await _insert(sql, "job_versions", versions)
-    values = rows.json_list((job.job_id, job.version, job.cursor_us) for job in continuations)
+    values = ((job.job_id, job.version, job.cursor_us) for job in continuations)
     update = t"""
         UPDATE jobs SET version = g.new_version, next_slot_us = g.next_slot,
             retired_version = CASE WHEN {IS_RETIRED:sql} THEN g.new_version ELSE 0 END

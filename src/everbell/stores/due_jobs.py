@@ -41,8 +41,7 @@ async def due(
     dialect = sql.dialect
     source: Statement = "jobs"
     if among is not None:
-        given = dialect.given("job", rows.json_list([job_id] for job_id in set(among)))
-        source = t"{given} {dialect.lookup('jobs', 'jobs', 'id = g.job'):sql}"
+        source = t"{dialect.given_ids(among)} {dialect.lookup('jobs', 'jobs', 'id = g.job'):sql}"
 
     is_due = t"{_is_plannable(dialect, labels)} AND next_slot_us <= {until_us}"
     if after_us is not None:

@@ -11,7 +11,7 @@ from string.templatelib import Template
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.job import Job
 from everbell.domain.projects.project import Limit
-from everbell.stores import permits, rows
+from everbell.stores import permits
 from everbell.stores.projects import require_project
 from everbell.stores.sql import Sql
 from everbell.stores.statements import limited_to
@@ -73,7 +73,7 @@ async def name_limits(sql: Sql, jobs: Sequence[Job]) -> None:
         for name in dict.fromkeys(job.definition.limits)
     ]
     if uses:
-        given = sql.dialect.given("project name:text job", rows.json_list(uses))
+        given = sql.dialect.given("project name:text job", uses)
         insert = t"INSERT INTO job_limits (project_id, name, job_id) SELECT * FROM {given}"
         await sql.execute(insert)
     await sql.execute(

@@ -42,9 +42,7 @@ async def output_ends(
     sql: Sql, attempt_by_run: Mapping[RunKey, int], size_bytes: int
 ) -> dict[RunKey, list[OutputChunk]]:
     """Return the last ``size_bytes`` of the output of one attempt of each run."""
-    attempts = rows.json_list(
-        (*astuple(key), attempt, size_bytes) for key, attempt in attempt_by_run.items()
-    )
+    attempts = ((*astuple(key), attempt, size_bytes) for key, attempt in attempt_by_run.items())
     is_in_end = f"{_is_of_given_attempt('o')} AND o.start >= coalesce(({_FIRST_START}), 0)"
     query = t"""
         SELECT {GIVEN:sql}, o.attempt, o.start, o.stream, o.at_us, o.data
@@ -71,9 +69,7 @@ def _last_bytes(chunks: list[OutputChunk], size_bytes: int) -> list[OutputChunk]
 
 async def output_sizes(sql: Sql, attempts: Sequence[AttemptKey]) -> list[int]:
     """Return the size of each attempt's output in bytes, in the given order; 0 = it has none."""
-    given = rows.json_list(
-        (*astuple(key.run), key.attempt, item) for item, key in enumerate(attempts)
-    )
+    given = ((*astuple(key.run), key.attempt, item) for item, key in enumerate(attempts))
     table = sql.dialect.given(f"{KEY_COLUMNS} attempt item", given)
     query = t"SELECT ({_SIZE:sql}) FROM {table} ORDER BY g.item"
     return [size or 0 for [size] in await sql.rows(query)]
@@ -85,7 +81,7 @@ async def read_outputs(sql: Sql, size_by_attempt: Mapping[AttemptKey, int]) -> l
     Chunks that were appended since that size was read are left out.
     """
     is_wanted = f"{_is_of_given_attempt('o')} AND o.start < g.size"
-    given = rows.json_list(
+    given = (
         (*astuple(key.run), key.attempt, size, item)
         for item, (key, size) in enumerate(size_by_attempt.items())
     )

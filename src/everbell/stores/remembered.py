@@ -13,7 +13,6 @@ from collections.abc import Collection, Iterable, Sequence
 from string.templatelib import Template
 
 from everbell.ports.bulk import Recall, Remembered, Revision
-from everbell.stores import rows
 from everbell.stores.sql import Sql
 
 _ENTRY_COLUMNS = "scope:text key:text hex:text at_us"
@@ -53,7 +52,7 @@ async def revise_many(sql: Sql, revisions: Sequence[Revision]) -> list[bool]:
 
 def _values_query(sql: Sql, entries: Iterable[Remembered]) -> Template:
     """Return the query for the stored values with the keys of these entries."""
-    keys = rows.json_list((entry.scope, entry.key) for entry in entries)
+    keys = ((entry.scope, entry.key) for entry in entries)
     return t"""
         SELECT r.scope, r.key, {sql.dialect.to_hex("r.value"):sql}
         FROM {sql.dialect.given("scope:text key:text", keys)}
@@ -76,7 +75,7 @@ async def store(sql: Sql, entries: Collection[Remembered]) -> None:
     upsert = t"""
         INSERT INTO remembered (scope, key, value, at_us)
         SELECT g.scope, g.key, {sql.dialect.from_hex("g.hex"):sql}, g.at_us
-        FROM {sql.dialect.given(_ENTRY_COLUMNS, rows.json_list(given))} WHERE true
+        FROM {sql.dialect.given(_ENTRY_COLUMNS, given)} WHERE true
         ON CONFLICT (scope, key) DO UPDATE SET value = excluded.value, at_us = excluded.at_us
     """
     await sql.execute(upsert)
@@ -85,8 +84,8 @@ async def store(sql: Sql, entries: Collection[Remembered]) -> None:
 async def recall_many(sql: Sql, recalls: Sequence[Recall]) -> list[list[Remembered]]:
     """Return the values that each item asks for, in no particular order."""
     dialect = sql.dialect
-    recalls_json = rows.json_list((item, *wanted) for item, wanted in enumerate(recalls))
-    given = dialect.given("item scope:text key:text since", recalls_json)
+    numbered = ((item, *wanted) for item, wanted in enumerate(recalls))
+    given = dialect.given("item scope:text key:text since", numbered)
     select = t"SELECT g.item, r.scope, r.key, r.value, r.at_us FROM {given}"
     is_recent = "+r.at_us >= g.since"  # the index of times would read the values of all scopes
 

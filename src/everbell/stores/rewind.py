@@ -106,7 +106,7 @@ async def rewind(
 def _given(dialect: Dialect, rewinds: Sequence[Rewind]) -> Template:
     """Return the rewinds as the table ``g``."""
     given = ((job.job_id, job.since_us, job.next_slot_us, job.created_us) for job in rewinds)
-    return dialect.given("job since next_slot created", rows.json_list(given))
+    return dialect.given("job since next_slot created", given)
 
 
 def _at_most(column: str, time_us: int) -> Template:

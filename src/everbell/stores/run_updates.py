@@ -25,7 +25,7 @@ def update_runs(
     SQL, that row is ``g``, and its run is ``runs``. Nodes must not wait for a lock, so a run that
     another session has locked stays as it is.
     """
-    table = dialect.given(f"slot job trigger:text {columns}", rows.json_list(given))
+    table = dialect.given(f"slot job trigger:text {columns}", given)
     # IS TRUE hides the condition from the indexes, so that each run is found by its key.
     is_wanted = t"{_HAS_GIVEN_KEY:sql} AND ({where:sql}) IS TRUE"
     if dialect.is_sqlite:

@@ -17,7 +17,7 @@ from everbell.domain.runs.summaries import KEPT, ExpiredRun, Summary
 from everbell.ports.summaries import OldRunsPage
 from everbell.stores import rows
 from everbell.stores.sql import Sql
-from everbell.stores.work.fragments import GIVEN, KEY_COLUMNS, keys_json
+from everbell.stores.work.fragments import GIVEN, given_keys
 
 _FIELD_BY_COLUMN = {
     "project_id": "project_id",
@@ -82,7 +82,7 @@ async def jobs_to_summarize(
     # - none of its newer runs is a planned slot, which has an empty `trigger_id`. The `|| ''` keeps
     #   the database from choosing an index for that test.
     query = t"""
-        SELECT g.job FROM {dialect.given("job", _ids_json(job_ids))}
+        SELECT g.job FROM {dialect.given_ids(job_ids)}
         WHERE (SELECT 1 FROM run_summaries WHERE job_id = g.job LIMIT 1) IS NOT NULL
         OR ({newer_runs} AND state = 'succeeded' LIMIT 1 OFFSET {KEPT - 1:sql}) IS NULL
         OR ({newer_runs} AND trigger_id || '' = '' LIMIT 1) IS NULL
@@ -94,8 +94,7 @@ async def jobs_to_summarize(
 async def read_summaries(sql: Sql, job_ids: Sequence[int]) -> dict[int, list[Summary]]:
     """Return the summaries of those of these jobs that have any, the latest slot first."""
     of_job = sql.dialect.lookup("run_summaries", "s", "s.job_id = g.job")
-    given = sql.dialect.given("job", _ids_json(job_ids))
-    query = t"SELECT {_COLUMNS:sql} FROM {given} {of_job:sql}"
+    query = t"SELECT {_COLUMNS:sql} FROM {sql.dialect.given_ids(job_ids)} {of_job:sql}"
     summary_rows = await sql.many_rows(query, width=len(_TYPED_COLUMNS))
     summary_rows.sort(key=rows.key, reverse=True)
     by_job: dict[int, list[Summary]] = {}
@@ -119,13 +118,13 @@ async def change_summaries(sql: Sql, new: Sequence[Summary], unwanted: Sequence[
     )
     insert = t"""
         INSERT INTO run_summaries ({_COLUMNS:sql})
-        SELECT * FROM {dialect.given(" ".join(_TYPED_COLUMNS), rows.json_list(new_rows))}
+        SELECT * FROM {dialect.given(" ".join(_TYPED_COLUMNS), new_rows)}
         WHERE (SELECT 1 FROM jobs WHERE id = g.job_id) IS NOT NULL
         ON CONFLICT DO NOTHING
     """
     await sql.execute(insert)
 
-    given = dialect.given(KEY_COLUMNS, keys_json(unwanted))
+    given = given_keys(dialect, unwanted)
     if dialect.is_sqlite:
         delete = t"""
             DELETE FROM run_summaries WHERE ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {given})
@@ -136,7 +135,3 @@ async def change_summaries(sql: Sql, new: Sequence[Summary], unwanted: Sequence[
         address = f"SELECT ctid FROM run_summaries WHERE ({rows.KEY}) = ({GIVEN})"
         delete = t"DELETE FROM run_summaries s USING {given} WHERE s.ctid = ({address:sql})"
     await sql.execute(delete)
-
-
-def _ids_json(job_ids: Sequence[int]) -> str:
-    return rows.json_list([job_id] for job_id in sorted(set(job_ids)))

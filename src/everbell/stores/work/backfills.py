@@ -16,26 +16,20 @@ from everbell.stores.work.fragments import (
     GIVEN,
     IS_DONE,
     IS_UNFINISHED,
-    KEY_COLUMNS,
     Key,
+    given_keys,
     has_key,
     join_run,
-    keys_json,
 )
+from everbell.stores.work.links import read_columns
 
 
 async def read_passes(sql: Sql, keys: Sequence[RunKey]) -> dict[RunKey, BackfillPass]:
     """Return the pass of each of these runs that has one."""
-    dialect = sql.dialect
-    query = t"""
-        SELECT {GIVEN:sql}, l.pass_job_id, l.pass_us, l.pass_reason, l.pass_repeats
-        FROM {_given_keys(sql, keys)}
-        {dialect.lookup("run_links", "l", has_key("l", GIVEN)):sql}
-        WHERE l.pass_us IS NOT NULL
-    """
+    links = await read_columns(sql, keys, "pass_us", "pass_job_id", "pass_reason", "pass_repeats")
     return {
-        rows.key(row): BackfillPass(row[3], row[4], row[5], bool(row[6]))
-        for row in await sql.rows(query)
+        key: BackfillPass(job_id, started_us, reason, bool(repeats))
+        for key, (started_us, job_id, reason, repeats) in links.items()
     }
 
 
@@ -69,7 +63,7 @@ async def withdraw_backfills(sql: Sql, keys: Sequence[RunKey], now_us: int) -> s
     # slot since, no node returns to it. Without its row, the work would vanish from all lists.
     is_passed = "g.trigger_id = '' AND (j.next_slot_us IS NULL OR j.next_slot_us > g.slot)"
     query = t"""
-        SELECT {GIVEN:sql}, {is_passed:sql} FROM {_given_keys(sql, keys)}
+        SELECT {GIVEN:sql}, {is_passed:sql} FROM {given_keys(dialect, keys)}
         {dialect.lookup("runs", "r", has_key("r", GIVEN)):sql}
         {dialect.lookup("jobs", "j", "j.id = g.job"):sql}
         WHERE r.state || '' = 'queued' AND r.attempt = 1 AND r.started_us IS NULL
@@ -79,7 +73,7 @@ async def withdraw_backfills(sql: Sql, keys: Sequence[RunKey], now_us: int) -> s
     passed = {rows.key(row) for row in unstarted if row[3]}
 
     def is_among(some_keys: Iterable[RunKey]) -> Template:
-        return t"({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {_given_keys(sql, some_keys)})"
+        return t"({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {given_keys(dialect, some_keys)})"
 
     # On PostgreSQL, a node that has given a run up may still be storing its result.
     is_queued = "state || '' = 'queued'"
@@ -93,16 +87,11 @@ async def withdraw_backfills(sql: Sql, keys: Sequence[RunKey], now_us: int) -> s
     return withdrawn
 
 
-def _given_keys(sql: Sql, keys: Iterable[RunKey]) -> Template:
-    return sql.dialect.given(KEY_COLUMNS, keys_json(keys))
-
-
 async def undone_pass_runs(sql: Sql, job_ids: Sequence[int], limit: int) -> list[Run]:
     """Return those runs of the jobs that are in a pass, and haven't done their work."""
     dialect = sql.dialect
-    wanted = rows.json_list((job_id,) for job_id in sorted(set(job_ids)))
     query = t"""
-        SELECT {rows.RUN_OF_R:sql} FROM {dialect.given("job", wanted)}
+        SELECT {rows.RUN_OF_R:sql} FROM {dialect.given_ids(job_ids)}
         {dialect.lookup("run_links", "l", "l.job_id = g.job AND l.pass_us IS NOT NULL"):sql}
         {join_run(dialect, Key.of("l")):sql}
         WHERE NOT {IS_DONE:sql}

@@ -23,6 +23,7 @@ its own ``r`` in a subquery, and the condition refers to that.
 """
 
 from collections.abc import Iterable
+from string.templatelib import Template
 from typing import NamedTuple
 
 from msgspec.structs import astuple
@@ -55,7 +56,7 @@ class Key(NamedTuple):
 
 
 KEY_COLUMNS = "slot job trigger_id:text"
-"""Pass this to ``Dialect.given`` to read ``keys_json`` as the table ``g``, with key ``GIVEN``."""
+"""The columns for ``Dialect.given`` that give the table ``g`` the key ``GIVEN``."""
 GIVEN = Key("g.slot", "g.job", "g.trigger_id")
 WORK = Key.of("w")
 LAST_RUN = Key("w.last_slot_us", "w.job_id", "w.last_trigger_id")
@@ -85,9 +86,9 @@ _MANUAL_BEFORE_US = DAY_S * US
 """How far back to search for a manual run that was still running at the time of a slot."""
 
 
-def keys_json(keys: Iterable[RunKey]) -> str:
-    """Encode keys as one JSON parameter, sorted and without duplicates."""
-    return rows.json_list(map(astuple, sorted(set(keys))))
+def given_keys(dialect: Dialect, keys: Iterable[RunKey]) -> Template:
+    """Return keys as the table ``g``, sorted and without duplicates."""
+    return dialect.given(KEY_COLUMNS, map(astuple, sorted(set(keys))))
 
 
 def has_key(alias: str, key: Key) -> str:

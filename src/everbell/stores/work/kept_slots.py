@@ -5,7 +5,6 @@ from string.templatelib import Template
 
 from everbell.domain import meta_keys
 from everbell.domain.work.slots import KeptSlot
-from everbell.stores import rows
 from everbell.stores.locks import lock_definitions
 from everbell.stores.meta import read_meta
 from everbell.stores.sql import Sql
@@ -29,7 +28,7 @@ async def change_kept_slots(
         return
 
     def given(slots: Collection[KeptSlot]) -> Template:
-        values = rows.json_list((slot.job_id, slot.slot_us, int(slot.is_undone)) for slot in slots)
+        values = ((slot.job_id, slot.slot_us, int(slot.is_undone)) for slot in slots)
         table = sql.dialect.given("job slot undone", values)
         return t"SELECT g.job, g.slot, g.undone = 1 FROM {table}"
 

@@ -9,6 +9,8 @@ In the SQL, ``l`` is a link, and ``r`` is a run. ``g`` is a row of the JSON para
 """
 
 from collections.abc import Mapping, Sequence
+from itertools import starmap
+from typing import Any
 
 from msgspec.structs import astuple
 
@@ -23,9 +25,9 @@ from everbell.stores.work.fragments import (
     IS_UNFINISHED,
     KEY_COLUMNS,
     Key,
+    given_keys,
     has_key,
     join_run,
-    keys_json,
     links_to,
 )
 
@@ -39,25 +41,30 @@ def link_values(key: RunKey, work: RunKey | None) -> tuple[int | str, ...]:
     return key.slot_us, key.job_id, key.trigger_id, work.slot_us, work.trigger_id
 
 
+async def read_columns(sql: Sql, keys: Sequence[RunKey], *columns: str) -> dict[RunKey, Any]:
+    """Return some columns of the link of each run, unless the first of them is NULL."""
+    query = t"""
+        SELECT {GIVEN:sql}, {", ".join(columns):sql} FROM {given_keys(sql.dialect, keys)}
+        {sql.dialect.lookup("run_links", "l", has_key("l", GIVEN)):sql}
+        WHERE {columns[0]:sql} IS NOT NULL
+    """
+    return {rows.key(row): row[3:] for row in await sql.rows(query)}
+
+
 async def read_links(sql: Sql, keys: Sequence[RunKey]) -> list[tuple[RunKey, RunKey]]:
     """Return (run, work) for each of these runs that has a link."""
-    dialect = sql.dialect
-    query = t"""
-        SELECT {GIVEN:sql}, l.work_slot_us, g.job, l.work_trigger_id
-        FROM {dialect.given(KEY_COLUMNS, keys_json(keys))}
-        {dialect.lookup("run_links", "l", has_key("l", GIVEN)):sql}
-    """
-    return [(rows.key(row), rows.key(row[3:])) for row in await sql.rows(query)]
+    links = await read_columns(sql, keys, "work_slot_us", "job_id", "work_trigger_id")
+    return [(key, rows.key(work)) for key, work in links.items()]
 
 
 async def add_links(sql: Sql, links: Mapping[RunKey, RunKey]) -> None:
     """Link each run to its work. A run that isn't stored gets no link, and existing links stay."""
-    links_json = rows.json_list(link_values(*link) for link in links.items())
+    given = sql.dialect.given(LINK_COLUMNS, starmap(link_values, links.items()))
     # Without a WHERE, SQLite would take ON CONFLICT for a part of the join.
     insert = t"""
         INSERT INTO run_links ({rows.KEY:sql}, work_slot_us, work_trigger_id)
         SELECT {GIVEN:sql}, g.work_slot, g.work_trigger
-        FROM {sql.dialect.given(LINK_COLUMNS, links_json)} {join_run(sql.dialect, GIVEN):sql}
+        FROM {given} {join_run(sql.dialect, GIVEN):sql}
         WHERE true ON CONFLICT DO NOTHING
     """
     await sql.execute(insert)
@@ -97,7 +104,7 @@ async def link_queued(sql: Sql, queued: Sequence[NewRun]) -> None:
         SELECT {GIVEN:sql}, g.work_slot, g.work_trigger, g.asks_check = 1,
             g.pass_job, g.pass_us, g.pass_reason, g.pass_repeats = 1, g.work_id, g.call_id,
             coalesce(g.period_version, ({inherited:sql}))
-        FROM {sql.dialect.given(columns, rows.json_list(values))}
+        FROM {sql.dialect.given(columns, values)}
         {join_run(sql.dialect, GIVEN):sql}
         WHERE true ON CONFLICT DO NOTHING
     """
@@ -112,25 +119,14 @@ def _pass_values(of_pass: BackfillPass | None) -> tuple[int | str | None, ...]:
 
 async def period_versions(sql: Sql, keys: Sequence[RunKey]) -> dict[RunKey, int]:
     """Return the ``period_version`` of each of these runs for which ``link_queued`` stored one."""
-    dialect = sql.dialect
-    query = t"""
-        SELECT {GIVEN:sql}, l.period_version
-        FROM {dialect.given(KEY_COLUMNS, keys_json(keys))}
-        {dialect.lookup("run_links", "l", has_key("l", GIVEN)):sql}
-        WHERE l.period_version IS NOT NULL
-    """
-    return {rows.key(row): row[3] for row in await sql.rows(query)}
+    links = await read_columns(sql, keys, "period_version")
+    return {key: version for key, (version,) in links.items()}
 
 
 async def read_work_ids(sql: Sql, keys: Sequence[RunKey]) -> dict[RunKey, WorkIds]:
     """Return the ids of each of these runs for which ``link_queued`` stored them."""
-    dialect = sql.dialect
-    query = t"""
-        SELECT {GIVEN:sql}, l.work_id, l.call_id FROM {dialect.given(KEY_COLUMNS, keys_json(keys))}
-        {dialect.lookup("run_links", "l", has_key("l", GIVEN)):sql}
-        WHERE l.work_id IS NOT NULL
-    """
-    return {rows.key(row): WorkIds(row[3], row[4]) for row in await sql.rows(query)}
+    links = await read_columns(sql, keys, "work_id", "call_id")
+    return {key: WorkIds(*ids) for key, ids in links.items()}
 
 
 async def asks_check(sql: Sql, key: RunKey) -> bool:
@@ -148,7 +144,7 @@ async def stand_ins(sql: Sql, works: Sequence[RunKey]) -> list[tuple[RunKey, Run
     dialect = sql.dialect
     query = t"""
         SELECT {GIVEN:sql}, {rows.RUN_OF_R:sql}
-        FROM {dialect.given(KEY_COLUMNS, keys_json(works))}
+        FROM {given_keys(dialect, works)}
         {dialect.lookup("run_links", "l", links_to(GIVEN)):sql}
         {join_run(dialect, Key.of("l")):sql}
         ORDER BY {IS_DONE:sql} DESC, {IS_UNFINISHED:sql} DESC, r.finished_us DESC,
@@ -169,7 +165,7 @@ async def unlinked_runs(sql: Sql, beside: Sequence[RunKey] | None, limit: int) -
     if beside is None:
         slots = t"SELECT DISTINCT last_slot_us AS slot, job_id AS job FROM failed_work"
     else:
-        slots = t"SELECT DISTINCT slot, job FROM {dialect.given(KEY_COLUMNS, keys_json(beside))}"
+        slots = t"SELECT DISTINCT slot, job FROM {given_keys(dialect, beside)}"
 
     # The range of trigger ids begins at `backfill`, and includes the retries (`r...`). It leaves
     # out the runs that were requested for a certain time (`at-...`), of which thousands can share a

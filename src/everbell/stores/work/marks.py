@@ -40,7 +40,7 @@ async def add_mark(
             ({rows.KEY:sql}, project_id, version, state, cause, reason, parent, due_us, finished_us)
         SELECT {GIVEN:sql}, j.project_id, j.version, 'succeeded', g.cause, g.reason, g.parent,
             g.ended, g.ended
-        FROM {dialect.given(columns, rows.json_list([values]))}
+        FROM {dialect.given(columns, [values])}
         {dialect.lookup("jobs", "j", "j.id = g.job"):sql}
         WHERE NOT {has_run(dialect, has_key("r", GIVEN)):sql}
         AND NOT {has_run(dialect, f"{has_key('r', work)} AND {IS_UNFINISHED}"):sql}
@@ -78,7 +78,7 @@ async def _add_unstarted(sql: Sql, followers: Sequence[NewRun], ended_us: int) -
         )
         SELECT {GIVEN:sql}, j.project_id, j.version, 'failed', g.cause, g.reason, g.parent, g.error,
             g.ended, g.ended
-        FROM {dialect.given(columns, rows.json_list(values))}
+        FROM {dialect.given(columns, values)}
         {dialect.lookup("jobs", "j", "j.id = g.job"):sql}
         WHERE true ON CONFLICT DO NOTHING
     """

@@ -14,10 +14,10 @@ from everbell.stores.work.fragments import (
     IS_UNFINISHED,
     KEY_COLUMNS,
     Key,
+    given_keys,
     has_key,
     has_linked_run,
     has_run,
-    keys_json,
 )
 from everbell.stores.work.links import LINK_COLUMNS, link_queued, link_values
 
@@ -42,9 +42,7 @@ async def queue_work(sql: Sql, runs: Sequence[NewRun]) -> int:
 async def _wanted_keys(sql: Sql, runs: Sequence[NewRun]) -> set[RunKey]:
     """Return the keys of the new runs whose job is unchanged, and whose work needs a run."""
     dialect = sql.dialect
-    runs_json = rows.json_list(
-        (*link_values(new.key, new.work), new.version, new.replaces_until_us) for new in runs
-    )
+    values = ((*link_values(new.key, new.work), new.version, new.replaces_until_us) for new in runs)
 
     # Each row of `g` starts with two keys (LINK_COLUMNS): the run's own, GIVEN, and that of its
     # work.
@@ -52,7 +50,7 @@ async def _wanted_keys(sql: Sql, runs: Sequence[NewRun]) -> set[RunKey]:
     is_replaced = "coalesce(r.claimed_us, r.finished_us, g.replaces + 1) <= g.replaces"
     holds_work = f"({IS_DONE} OR {IS_UNFINISHED}) AND NOT {is_replaced}"
     query = t"""
-        SELECT {GIVEN:sql} FROM {dialect.given(f"{LINK_COLUMNS} version replaces", runs_json)}
+        SELECT {GIVEN:sql} FROM {dialect.given(f"{LINK_COLUMNS} version replaces", values)}
         {dialect.lookup("jobs", "j", "j.id = g.job"):sql}
         WHERE j.version = g.version
         AND NOT {has_run(dialect, f"{has_key('r', work)} AND {holds_work}"):sql}
@@ -63,7 +61,7 @@ async def _wanted_keys(sql: Sql, runs: Sequence[NewRun]) -> set[RunKey]:
 
 
 async def _insert(sql: Sql, runs: Sequence[NewRun]) -> None:
-    runs_json = rows.json_list(
+    values = (
         (
             *astuple(new.key),
             new.version,
@@ -82,7 +80,7 @@ async def _insert(sql: Sql, runs: Sequence[NewRun]) -> None:
             ({rows.KEY:sql}, project_id, version, state, cause, reason, due_us, parent, input)
         SELECT {GIVEN:sql}, j.project_id, g.version, 'queued', g.cause, g.reason, g.due, g.parent,
             g.input
-        FROM {sql.dialect.given(columns, runs_json)}
+        FROM {sql.dialect.given(columns, values)}
         {sql.dialect.lookup("jobs", "j", "j.id = g.job"):sql}
         WHERE true ON CONFLICT DO NOTHING
     """
@@ -91,7 +89,7 @@ async def _insert(sql: Sql, runs: Sequence[NewRun]) -> None:
 
 async def _undo_dismissals(sql: Sql, queued: Sequence[NewRun]) -> None:
     """Reopen the work of these runs: a user who retries dismissed work wants it done after all."""
-    works = sql.dialect.given(KEY_COLUMNS, keys_json(new.work or new.key for new in queued))
+    works = given_keys(sql.dialect, (new.work or new.key for new in queued))
     reopen = t"""
         UPDATE failed_work SET dismissed_us = NULL
         WHERE dismissed_us IS NOT NULL AND ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {works})
@@ -109,7 +107,7 @@ async def _is_outdated(sql: Sql, backfills: Sequence[NewRun]) -> bool:
 
     expected = dict.fromkeys((new.key.job_id, new.version, None) for new in backfills)
     with_slots = [(new.key.job_id, new.version, new.key.slot_us) for new in undecided]
-    given = sql.dialect.given("job version slot", rows.json_list([*expected, *with_slots]))
+    given = sql.dialect.given("job version slot", [*expected, *with_slots])
     query = t"""
         SELECT count(*) FROM {given}
         {sql.dialect.lookup("jobs", "j", "j.id = g.job", is_optional=True):sql}

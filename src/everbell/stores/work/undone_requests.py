@@ -38,17 +38,16 @@ from everbell.stores.sql import Sql
 from everbell.stores.statements import Statement, joined
 from everbell.stores.work.fragments import (
     GIVEN,
-    KEY_COLUMNS,
     LAST_RUN,
     WORK,
     Key,
+    given_keys,
     has_key,
     is_gone,
     is_listed,
     is_retrying,
     is_superseded,
     join_run,
-    keys_json,
 )
 from everbell.stores.work.links import LINK_COLUMNS, link_queued, link_values
 
@@ -152,7 +151,7 @@ def _source(where: WorkFilter, dialect: Dialect) -> Template:
 
 def _given_work(dialect: Dialect, keys: Iterable[RunKey]) -> Template:
     """Return the failed work ``w`` with these keys, for use after FROM."""
-    given = dialect.given(KEY_COLUMNS, keys_json(keys))
+    given = given_keys(dialect, keys)
     return t"{given} {dialect.lookup('failed_work', 'w', has_key('w', GIVEN)):sql}"
 
 
@@ -207,7 +206,7 @@ async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
     """
     await lock_definitions(sql)
     dialect = sql.dialect
-    retries_json = rows.json_list(
+    values = (
         (*link_values(new.key, new.work), new.version, new.trigger, new.reason, new.due_us)
         for new in retries
     )
@@ -218,7 +217,7 @@ async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
     insert = t"""
         INSERT INTO runs ({rows.KEY:sql}, project_id, version, state, cause, reason, due_us, input)
         SELECT {GIVEN:sql}, w.project_id, g.version, 'queued', g.cause, g.reason, g.due, r.input
-        FROM {dialect.given(columns, retries_json)}
+        FROM {dialect.given(columns, values)}
         {dialect.lookup("failed_work", "w", is_its_work):sql}
         {join_run(dialect, LAST_RUN):sql}
         WHERE {is_listed(dialect):sql} AND NOT {is_retrying(dialect):sql}
@@ -234,7 +233,7 @@ async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
 async def dismiss_failed(sql: Sql, keys: Sequence[RunKey], now_us: int) -> int:
     """Take this work off the list, unless it is dismissed already; return how much."""
     await lock_definitions(sql)
-    given = sql.dialect.given(KEY_COLUMNS, keys_json(keys))
+    given = given_keys(sql.dialect, keys)
     update = t"""
         UPDATE failed_work SET dismissed_us = {now_us}
         WHERE dismissed_us IS NULL AND ({rows.KEY:sql}) IN (SELECT {GIVEN:sql} FROM {given})

@@ -46,7 +46,7 @@ async def runs_at_slots(sql: Sql, slots: Collection[RunKey]) -> list[Run]:
     (``COMES_FROM_LATER``) are left out.
     """
     dialect = sql.dialect
-    distinct = rows.json_list(sorted({(key.slot_us, key.job_id) for key in slots}))
+    distinct = sorted({(key.slot_us, key.job_id) for key in slots})
     is_at_slot = "r.slot_us = g.slot AND r.job_id = g.job"
     query = t"""
         SELECT {rows.RUN_OF_R:sql}
@@ -78,9 +78,9 @@ async def jobs_with_later_run(sql: Sql, ends: Sequence[SlotEnd], now_us: int) ->
         AND r.input IS NULL
         AND ({IS_DONE} OR {IS_UNFINISHED})
     """
-    ends_json = rows.json_list((*end, now_us) for end in ends)
+    values = ((*end, now_us) for end in ends)
     query = t"""
-        SELECT g.job FROM {sql.dialect.given("job slot ended searched_from now", ends_json)}
+        SELECT g.job FROM {sql.dialect.given("job slot ended searched_from now", values)}
         WHERE {has_run(sql.dialect, is_later_run):sql}
     """
     return {row[0] for row in await sql.rows(query)}
@@ -89,7 +89,7 @@ async def jobs_with_later_run(sql: Sql, ends: Sequence[SlotEnd], now_us: int) ->
 async def short_histories(sql: Sql, job_ids: Collection[int]) -> dict[int, bool]:
     """Return the jobs with few runs, and whether all of their runs are done."""
     dialect = sql.dialect
-    jobs = dialect.given("job", rows.json_list((job_id,) for job_id in job_ids))
+    jobs = dialect.given_ids(job_ids)
     some_runs = f"""(
         SELECT state, started_us FROM {dialect.ledger} WHERE job_id = g.job LIMIT {SHORT_HISTORY}
     )"""
@@ -101,10 +101,9 @@ async def short_histories(sql: Sql, job_ids: Collection[int]) -> dict[int, bool]
 async def add_dismissals(sql: Sql, dismissals: Sequence[Dismissal]) -> None:
     """Store dismissals, ignoring duplicates and those whose job has been deleted."""
     await lock_definitions(sql)  # so that no job is deleted between the check and the insert
-    dismissals_json = rows.json_list(map(astuple, dismissals))
     insert = t"""
         INSERT INTO dismissed_slots ({_DISMISSAL:sql})
-        SELECT g.* FROM {sql.dialect.given("job first_us last_us at_us", dismissals_json)}
+        SELECT g.* FROM {sql.dialect.given("job first_us last_us at_us", map(astuple, dismissals))}
         WHERE (SELECT 1 FROM jobs WHERE id = g.job) IS NOT NULL
         ON CONFLICT DO NOTHING
     """

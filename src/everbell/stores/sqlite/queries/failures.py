@@ -27,7 +27,7 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
     already, ``renews`` makes the given run its latest one. Otherwise that entry stays as it is.
     """
     work = Key("f.work_slot", "f.job", "f.work_trigger")
-    given, _ = for_sqlite(SQLITE.given(FAILURE_COLUMNS, ""))
+    given, _ = for_sqlite(SQLITE.given(FAILURE_COLUMNS, ()))
     given = given.replace("?1", parameter)
     on_conflict = "NOTHING"
     if renews:
