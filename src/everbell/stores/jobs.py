@@ -51,6 +51,14 @@ async def jobs_with_work(sql: Sql, ids: Sequence[int]) -> dict[int, bool]:
     return {job_id: bool(has_work) for job_id, has_work in job_rows}
 
 
+async def has_several_projects(sql: Sql) -> bool:
+    """Return whether jobs of more than one project are stored."""
+    table, owner = ("jobs", "project_id") if sql.dialect.is_sqlite else ("definitions", "owner_id")
+    # Two subqueries, because SQLite only uses the index for a single min or max.
+    query = f"SELECT (SELECT min({owner}) FROM {table}) < (SELECT max({owner}) FROM {table})"
+    return bool(await sql.value(query))
+
+
 async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:
     """See DefinitionStore.job_versions."""
     versions = await versions_of_jobs(sql, [job_id])

@@ -1,18 +1,13 @@
-"""What all databases share of ``NeedsStore``, which serves jobs that wait for other jobs.
+"""The operations of ``NeedsStore``, which serves jobs that wait for other jobs.
 
 Suppose that ``report`` names ``export`` in its ``needs``. Its 02:00 run is then queued with the
 reason ``needs``, and its due time is the deadline at which it would give up. When ``export`` has
 succeeded, a node makes the run due at once. If an edit changes how long ``report`` waits, the node
 *moves* the deadline.
-
-Each database has three more queries in its own ``needs`` module. Most functions here help with two
-of them: ``needing_jobs`` finds the jobs that need a given job, and ``slot_runs`` returns the runs
-at a job's latest slot up to a given time.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from string.templatelib import Template
-from typing import Any
 
 import msgspec
 from msgspec.structs import astuple
@@ -103,49 +98,85 @@ def move_waits(dialect: Dialect, moves: Sequence[MovedWait]) -> Template:
     )
 
 
-def latest_slots(ledger: str) -> tuple[str, str]:
-    """Return two subqueries for the latest slot of ``job`` up to the time ``at_us``.
-
-    The enclosing query must have these two columns. The first subquery finds the latest slot that a
-    node has planned, and the second also counts backfilled slots.
-    """
-
-    def latest(condition: str) -> str:
-        return (
-            f"(SELECT slot_us FROM {ledger} WHERE job_id = job AND slot_us <= at_us AND {condition}"
-            " ORDER BY job_id DESC, slot_us DESC LIMIT 1)"
+async def named_jobs(sql: Sql, names: Sequence[tuple[int, str]]) -> list[Job]:
+    """Return the jobs with these (project id, name), and their copies on machines, by id."""
+    dialect = sql.dialect
+    if dialect.is_sqlite:
+        by_name = "SELECT id FROM jobs WHERE project_id = g.project AND name = g.wanted"
+    else:
+        by_name = "SELECT job_id FROM definitions WHERE owner_id = g.project AND name = g.wanted"
+    query = t"""
+        WITH named AS MATERIALIZED (
+            SELECT ({by_name:sql}) AS job FROM {dialect.given("project wanted:text", names)}
         )
-
-    return latest("trigger_id = ''"), latest(f"(trigger_id = '' OR {conditions.IS_BACKFILL})")
-
-
-def by_position(run_rows: Iterable[Any], count: int) -> list[list[Run]]:
-    """Group the rows of ``slot_runs`` into one list of runs for each of its ``count`` items.
-
-    An item is a (job id, time) that the caller asked for. Each row begins with its item's position.
+        SELECT {rows.JOB:sql} FROM (
+            SELECT job FROM named
+            UNION
+            -- Their copies on machines. `copy_of <> 0` allows the partial index of copies.
+            SELECT id FROM named {dialect.lookup("jobs", "j", "copy_of = job AND copy_of <> 0"):sql}
+        ) found
+        {dialect.lookup("jobs", "jobs", "id = found.job"):sql}
+        {dialect.lookup("definitions", "definitions", "job_id = id"):sql}
+        ORDER BY id
     """
-    runs_of_item: list[list[Run]] = [[] for _ in range(count)]
-    for row in run_rows:
-        runs_of_item[row[0]].append(rows.run(row[1:]))
-    return [sorted(runs, key=lambda run: run.key) for runs in runs_of_item]
+    return [rows.job(row) for row in await sql.rows(query)]
 
 
-def stored_name(name: str | None) -> str:
-    """Return the string to search for in the stored definitions that need the job ``name``.
-
-    That is the name as JSON. None = any job, so we return a quote, which every definition contains.
+async def needing_jobs(sql: Sql, project_id: int | None, name: str | None, limit: int) -> list[Job]:
+    """Return a project's jobs that need the job ``name``, by id; None = any project or name."""
+    dialect = sql.dialect
+    lowest, highest = (0, rows.MAX_ID) if project_id is None else (project_id, project_id)
+    # For any name, we search for a quote, which every definition contains.
+    stored_name = '"' if name is None else msgspec.json.encode(name).decode()
+    if dialect.is_sqlite:
+        position, owner, order = "instr", "project_id", "job_id"
+    else:
+        # `+ 0` keeps PostgreSQL from reading all definitions in the order of their primary key.
+        position, owner, order = "strpos", "owner_id", "job_id + 0"
+    query = t"""
+        SELECT {rows.JOB:sql} FROM definitions {dialect.indexed_by("definitions_needs"):sql}
+        {dialect.lookup("jobs", "jobs", "id = job_id"):sql}
+        WHERE {position:sql}(definition, {FIELD:sql}) > 0  -- the condition of the index
+        AND {position:sql}(definition, {stored_name}) > 0
+        AND {owner:sql} BETWEEN {lowest} AND {highest}
+        ORDER BY {order:sql} LIMIT {limit + SIMILAR_MAX}
     """
-    return '"' if name is None else msgspec.json.encode(name).decode()
 
-
-def needing(job_rows: Iterable[Any], name: str | None, limit: int) -> list[Job]:
-    """Build the jobs that really need the job ``name``, from the rows of the text search.
-
-    That search also finds jobs that have the name in another field, such as their data.
-    """
+    # That search also finds jobs that have the name in another field, such as their data.
     jobs = []
-    for job in map(rows.job, job_rows):
+    for job in map(rows.job, await sql.rows(query)):
         names = needed_names(job.definition)
         if names and (name is None or name in names) and not job.is_retired:
             jobs.append(job)
     return jobs[:limit]
+
+
+async def slot_runs(sql: Sql, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
+    """Return, for each (job id, time), the runs at the job's latest slot up to that time.
+
+    If a backfilled slot is later than the latest decided one, the runs of both are returned.
+    """
+    dialect = sql.dialect
+    decided = _latest_slot(dialect, "trigger_id = ''")
+    with_backfills = _latest_slot(dialect, f"(trigger_id = '' OR {conditions.IS_BACKFILL})")
+    if dialect.is_sqlite:
+        join = f"CROSS JOIN runs r ON job_id = g.job AND slot_us IN ({decided}, {with_backfills})"
+    else:
+        at_slot = dialect.lookup("ledger", "r", "job_id = g.job AND slot_us = slot")
+        join = f"CROSS JOIN LATERAL ({decided} UNION {with_backfills}) AS s (slot) {at_slot}"
+    numbered = ((item, *job_and_time) for item, job_and_time in enumerate(wanted))
+    given = dialect.given("item job at_us", numbered)
+
+    runs_of_item: list[list[Run]] = [[] for _ in wanted]
+    for row in await sql.rows(t"SELECT g.item, {rows.RUN_OF_R:sql} FROM {given} {join:sql}"):
+        runs_of_item[row[0]].append(rows.run(row[1:]))
+    return [sorted(runs, key=lambda run: run.key) for runs in runs_of_item]
+
+
+def _latest_slot(dialect: Dialect, condition: str) -> str:
+    """Return a subquery for the latest slot of ``g.job`` up to ``g.at_us`` with a condition."""
+    return f"""(
+        SELECT slot_us FROM {dialect.ledger} {dialect.indexed_by("runs_of_job")}
+        WHERE job_id = g.job AND slot_us <= g.at_us AND {condition}
+        ORDER BY job_id DESC, slot_us DESC LIMIT 1
+    )"""

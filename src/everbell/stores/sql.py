@@ -30,6 +30,11 @@ class Sql(Protocol):
     dialect: Dialect
     duplicate_key: type[Exception]
     """The error of a statement that violates a unique key."""
+    affects_claims: bool
+    """Set it if nodes must end a run. On PostgreSQL, the commit then notifies them.
+
+    That notification updates one row, so a burst of requests must not send it each time.
+    """
 
     async def rows(self, query: Statement) -> list[Any]:
         """Return all rows of a query."""

@@ -26,6 +26,7 @@ from everbell.ports.store import (
     WriteOutcome,
 )
 from everbell.stores.cluster import dead_node_name, prune_nodes
+from everbell.stores.history import orphans
 from everbell.stores.meta import read_meta
 from everbell.stores.rqlite import heartbeats, queued
 from everbell.stores.rqlite import ledger as batched_ledger
@@ -203,7 +204,7 @@ class RqliteStore(SqlStore):
 
     async def orphans(self, now_us: int, limit: int) -> list[Run]:
         """See RunStore."""
-        return await self._strong.call(lambda sql: active_runs.orphans(sql, now_us, limit))
+        return await self._strong.call(lambda sql: run_shared(sql, orphans, now_us, limit))
 
     async def list_runs(
         self, where: RunFilter, limit: int, before: RunKey | None = None

@@ -216,7 +216,6 @@ class SqliteStore(SqlStore):
     decide = writes(claims.decide)
     mark_running = writes(ledger.mark_running)
     finish = writes(ledger.finish)
-    orphans = reads(active_runs.orphans)
     still_claimed = reads(active_runs.still_claimed)
     list_runs = reads(history.list_runs)
     report_loads = writes(cluster.report_loads)

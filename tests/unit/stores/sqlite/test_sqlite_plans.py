@@ -9,8 +9,9 @@ import pytest
 from everbell.ports.store import RunFilter
 from everbell.stores import expiry, holds
 from everbell.stores.dialect import SQLITE
+from everbell.stores.history import orphans
 from everbell.stores.sqlite.connection import open_read_only_file, open_reader, open_writer
-from everbell.stores.sqlite.queries import active_runs, history
+from everbell.stores.sqlite.queries import history
 from everbell.stores.sqlite.queries.shared import execute, run_shared
 from support.contracts.making import NOW, hold
 
@@ -60,7 +61,7 @@ def test_unfinished_runs_are_found_without_reading_the_ledger(
     counted: tuple[apsw.Cursor, list[int]],
 ) -> None:
     sql, steps = counted
-    assert len(active_runs.orphans(sql, NOW, 100)) == RUNS // 1000
+    assert len(run_shared(sql, orphans, NOW, 100)) == RUNS // 1000
     for where in (
         RunFilter(states=("claimed", "running"), nodes=("n1",)),
         RunFilter(states=("queued",)),

@@ -9,10 +9,9 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.domain.runs.states import FINAL
 from everbell.ports.store import Verdict, WriteOutcome
-from everbell.stores import conditions, future_counts, rows
+from everbell.stores import future_counts, rows
 from everbell.stores.history import get_run
 from everbell.stores.postgres.queries import arrays, lookups
-from everbell.stores.postgres.queries.cluster import LEASE
 from everbell.stores.postgres.session import Session
 from everbell.stores.postgres.transaction import PostgresSql
 from everbell.stores.skips import leave_skipped
@@ -72,19 +71,6 @@ async def _cancel_if_unchanged(sql: PostgresSql, run: Run, now_us: int, reason: 
     return await sql.change(update) > 0
 
 
-async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
-    """Return active runs whose node is no longer alive, sorted by key."""
-    query = t"""
-        SELECT {rows.RUN:sql} FROM runs
-        WHERE state IN {rows.ACTIVE_STATES:sql}
-        AND node <> ALL (ARRAY(
-            SELECT id FROM nodes WHERE {LEASE:sql} >= {now_us} AND {conditions.IS_LIVING:sql}
-        ))
-        ORDER BY {rows.KEY:sql} LIMIT {limit}
-    """
-    return [rows.run(row) for row in await sql.rows(query)]
-
-
 async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
     """Queue orphans again or end them as lost, as each verdict says; return how many changed."""
     call = arrays.call(
@@ -106,15 +92,5 @@ async def still_claimed(sql: PostgresSql, claims: Sequence[tuple[RunKey, int]]) 
         {lookups.GIVEN_RUN:sql}
         WHERE r.token = a.token AND r.state IN {rows.ACTIVE_STATES:sql}
         ORDER BY a.place
-    """
-    return [rows.key(row) for row in await sql.rows(query)]
-
-
-async def cancel_flags(sql: PostgresSql, node: str) -> list[RunKey]:
-    """Return the node's active runs that it has been asked to cancel."""
-    query = t"""
-        SELECT {rows.KEY:sql} FROM runs
-        WHERE cancel_requested AND node = {node} AND state IN {rows.ACTIVE_STATES:sql}
-        ORDER BY {rows.KEY:sql}
     """
     return [rows.key(row) for row in await sql.rows(query)]

@@ -17,7 +17,7 @@ from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.domain.runs.states import FINAL
 from everbell.ports.store import Verdict
-from everbell.stores import conditions, future_counts, rows
+from everbell.stores import future_counts, rows
 from everbell.stores.history import get_run
 from everbell.stores.rows import key_of
 from everbell.stores.skips import leave_skipped
@@ -60,12 +60,6 @@ _QUEUE_NEXT_ATTEMPT = f"""
     WHERE {HAS_KEY}
 """
 _GIVE_UP = f"UPDATE runs SET state = 'lost', reason = ?, finished_us = ? WHERE {HAS_KEY}"
-_ORPHANS = f"""
-    SELECT {rows.RUN} FROM runs INDEXED BY runs_active
-    WHERE {IS_ACTIVE}
-    AND node NOT IN (SELECT id FROM nodes WHERE lease_until_us >= ? AND {conditions.IS_LIVING})
-    ORDER BY {rows.KEY} LIMIT ?
-"""
 _ACTIVE_BY_KEYS = f"""
     SELECT {rows.RUN} FROM runs
     WHERE ({rows.KEY}) IN (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?))
@@ -100,16 +94,6 @@ def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int, reason: str = "")
     return run_shared(sql, get_run, key)
 
 
-def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
-    """Return the active runs of this node that it has been asked to cancel."""
-    query = t"""
-        SELECT {rows.KEY:sql} FROM runs
-        WHERE cancel_requested = 1 AND node = {node} AND {IS_ACTIVE:sql}
-        ORDER BY {rows.KEY:sql}
-    """
-    return [rows.key(row) for row in execute(sql, query).fetchall()]
-
-
 def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:
     """Return claimed runs that haven't started to the queue, each with its ``reason``.
 
@@ -131,11 +115,6 @@ def still_claimed(sql: apsw.Cursor, claims: Sequence[tuple[RunKey, int]]) -> lis
     positions = msgspec.json.decode(sql.execute(_STILL_CLAIMED, (claims_json,)).get, type=list[int])
     keys = [key for key, _ in claims]
     return [keys[position] for position in positions]
-
-
-def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:
-    """Return active runs whose node has no valid lease, sorted by key."""
-    return [rows.run(row) for row in sql.execute(_ORPHANS, (now_us, limit)).fetchall()]
 
 
 def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:

@@ -54,12 +54,13 @@ def many_rows(cursor: apsw.Cursor, query: Statement, *, width: int) -> list[Any]
 class SqliteSql:
     """Implements ``stores.sql.Sql`` for SQLite and rqlite."""
 
-    __slots__ = ("_cursor",)
+    __slots__ = ("_cursor", "affects_claims")
     dialect = SQLITE
     duplicate_key: type[Exception] = apsw.ConstraintError
 
     def __init__(self, cursor: apsw.Cursor) -> None:
         self._cursor = cursor
+        self.affects_claims = False  # only PostgreSQL reads it
 
     async def rows(self, query: Statement) -> list[Any]:
         """See Sql."""
