@@ -9,8 +9,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.ports.pooler import MayBePooled
-from everbell.ports.store import Store
+from everbell.ports.store import MayBePooled, Store
 
 POOLER_LEASE_S = 30.0
 

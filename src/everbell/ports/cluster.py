@@ -14,14 +14,6 @@ from everbell.domain.cluster.replication import Replication
 from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.record import Record
 
-__all__ = [
-    "UNSEEN_MAX_S",
-    "ClusterStore",
-    "HeartbeatReply",
-    "OwnShards",
-    "ShardAssignment",
-]
-
 NO_END_US = (1 << 63) - 1
 """Later than any time."""
 UNSEEN_MAX_S = 0.25

@@ -1,5 +1,5 @@
-"""Logs, metrics and traces, and the real clock and random numbers.
+"""Logs, metrics and traces.
 
 Start with ``instruments.py``, which sets up a node's ``metrics.py`` and ``traces.py`` from its
-settings. ``logs.py`` sets up logging, and ``clock.py`` has the clock and the random numbers.
+settings. ``logs.py`` sets up logging.
 """

@@ -22,7 +22,7 @@ class Instruments(NamedTuple):
 
     def over(self, store: Store, clock: Clock) -> Store:
         """Return the store, with metrics if they are enabled."""
-        return store if self.metrics is None else metered(store, clock, self.metrics)
+        return store if self.metrics is None else MeteredStore(store, clock, self.metrics)
 
     def exposition(self, reading: Callable[[], Reading], version: str) -> Exposition | None:
         """Return what writes the metrics for Prometheus."""
@@ -36,22 +36,17 @@ def open_instruments(settings: Telemetry, node: str, version: str) -> Instrument
     return Instruments(metrics, traces)
 
 
-def metered(store: Store, clock: Clock, metrics: Metrics) -> Store:
-    """Return the store with a metric for each of its calls."""
-    return _Metered(store, clock, metrics)
-
-
-class _Metered:
-    """Wraps a store. Each method is wrapped when it is first used."""
+class MeteredStore:
+    """A store with a metric for each of its calls. Each method is wrapped when it is first used."""
 
     def __init__(self, store: Store, clock: Clock, metrics: Metrics) -> None:
         self._store = store
         self._clock = clock
         self._metrics = metrics
 
-    def audited(self, entry: Any, receipt: Any = None) -> _Metered:
+    def audited(self, entry: Any, receipt: Any = None) -> MeteredStore:
         """See AuditStore."""
-        return _Metered(self._store.audited(entry, receipt), self._clock, self._metrics)
+        return MeteredStore(self._store.audited(entry, receipt), self._clock, self._metrics)
 
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(self._store, name)

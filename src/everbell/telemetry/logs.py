@@ -26,17 +26,6 @@ ROTATE_BYTES = 10_000_000
 ROTATE_FILES = 5
 _PING_TOKEN = re.compile(r"(/[0-9]{1,18}-)[0-9a-f]{32}")
 _SIGN_IN_TOKEN = re.compile(r"([?&](?:link|code|state)=)[\w.%~+/=-]+")
-_LEVELS = {
-    "ERROR": logging.ERROR,
-    "WARN": logging.WARNING,
-    "INFO": logging.INFO,
-    "DEBUG": logging.DEBUG,
-}
-
-
-def get_logger(name: str) -> logging.Logger:
-    """Return the logger of a module. ``extra={...}`` fields become part of the record."""
-    return logging.getLogger(name)
 
 
 def set_up(log: Log, directory: str | Path = ".", *, stream: TextIO | None = None) -> None:
@@ -62,7 +51,7 @@ def set_up(log: Log, directory: str | Path = ".", *, stream: TextIO | None = Non
         old_handler.close()
     for handler in handlers:
         root.addHandler(handler)
-    root.setLevel(_LEVELS[log.level])
+    root.setLevel(log.level)
 
 
 class LogFile(logging.handlers.RotatingFileHandler):
@@ -86,7 +75,9 @@ class LogFile(logging.handlers.RotatingFileHandler):
             except OSError as error:
                 self.stream = old_stream
                 problem = error.strerror or str(error)
-                get_logger(__name__).warning("can't reopen %s: %s", self.baseFilename, problem)
+                logging.getLogger(__name__).warning(
+                    "can't reopen %s: %s", self.baseFilename, problem
+                )
             else:
                 if old_stream is not None:
                     old_stream.close()
@@ -97,7 +88,7 @@ def reopen_files() -> None:
     for handler in logging.getLogger().handlers:
         if isinstance(handler, LogFile):
             handler.reopen()
-    get_logger(__name__).info("log file reopened")
+    logging.getLogger(__name__).info("log file reopened")
 
 
 def log_crashes() -> None:

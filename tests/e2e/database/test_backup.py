@@ -7,7 +7,6 @@ time) of every job is accounted for.
 import contextlib
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -178,13 +177,10 @@ def test_a_backup_removes_the_copies_of_killed_backups_but_no_other_file(install
     installation.cli("backup", str(backups / "first.db"))
     with stalled_backup(installation, backups) as killed:
         killed.kill()
-    [left_by_this_release] = hidden_names(backups)
-    # Release 1.0 named its unfinished copy after its process. Another program may do the same.
-    left_by_1_0 = f".monday.db.{killed.pid}.tmp"
-    shutil.copy(backups / "first.db", backups / left_by_1_0)
+    [left_by_backup] = hidden_names(backups)
     of_another_program = f".notes.{killed.pid}.tmp"
     (backups / of_another_program).write_text("another program's")
-    assert hidden_names(backups) == {left_by_this_release, left_by_1_0, of_another_program}
+    assert hidden_names(backups) == {left_by_backup, of_another_program}
 
     installation.cli("backup", str(backups / "second.db"))
 

@@ -10,7 +10,7 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.run import Run, RunKey
 from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
 from everbell.system import SystemClock, SystemEntropy
-from everbell.telemetry.logs import get_logger, reopen_files, set_up
+from everbell.telemetry.logs import reopen_files, set_up
 
 
 @pytest.fixture(autouse=True)
@@ -29,12 +29,12 @@ def restore():
 def test_json_lines_with_fields_and_exceptions():
     sink = io.StringIO()
     set_up(Log(format="json", level="INFO"), stream=sink)
-    get_logger("a.b").info("run %s", 7, extra={"job": 1})
-    get_logger("a.b").debug("unseen")
+    logging.getLogger("a.b").info("run %s", 7, extra={"job": 1})
+    logging.getLogger("a.b").debug("unseen")
     try:
         raise ValueError("no")
     except ValueError:
-        get_logger("a").exception("bad")
+        logging.getLogger("a").exception("bad")
     first, second = (json.loads(line) for line in sink.getvalue().splitlines())
     assert first["event"] == "run 7"
     assert first["level"] == "info"
@@ -49,15 +49,15 @@ def test_a_record_that_another_handler_has_formatted_gives_the_same_line():
     other = logging.StreamHandler(io.StringIO())
     other.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
     logging.getLogger().handlers.insert(0, other)
-    get_logger("a").info("run %s", 7)
+    logging.getLogger("a").info("run %s", 7)
     assert set(json.loads(sink.getvalue())) == {"event", "level", "logger", "timestamp"}
 
 
 def test_text_levels_and_file(tmp_path):
     sink = io.StringIO()
     set_up(Log(format="text", level="WARN", file="x.log"), tmp_path, stream=sink)
-    get_logger("a").info("unseen")
-    get_logger("a").warning("seen")
+    logging.getLogger("a").info("unseen")
+    logging.getLogger("a").warning("seen")
     assert "seen" in sink.getvalue()
     assert "unseen" not in sink.getvalue()
     assert "seen" in (tmp_path / "x.log").read_text()
@@ -67,7 +67,7 @@ def test_a_file_in_a_new_directory_below_the_home_directory(tmp_path, monkeypatc
     monkeypatch.setenv("HOME", str(tmp_path))
     path = ".keiji/logs/services/scheduler/scheduler.log"
     set_up(Log(file=f"~/{path}"), "/elsewhere", stream=io.StringIO())
-    get_logger("a").warning("seen")
+    logging.getLogger("a").warning("seen")
     assert "seen" in (tmp_path / path).read_text()
 
 
@@ -114,12 +114,12 @@ def test_a_line_carries_the_ids_of_what_is_worked_on():
 
     def work(subject):
         LOG_SUBJECT.set(subject)
-        get_logger("a").info("said")
-        get_logger("a").info("said", extra={"run_id": "another"})
+        logging.getLogger("a").info("said")
+        logging.getLogger("a").info("said", extra={"run_id": "another"})
 
     for subject in (run, "req_1"):
         contextvars.copy_context().run(work, subject)
-    get_logger("a").info("said")
+    logging.getLogger("a").info("said")
     of_run, other, of_request, _, plain = map(json.loads, sink.getvalue().splitlines())
     assert of_run["run_id"] == "7-5000000"
     assert of_run["job_id"] == 7
@@ -131,11 +131,11 @@ def test_a_line_carries_the_ids_of_what_is_worked_on():
 
 def test_a_log_file_that_was_moved_away_is_reopened(tmp_path):
     set_up(Log(file="x.log"), tmp_path, stream=io.StringIO())
-    get_logger("a").info("before")
+    logging.getLogger("a").info("before")
     (tmp_path / "x.log").rename(tmp_path / "x.log.1")
-    get_logger("a").info("between")
+    logging.getLogger("a").info("between")
     reopen_files()
-    get_logger("a").info("after")
+    logging.getLogger("a").info("after")
     assert "between" in (tmp_path / "x.log.1").read_text()
     fresh = (tmp_path / "x.log").read_text()
     assert "after" in fresh
@@ -148,7 +148,7 @@ def test_logging_continues_when_the_file_cannot_be_reopened(tmp_path):
     set_up(Log(file="logs/x.log"), tmp_path, stream=io.StringIO())
     home.rename(tmp_path / "old")
     reopen_files()
-    get_logger("a").info("still here")
+    logging.getLogger("a").info("still here")
     kept = (tmp_path / "old" / "x.log").read_text()
     assert "can't reopen" in kept
     assert "still here" in kept
@@ -163,7 +163,7 @@ def test_a_traceback_shows_no_local_variables(form):
     try:
         raise ValueError(len(word))
     except ValueError:
-        get_logger("a").exception("bad")
+        logging.getLogger("a").exception("bad")
     assert "ValueError: 9" in sink.getvalue()
     assert word not in sink.getvalue()
 
@@ -178,10 +178,10 @@ def test_lines_of_a_run_do_not_show_its_secrets(form):
         try:
             raise ValueError("no swordfish")
         except ValueError:
-            get_logger("a").exception("%s", "a swordfish", extra={"b": "swordfish"})
+            logging.getLogger("a").exception("%s", "a swordfish", extra={"b": "swordfish"})
 
     contextvars.copy_context().run(work)
-    get_logger("a").info("another swordfish")
+    logging.getLogger("a").info("another swordfish")
     first, _, last = sink.getvalue().rpartition("another")
     assert first.count("***") == 4
     assert "swordfish" not in first
@@ -194,7 +194,7 @@ def test_the_token_of_a_ping_url_is_not_logged(monkeypatch, caplog):
     caplog.set_level(logging.INFO, "uvicorn.access")
     sink = io.StringIO()
     set_up(Log(format="json", level="DEBUG"), stream=sink)
-    get_logger("uvicorn.access").info('"GET %s HTTP/1.1" 200', f"/ping/7-{'a1' * 16}/start")
+    logging.getLogger("uvicorn.access").info('"GET %s HTTP/1.1" 200', f"/ping/7-{'a1' * 16}/start")
     assert json.loads(sink.getvalue())["event"] == '"GET /ping/7-***/start HTTP/1.1" 200'
 
 

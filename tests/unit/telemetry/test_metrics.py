@@ -19,7 +19,7 @@ from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.times import US
 from everbell.ports.store import Decided, Finish, Finished
 from everbell.system import SystemClock
-from everbell.telemetry.instruments import metered
+from everbell.telemetry.instruments import MeteredStore
 from everbell.telemetry.metrics import (
     MAX_JOBS,
     Exposition,
@@ -279,7 +279,7 @@ class FakeStore:
 
 async def test_a_metered_store_times_its_calls_and_returns_the_same_values():
     metrics = Metrics()
-    store = metered(FakeStore(), SystemClock(), metrics)
+    store = MeteredStore(FakeStore(), SystemClock(), metrics)
 
     assert await store.next_due_us() == 5
     assert await store.audited(None).next_due_us() == 5
@@ -290,7 +290,7 @@ async def test_a_metered_store_times_its_calls_and_returns_the_same_values():
 
 async def test_an_outage_counts_as_a_store_error_but_a_missing_job_does_not():
     metrics = Metrics()
-    store = metered(FakeStore(), SystemClock(), metrics)
+    store = MeteredStore(FakeStore(), SystemClock(), metrics)
 
     with pytest.raises(NotFoundError):
         await store.get_job(1)

@@ -10,7 +10,7 @@ repeated, only one claim succeeds. So when Redis fails, this module simply drops
 
 import logging
 from collections.abc import Sequence
-from itertools import islice
+from itertools import batched, islice
 from typing import Any
 
 from redis.exceptions import ResponseError
@@ -145,8 +145,7 @@ class RedisReadyQueue:
 
     def _entries(self, keys: Sequence[RunKey]) -> list[tuple[Word, ...]]:
         """Return the commands that offer these keys."""
-        starts = range(0, len(keys), KEYS_PER_ENTRY)
-        return [self._entry(keys[start : start + KEYS_PER_ENTRY]) for start in starts]
+        return [self._entry(batch) for batch in batched(keys, KEYS_PER_ENTRY, strict=False)]
 
     def _entry(self, keys: Sequence[RunKey]) -> tuple[Word, ...]:
         text = " ".join([key.id for key in keys])

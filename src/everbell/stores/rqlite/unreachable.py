@@ -8,8 +8,6 @@ from everbell.stores.sql import Sql
 
 async def read_unreachable(sql: Sql) -> list[LostMachine]:
     """See ClusterStore.lost_machines."""
-    if not await sql.has_table("unreachable_members"):
-        return []
     query = "SELECT name, since_us, may_fail FROM unreachable_members ORDER BY since_us, name"
     return [LostMachine(*row) for row in await sql.rows(query)]
 

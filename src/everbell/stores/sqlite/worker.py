@@ -216,21 +216,6 @@ class _Call(NamedTuple):
     flush: bool
 
 
-class _Caught:
-    """Stores an error of this thread, to raise it in the caller."""
-
-    error: BaseException | None = None
-
-    def __enter__(self) -> _Caught:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: object
-    ) -> bool:
-        self.error = error
-        return True
-
-
 class Worker:
     """A thread that runs operations in the order of their calls."""
 
@@ -318,12 +303,13 @@ class Worker:
     def _answer(self, batch: list[_Call]) -> None:
         answers: list[Any] | None = None
         if len(batch) > 1 and not any(call.plain for call in batch):
-            with _Caught() as caught:
+            try:
                 answers = self._transaction.run_group([call.operation for call in batch])
-            if isinstance(caught.error, StoreUnknownOutcome):
-                answers = [caught.error] * len(batch)
-            # Another error undid the transaction: run each operation alone to find the one that
-            # failed.
+            except StoreUnknownOutcome as error:
+                answers = [error] * len(batch)
+            except BaseException:  # noqa: BLE001
+                # This undid the transaction: run each operation alone to find the one that failed.
+                answers = None
         if answers is None:
             answers = [self._single(call) for call in batch]
         _deliver(batch, answers)
@@ -331,9 +317,10 @@ class Worker:
     def _single(self, call: _Call) -> Any:
         writes = self._transaction.run if call.flush else self._transaction.run_unflushed
         run = self._transaction.run_plain if call.plain else writes
-        with _Caught() as caught:
+        try:
             return run(call.operation)
-        return caught.error
+        except BaseException as error:  # noqa: BLE001  (the caller raises it)
+            return error
 
 
 def _deliver(batch: list[_Call], answers: list[Any]) -> None:

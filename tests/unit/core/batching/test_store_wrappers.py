@@ -8,13 +8,13 @@ import pytest
 from everbell.core.batching import batching
 from everbell.core.batching.throttle import ThrottledStore
 from everbell.ports.store import Store
-from everbell.telemetry.instruments import metered
+from everbell.telemetry.instruments import MeteredStore
 from everbell.usecases.ledger.run_state import _ReadOnce
 
 WRAPPERS = {
     "throttled": ThrottledStore,
     "batching": batching,
-    "metered": lambda store: metered(store, Mock(), Mock()),
+    "metered": lambda store: MeteredStore(store, Mock(), Mock()),
     "read once": _ReadOnce,
 }
 PUBLIC = {name: getattr(Store, name) for name in dir(Store) if not name.startswith("_")}
