@@ -117,9 +117,9 @@ async def named_jobs(sql: Sql, names: Sequence[tuple[int, str]]) -> list[Job]:
         ) found
         {dialect.lookup("jobs", "jobs", "id = found.job"):sql}
         {dialect.lookup("definitions", "definitions", "job_id = id"):sql}
-        ORDER BY id
     """
-    return [rows.job(row) for row in await sql.rows(query)]
+    # Sorting the rows in SQL would copy every definition.
+    return sorted(map(rows.job, await sql.rows(query)), key=lambda job: job.id)
 
 
 async def needing_jobs(sql: Sql, project_id: int | None, name: str | None, limit: int) -> list[Job]:

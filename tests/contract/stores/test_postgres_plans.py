@@ -166,6 +166,11 @@ async def poll_and_recover(store: PostgresStore) -> None:
 
 async def read_and_purge_history(store: PostgresStore, jobs: list[Job], key: RunKey) -> None:
     await store.get_run(key)
+    await store.named_jobs([(1, "j77"), (1, "j78")])
+    await store.needing_jobs(None, "j77", 10)
+    await store.needing_jobs(1, "j77", 10)
+    await store.slot_runs([(job.id, NOW) for job in jobs[:5]])
+    await store.has_several_projects()
     await store.attempts(key)
     await store.read_output(key, 1, 0, 99)
     await store.last_runs([job.id for job in jobs])
