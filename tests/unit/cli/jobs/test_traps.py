@@ -43,3 +43,9 @@ def test_each_route_to_a_single_run_offers_the_daily_schedule(cli, options, code
 
 def test_a_date_gets_no_note(cli):
     assert "once" not in stderr(cli, "job", "create", "a", "--at", "tomorrow 09:00", "--", "true")
+
+
+def test_a_schedule_after_the_command_is_named(cli):
+    said = stderr(cli, "job", "create", "backup", "--", "true", "--schedule", "@daily")
+
+    assert "--schedule comes after `--`" in said
