@@ -218,7 +218,7 @@ class DatabaseOutdated(ConfigError):
 
 
 class StoreError(EverbellError):
-    """The store could not complete an operation."""
+    """The database could not complete an operation."""
 
     code = "store_error"
     status = 503
@@ -250,7 +250,7 @@ class StoreConflict(StoreError):
 
 
 class StoreCorrupt(StoreError):
-    """The data or its schema can't be trusted, so the store doesn't open."""
+    """The data or its schema can't be trusted, so the database doesn't open."""
 
     code = "store_corrupt"
     status = 500
@@ -278,7 +278,7 @@ class RequestTooLarge(StoreUnavailable, ContentRefused):
 
 
 class RefusedError(EverbellError):
-    """An executor must not do this: the run fails and is not retried."""
+    """A node must not do this: the run fails and is not retried."""
 
     code = "refused"
     status = 422

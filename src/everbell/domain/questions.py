@@ -36,7 +36,7 @@ def undone_slot_doubt(job_id: int, text: Text = "") -> Doubt:
 
 
 class Question(ConflictError):
-    """Nothing was done, because the person hasn't accepted these doubts."""
+    """Nothing was done, because the change has warnings that need confirmation."""
 
     code = "confirmation_needed"
 

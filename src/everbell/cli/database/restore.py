@@ -130,7 +130,7 @@ class _Options(NamedTuple):
 @click.option("--dry-run", is_flag=True, help="Check FILE and show what would happen.")
 @yes_option
 def restore(file: str | None, *, after_pg_restore: bool, with_secrets: bool, **given: Any) -> None:
-    """Replace the database with the backup FILE. Stop all nodes first, except those of a cluster.
+    """Replace the database with the backup FILE. Stop all nodes first, except with rqlite.
 
     The old database is kept in the same directory. The job that made the backup is skipped.
     Unless the backup replaces its own or a damaged database, the result is a copy, on which no node

@@ -49,7 +49,9 @@ async def _batch_with_ids(store: Store, runs: Sequence[NewRun], *, repeats: bool
     for new in runs:
         work = works[new.work or new.key]
         unfinished = [run for run in work.runs if run.state not in FINAL]
-        if not unfinished and not is_work_done(work.runs):
+        # A success may have left the history, and its program still knows the slot's id.
+        may_be_done = is_work_done(work.runs) or (repeats and not work.runs)
+        if not unfinished and not may_be_done:
             ids = ids_of_retry(new.key, work.key, work.runs, stored_ids, attempts)
         elif repeats and all(run.state != "queued" for run in unfinished):
             ids = ids_of_repeat(new.key)

@@ -112,6 +112,17 @@ async def test_the_repeat_of_a_success_is_new_work_whose_retry_keeps_its_ids(sma
 
 
 @on_small_cluster()
+async def test_the_repeat_of_a_success_that_has_left_the_history_is_new_work(small):
+    job = await job_that_answers(small, DONE, DONE)
+    assert await small.store.purge(SLOT_US + 5_000_000, 100)
+
+    await by_backfill(small, job)
+
+    assert received(small, "idempotency-key") == "ab"
+    assert received(small, "everbell-work-id") == "ab"
+
+
+@on_small_cluster()
 async def test_a_request_that_timed_out_is_retried_with_its_key(small):
     job = await small.job("charge")
     small.script["charge", "work"] = [(0, TIMEOUT), (0, DONE)]
