@@ -10,6 +10,7 @@ the holiday if it is over, or if the move would put it into the past.
 import itertools
 import shlex
 from collections.abc import Callable, Collection
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import msgspec
@@ -158,7 +159,12 @@ async def with_form(world, site, job_id, body, field):
         return await with_patch(world, site, job_id, body, field)
     admin = await Visitor(site).sign_in(world.services)
     await admin.open(f"jobs/{job_id}/edit")
-    return await admin.press("Save", **typed)
+    page = await admin.press("Save", **typed)
+    if "Change anyway" not in page.text:
+        return page
+    # The form asks first, so its warning is on the page of the question.
+    confirmed = await admin.press("Change anyway")
+    return SimpleNamespace(status=confirmed.status, text=page.text)
 
 
 WAYS = (with_patch, with_put, with_apply, with_form)
