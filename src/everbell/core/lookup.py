@@ -1,4 +1,4 @@
-"""Looks up jobs and nodes where one query of the store isn't enough.
+"""Looks up jobs, runs and nodes where one query of the store isn't enough.
 
 Use cases and the engine share these functions. They check no rights, and all raise StoreError.
 """
@@ -12,8 +12,17 @@ from everbell.domain.digits import whole_number
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic
+from everbell.domain.run import Run
 from everbell.ports.needs import NeedsStore
-from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
+from everbell.ports.store import (
+    PAGE_BYTES,
+    DefinitionStore,
+    JobFilter,
+    Page,
+    RunFilter,
+    RunStore,
+    Store,
+)
 
 
 async def find_job(
@@ -43,16 +52,43 @@ async def jobs_by_name(
     return {(job.project_id, job.name): job for job in jobs}
 
 
-async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Job]:
-    """Yield all jobs that match, in order of id, from pages of limited size."""
-    size = Page(limit=1000, max_bytes=PAGE_BYTES, most_counted=1)  # the total isn't needed
+async def jobs_by_id(store: DefinitionStore, ids: Iterable[int]) -> dict[int, Job]:
+    """Return those of the jobs that exist. Without ids, it makes no query."""
+    wanted = sorted(set(ids))
+    jobs = await store.get_jobs(wanted) if wanted else []
+    return {job.id: job for job in jobs}
+
+
+async def job_pages(
+    store: DefinitionStore, where: JobFilter, limit: int = 1000
+) -> AsyncIterator[list[Job]]:
+    """Yield the jobs that match, in order of id, as pages of limited size."""
+    size = Page(limit=limit, max_bytes=PAGE_BYTES, most_counted=1)  # the total isn't needed
     while True:
         page, _ = await store.list_jobs(where, size)
-        for job in page:
-            yield job
         if not page:
             return
+        yield page
         where = replace(where, after=page[-1].id)
+
+
+async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Job]:
+    """Yield all jobs that match, in order of id."""
+    async for page in job_pages(store, where):
+        for job in page:
+            yield job
+
+
+async def all_runs(store: RunStore, where: RunFilter, page_rows: int) -> AsyncIterator[Run]:
+    """Yield all runs that match, newest first. Each query reads ``page_rows`` of them."""
+    before = None
+    while True:
+        page = await store.list_runs(where, page_rows, before)
+        for run in page:
+            yield run
+        if len(page) < page_rows:
+            return
+        before = page[-1].key
 
 
 async def node_names(store: Store, ids: Iterable[str]) -> dict[str, str]:

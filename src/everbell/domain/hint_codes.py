@@ -124,6 +124,12 @@ def see_run(run_id: str) -> Hint:
     return coded_hint(HintCode.OPEN_RUN, t"see `{Do(f'run get {run_id}')}`", run_id)
 
 
+def cancel_hint(purpose: str, run_id: str) -> Hint:
+    """Return the hint to cancel a run. It begins with ``purpose``, such as "to stop it"."""
+    advice = Message(purpose, t": `{Do(f'run cancel {run_id}')}`")
+    return coded_hint(HintCode.CANCEL_RUN, advice, run_id)
+
+
 STORE_AS_SECRET = restated(
     t"store it with `{Do('secret set NAME')}`, and write ${{secret.NAME}}",
     "store it as a secret, and write ${secret.NAME}",

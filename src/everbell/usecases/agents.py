@@ -83,7 +83,7 @@ async def add(
     Raises ForbiddenError, ValidationError, NotFoundError (project), LimitError, and ConflictError
     if another machine has the name.
     """
-    _require_administrator(actor, "add an agent")
+    actor.require_administrator("add an agent")
     if problems := agent_problems(name, labels):
         raise ValidationError("the agent can't be added", problems=tuple(problems))
     project_id = None
@@ -176,7 +176,7 @@ async def remove(services: Services, actor: Actor, name: str) -> None:
 
     Raises ForbiddenError, NotFoundError.
     """
-    _require_administrator(actor, "remove an agent")
+    actor.require_administrator("remove an agent")
     credentials = await _credentials(services.store)
     matching = [credential for credential in credentials if credential.name == name]
     for credential in matching:
@@ -186,11 +186,6 @@ async def remove(services: Services, actor: Actor, name: str) -> None:
     if not matching and not had_sessions:
         raise missing("agent", name)
     services.signals.changed(Change(nodes=True))
-
-
-def _require_administrator(actor: Actor, operation: str) -> None:
-    actor.require("admin")
-    actor.require_all_projects(operation)
 
 
 async def _revoke(services: Services, actor: Actor, credential: AgentCredential) -> None:

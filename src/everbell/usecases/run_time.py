@@ -36,7 +36,11 @@ async def by_run_time(services: Services, run_on: str = "") -> Services:
 
     ``run_on`` is that of the job whose run is requested. A hold has none, because any node ends it.
     """
-    shift_us = await services.shift_to_run_time(run_on)
+    return shifted(services, await services.shift_to_run_time(run_on))
+
+
+def shifted(services: Services, shift_us: int) -> Services:
+    """Return services whose clock is ahead by this much, or behind if it is negative."""
     if not shift_us:
         return services
     return dataclasses.replace(services, clock=_ShiftedClock(services.clock, shift_us))

@@ -29,6 +29,8 @@ class LongRun(Record, frozen=True):
     running_s: float
     usual_s: float | None
     blocked: int
+    job_name: str = ""
+    """Empty if the job was deleted."""
 
 
 def is_long(running_s: float, durations_s: Sequence[float]) -> bool:

@@ -211,8 +211,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
 
     Raises ForbiddenError, ValidationError, NotFoundError, Question.
     """
-    actor.require("admin")
-    actor.require_all_projects("drain a node")
+    actor.require_administrator("drain a node")
     name = (await _find(services, key)).name
     services.confirm("drain", f"node {name}", drain_doubts(await current_nodes(services), name))
     store = audited_store(services, actor, "node.drain", target=name, detail=reason.strip())
@@ -223,8 +222,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
 
 async def resume(services: Services, actor: Actor, key: str) -> NodeStatus:
     """Let a drained node take new runs again. Raises ForbiddenError, NotFoundError."""
-    actor.require("admin")
-    actor.require_all_projects("resume a node")
+    actor.require_administrator("resume a node")
     node = await _find(services, key)
     name = node.name
     if node.drained:
@@ -241,8 +239,7 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
 
     Raises ForbiddenError, NotFoundError, and ConflictError if one of them is alive.
     """
-    actor.require("admin")
-    actor.require_all_projects("remove a node")
+    actor.require_administrator("remove a node")
     chosen = await _matching(services, key)
     living = next((node for node in chosen if node.state not in _GONE), None)
     if living is not None:

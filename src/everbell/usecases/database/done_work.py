@@ -10,8 +10,7 @@ deletion has probably run, so that is skipped.
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
+from everbell.core.lookup import job_pages
 from everbell.domain.audit import AuditFilter
 from everbell.domain.database.done_work import Continuation, continuation, has_started, is_kept
 from everbell.domain.job import Job
@@ -19,7 +18,7 @@ from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_replacement, work_in_key
 from everbell.domain.runs.states import FINAL
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
+from everbell.ports.store import JobFilter, Store
 from everbell.usecases.database.restoring import skip_slots, skip_until
 
 _PAGE = 1000
@@ -59,7 +58,7 @@ async def foresee(backup: Store, replaced: Store, now_us: int) -> Outlook:
     outlook = Outlook([], [], [])
     active_jobs: dict[int, Job] = {}
     active_ids = {key.job_id for key in active_keys} - deleted_us.keys()
-    async for jobs in _job_pages(backup):
+    async for jobs in job_pages(backup, JobFilter(), _PAGE):
         for job in jobs:
             if job.id in active_ids:
                 active_jobs[job.id] = job
@@ -112,7 +111,7 @@ async def carry_over(restored: Store, replaced: Store, now_us: int) -> None:
 async def _compare(backup: Store, replaced: Store, now_us: int) -> _Comparison:
     continued: dict[int, Continuation] = {}
     missing_ids: set[int] = set()
-    async for jobs in _job_pages(backup):
+    async for jobs in job_pages(backup, JobFilter(), _PAGE):
         latest = {job.uuid: job for job in await replaced.get_jobs([job.id for job in jobs])}
         shared = [job for job in jobs if job.uuid in latest]
         missing_ids.update(job.id for job in jobs if job.uuid not in latest)
@@ -210,14 +209,3 @@ async def _run_pages(store: Store, *, only_unfinished: bool = False) -> AsyncIte
     while page := await store.runs_after(after, _PAGE, only_unfinished=only_unfinished):
         yield page
         after = page[-1].key
-
-
-async def _job_pages(store: Store) -> AsyncIterator[list[Job]]:
-    where = JobFilter()
-    size = Page(limit=_PAGE, max_bytes=PAGE_BYTES, most_counted=1)  # the total isn't needed
-    while True:
-        jobs, _ = await store.list_jobs(where, size)
-        if not jobs:
-            return
-        yield jobs
-        where = replace(where, after=jobs[-1].id)

@@ -33,8 +33,7 @@ async def activate(services: Services, actor: Actor) -> bool:
 
     Raises ForbiddenError, StoreError.
     """
-    actor.require("admin")
-    actor.require_all_projects("activate a database")
+    actor.require_administrator("activate a database")
     was_copy = await is_copy(services.store)
     await set_mark(audited_store(services, actor, "database.activate"), is_copy=False)
     return was_copy

@@ -21,14 +21,11 @@ def _project_name(projects: dict[int, Project], project_id: int) -> str:
 
 async def long_runs(services: Services, found: Sequence[LongRun]) -> tuple[LongRunOut, ...]:
     """Show runs that take much longer than usual."""
-    job_ids = [long_run.run.key.job_id for long_run in found]
-    stored = await services.store.get_jobs(job_ids) if job_ids else []
-    jobs_by_id = {job.id: job for job in stored}
     projects = await by_ids(services, {long_run.run.project_id for long_run in found})
     return tuple(
         LongRunOut(
             run=long_run.run.id,
-            job=jobs_by_id[long_run.run.key.job_id].name,
+            job=long_run.job_name,
             project=_project_name(projects, long_run.run.project_id),
             node=long_run.run.node,
             started_at=iso(long_run.run.started_us) or "",
@@ -37,7 +34,7 @@ async def long_runs(services: Services, found: Sequence[LongRun]) -> tuple[LongR
             blocked=long_run.blocked,
         )
         for long_run in found
-        if long_run.run.key.job_id in jobs_by_id
+        if long_run.job_name
     )
 
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.core.last_runs import last_runs_of
+from everbell.core.lookup import jobs_by_id
 from everbell.domain.job import Job
 from everbell.domain.rights.credentials import ApiKey
 from everbell.domain.run import Run
@@ -147,8 +148,7 @@ async def expiring_keys(services: Services, actor: Actor) -> list[ApiKey]:
 async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, ...]:
     """Return the views of waiting runs, of which the first ``EXPLAINED`` get a full explanation."""
     shown_runs = await explained_runs(services, runs)
-    job_ids = sorted({run.key.job_id for run in runs[:EXPLAINED]})
-    jobs = {job.id: job for job in await services.store.get_jobs(job_ids)}
+    jobs = await jobs_by_id(services.store, (run.key.job_id for run in runs[:EXPLAINED]))
     for index, run in enumerate(runs[:EXPLAINED]):
         if job := jobs.get(run.key.job_id):
             explanation = await explain_state(services, run, job)

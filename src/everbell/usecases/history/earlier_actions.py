@@ -23,7 +23,7 @@ from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_i
 from everbell.ports.clock import Entropy
 from everbell.ports.store import DefinitionStore
 from everbell.usecases.audit import audited_store
-from everbell.usecases.context import Actor, Services, missing
+from everbell.usecases.context import Actor, Services, require_on
 from everbell.usecases.projects import quotas
 from everbell.usecases.rights import control
 
@@ -120,9 +120,7 @@ async def whole_definitions(
 
 async def erase(services: Services, actor: Actor, job: Job) -> None:
     """Erase the earlier actions of a job. Raises ForbiddenError, NotFoundError."""
-    actor.require("write")
-    if not actor.sees(job.project_id):
-        raise missing("job", job.id)
+    require_on(actor, "write", job)
     await control.require(services.store, actor, [job])
     store = audited_store(
         services,

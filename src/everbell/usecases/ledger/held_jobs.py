@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from everbell.core.lookup import jobs_by_id
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job
 from everbell.ports.store import DefinitionStore, JobFilter, Page
@@ -25,6 +26,4 @@ async def first_jobs(store: DefinitionStore, hold: Hold) -> list[Job]:
 
 async def target_jobs(store: DefinitionStore, holds: Iterable[Hold]) -> dict[int, Job]:
     """Return the jobs that are the targets of active or planned holds, by id, with one query."""
-    job_ids = sorted({hold.target_id for hold in holds if hold.scope == "job"})
-    stored = await store.get_jobs(job_ids) if job_ids else []
-    return {job.id: job for job in stored}
+    return await jobs_by_id(store, (hold.target_id for hold in holds if hold.scope == "job"))

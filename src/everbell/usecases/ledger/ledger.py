@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.states import FINAL
-from everbell.domain.times import DAY_US, MINUTE_US, US
+from everbell.domain.times import MINUTE_US, US
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import Pause
@@ -138,7 +138,7 @@ async def search(
         to_us = min(to_us, where.running_at_us + MINUTE_US)
     if before:
         to_us = min(to_us, before.slot_us)
-    history_start_us = now_us - int(services.settings.engine.history_days * DAY_US)
+    history_start_us = now_us - services.history_us
     # An index finds the runs of one job, and unfinished runs. The time to divide is then empty, so
     # the first query is also the last, and covers the whole filter. No index finds a text.
     is_narrow = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))

@@ -11,6 +11,7 @@ from everbell.core.lookup import all_jobs
 from everbell.domain.budget import check_budget
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Job
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.ledger.quiet_times import Usage, Window, quiet_windows, starts_during
 from everbell.domain.pipelines.chain import followers
 from everbell.domain.record import Record
@@ -19,7 +20,6 @@ from everbell.domain.schedule import Schedule, parse_schedule
 from everbell.domain.times import DAY_US, US, time_text
 from everbell.ports.store import JobFilter, RunFilter
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.ledger.timeline import schedule_of
 
 JOBS_PER_QUERY = 500
 DEFERRED_MAX = 1000
@@ -105,11 +105,11 @@ def _quiet_times(
     usages: list[Usage] = []
     for job in jobs:
         check_budget()
-        if schedule := schedule_of(job):
+        if schedule := readable_schedule(job):
             _, jitter_us = schedule.core()
             if jitter_us:  # apart from its delay, the job may share its schedule with many others
                 undelayed = replace(job, definition=replace(job.definition, jitter_s=0.0))
-                schedule = schedule_of(undelayed) or schedule
+                schedule = readable_schedule(undelayed) or schedule
             usages += pipelines.with_followers(job, schedule, jitter_us)
     for run in deferred:
         if requested := by_id.get(run.key.job_id):

@@ -59,7 +59,7 @@ async def compare(
     job_ids = sorted({*sums, *sums_before})
     _check_count(len(job_ids))
 
-    history_start_us = now_us - int(services.settings.engine.history_days * DAY_US)
+    history_start_us = now_us - services.history_us
     rows: dict[_Rank, ReportRowOut] = {}
     project_names: dict[int, str] = {}
     for first in range(0, len(job_ids), JOBS_AT_ONCE):

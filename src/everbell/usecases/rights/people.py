@@ -69,11 +69,6 @@ def _pepper(services: Services) -> bytes:
     return derive_cluster_secret(services.secret_key, "person/password")
 
 
-def _require_administrator(actor: Actor) -> None:
-    actor.require("admin")
-    actor.require_all_projects("manage people")
-
-
 async def _scopes(services: Services, role: str, project_id: int | None) -> tuple[Scope, ...]:
     if role not in ROLES:
         raise ValidationError.of(FieldProblem("/role", f"is not one of {', '.join(ROLES)}"))
@@ -100,7 +95,7 @@ async def invite(
     services: Services, actor: Actor, name: str, role: str, project: int | str | None = None
 ) -> Invitation:
     """Add a person. Raises ForbiddenError, ValidationError, NotFoundError, ConflictError."""
-    _require_administrator(actor)
+    actor.require_administrator("manage people")
     problems = name_problems(name)
     if name.casefold() in {LOCAL.name, MACHINES.name} or looks_like_id(name):
         problems += (FieldProblem("/name", "is reserved, or looks like an id"),)
@@ -142,7 +137,7 @@ async def _named(services: Services, name: str) -> PersonCredential | None:
 
 async def get(services: Services, actor: Actor, key: int | str) -> PersonCredential:
     """Return a person by id or name. Raises ForbiddenError, NotFoundError."""
-    _require_administrator(actor)
+    actor.require_administrator("manage people")
     key = as_key(key)
     try:
         person = await (
@@ -159,7 +154,7 @@ async def get(services: Services, actor: Actor, key: int | str) -> PersonCredent
 
 async def list_all(services: Services, actor: Actor) -> list[PersonCredential]:
     """Return all people by name. Raises ForbiddenError."""
-    _require_administrator(actor)
+    actor.require_administrator("manage people")
     people = await all_people(services.store)
     return sorted(
         (person for person in people if not person.archived),
@@ -242,7 +237,7 @@ async def find_removed(services: Services, actor: Actor, key: int | str) -> Crea
 
     A person who is present hides a removed one with the same name.
     """
-    _require_administrator(actor)
+    actor.require_administrator("manage people")
     store = services.store
     key = as_key(key)
     try:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from everbell.core.lookup import jobs_by_id
 from everbell.domain.job import Job
 from everbell.domain.jobs.status_words import AWAITING_PING
 from everbell.domain.ledger.marks import planned_us
@@ -32,8 +33,7 @@ from everbell.usecases.runs.skipping import Skipped
 
 async def runs(services: Services, stored: Sequence[Run]) -> list[RunOut]:
     """Show runs with the names of their jobs."""
-    ids = sorted({row.key.job_id for row in stored})
-    owners = {job.id: job for job in await services.store.get_jobs(ids)} if ids else {}
+    owners = await jobs_by_id(services.store, (row.key.job_id for row in stored))
     return [run(row, owners.get(row.key.job_id)) for row in stored]
 
 

@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Sequence
 
+from everbell.core.lookup import all_runs
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
@@ -36,10 +37,7 @@ async def stop_runs(
         # Runs "with a permit" are those that are active or between two attempts. `future=None`
         # doesn't filter by whether a run was deferred.
         where = RunFilter(job_id=job_or_copy.id, to_us=until_us, future=None).only_with_permit()
-        before = None
-        while page := await services.store.list_runs(where, PAGE, before):
-            keys += [run.key for run in page]
-            before = page[-1].key
+        keys += [run.key async for run in all_runs(services.store, where, PAGE)]
     for key in keys:
         with contextlib.suppress(ConflictError, NotFoundError):  # it has ended meanwhile
             await runs.cancel(services, actor, key.id)

@@ -7,17 +7,18 @@ minute around that time, so that the user can choose a quieter one.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.times import MINUTE_US
-from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.ledger.timeline import count_slots, schedule_of
+from everbell.usecases.ledger.timeline import count_slots
 from everbell.usecases.recent import Pause
 
 COUNTED = 8
@@ -54,7 +55,7 @@ class Outlook:
         ids = {key for job in jobs for key in (job.id, job.copy_of)}
         holds = [hold for hold in holds if hold.scope != "job" or hold.target_id in ids]
         for job in jobs:
-            schedule = None if job.quarantined else schedule_of(job)
+            schedule = None if job.quarantined else readable_schedule(job)
             if schedule is None:
                 continue
             job_holds = [hold for hold in holds if hold.covers(job)]
@@ -104,26 +105,13 @@ async def outlook(
     actor.require("read")
     counted = Outlook(step_us)
     where = JobFilter(project_ids=actor.project_ids, enabled=True, parked=False)
-    async for jobs in job_pages(services.store, where, pause):
-        await services.background().run(counted.add, jobs, *times, holds)
-    return counted
-
-
-async def job_pages(
-    store: DefinitionStore, where: JobFilter, pause: Pause | None = None
-) -> AsyncIterator[Sequence[Job]]:
-    """Yield the jobs that match in pages of limited size, with a ``pause`` between two pages.
-
-    Unlike ``all_jobs``, it lets the caller hand a whole page to a thread.
-    """
     while True:
-        jobs, remaining = await store.list_jobs(where, PAGE)
-        yield jobs
+        jobs, remaining = await services.store.list_jobs(where, PAGE)
+        await services.background().run(counted.add, jobs, *times, holds)
         if not jobs or len(jobs) >= remaining:
-            return
+            return counted
         where = replace(where, after=jobs[-1].id)
-        if pause is not None:
-            await pause()
+        await pause()
 
 
 @dataclass(frozen=True, slots=True)

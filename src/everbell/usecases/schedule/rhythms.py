@@ -10,11 +10,11 @@ from itertools import zip_longest
 
 from everbell.domain.holds import Hold
 from everbell.domain.job import Job
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.jobs.starts import start_at
 from everbell.domain.times import US
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.ledger.timeline import schedule_of
 from everbell.usecases.recent import Pause
 
 # Half a day, so that a daily job keeps its rhythm on a day of 23 hours.
@@ -46,7 +46,7 @@ def _rhythms(jobs: Sequence[Job], holds: Sequence[Hold], now_us: int) -> dict[in
     for job in jobs:
         if job.next_slot_us is None or start_at(job, job.next_slot_us, holds, now_us).obstacle:
             continue
-        schedule = schedule_of(job)
+        schedule = readable_schedule(job)
         following_us = None if schedule is None else schedule.next_us(job.next_slot_us)
         if following_us is None:
             rhythm_by_job[job.id] = _RAREST

@@ -5,7 +5,6 @@ The slots come from the jobs' real schedules, so the ledger adds up. The runs na
 """
 
 import asyncio
-import dataclasses
 import zlib
 from collections.abc import Sequence
 from itertools import groupby
@@ -13,15 +12,15 @@ from typing import NamedTuple
 
 from everbell.domain.cluster.node import name_scope
 from everbell.domain.job import Job
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.ledger.decision import Claim, Decision, UnclaimedSlot
 from everbell.domain.run import Run
 from everbell.domain.times import HOUR_US, US
-from everbell.ports.clock import Clock
 from everbell.ports.store import Finish, OutputChunk
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.timeline import schedule_of
+from everbell.usecases.run_time import shifted
 
 NODE = "sample"
 OUTAGES_H = ((9.9, 9.4), (270.0, 268.3))
@@ -65,27 +64,7 @@ async def add(services: Services, actor: Actor, samples: Sequence[Sample]) -> No
 
 def earlier(services: Services, by_us: int) -> Services:
     """Return services that date their changes in the past."""
-    return dataclasses.replace(services, clock=_Earlier(services.clock, by_us))
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class _Earlier:
-    """A clock that is behind."""
-
-    clock: Clock
-    by_us: int
-
-    def now_us(self) -> int:
-        return self.clock.now_us() - self.by_us
-
-    def monotonic(self) -> float:
-        return self.clock.monotonic()
-
-    def is_synchronized(self) -> bool:
-        return self.clock.is_synchronized()
-
-    async def sleep(self, seconds: float) -> None:
-        await self.clock.sleep(seconds)
+    return shifted(services, -by_us)
 
 
 def _is_within(hours: tuple[float, float], at_us: int, now_us: int) -> bool:
@@ -110,7 +89,7 @@ def _period_of(slot_us: int, now_us: int) -> _Period:
 async def _add_runs(services: Services, job: Job, sample: Sample, now_us: int) -> None:
     """Decide and finish a job's slots as a node would, a day at a time."""
     store = services.store
-    schedule = schedule_of(job)
+    schedule = readable_schedule(job)
     if schedule is None or job.next_slot_us is None:
         return
     # Runs that would still be running are left to the real node.

@@ -21,8 +21,7 @@ class Setting(NamedTuple):
 
 async def visible(services: Services, actor: Actor) -> list[Setting]:
     """Return every setting, for an administrator of all projects. Raises ForbiddenError."""
-    actor.require("admin")
-    actor.require_all_projects("read the settings")
+    actor.require_administrator("read the settings")
     settings = []
     for name, field in all_fields().items():
         value = field.of(services.settings)

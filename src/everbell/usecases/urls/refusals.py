@@ -6,10 +6,8 @@ import msgspec
 
 from everbell.domain import meta_keys
 from everbell.domain.errors import StoreError
-from everbell.domain.fields import DAY_S
 from everbell.domain.job import Job
 from everbell.domain.messages import At, Message, Text
-from everbell.domain.times import US
 from everbell.usecases.context import Services
 
 log = logging.getLogger(__name__)
@@ -36,6 +34,6 @@ async def last_refusal(services: Services, job: Job) -> Text:
     if not stored:
         return ""
     at_us, reason = msgspec.json.decode(stored, type=tuple[int, str])
-    if services.clock.now_us() - at_us > services.settings.engine.history_days * DAY_S * US:
+    if services.clock.now_us() - at_us > services.history_us:
         return ""
     return Message(t"its start URL refused a request at {At(at_us)}: {reason}")

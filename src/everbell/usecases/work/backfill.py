@@ -19,6 +19,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
+from everbell.core.lookup import all_runs
 from everbell.core.work.runs import with_moved_runs
 from everbell.domain.errors import (
     ConflictError,
@@ -444,17 +445,11 @@ async def read_rows(services: Services, job: Job, request: BackfillRequest) -> S
         if run.until_us is not None:  # its range may reach into the period
             runs_by_slot[run.key.slot_us] = {SCHEDULED_ID: run}
 
-    last_key: RunKey | None = None
-    while True:
-        page = await services.store.list_runs(where, PAGE_ROWS, last_key)
-        for run in page:
-            if not is_of_slot(run.key):
-                continue
+    async for run in all_runs(services.store, where, PAGE_ROWS):
+        if is_of_slot(run.key):
             for stand_in in await with_moved_runs(services.store, [run]):
                 runs_by_slot.setdefault(run.key.slot_us, {})[stand_in.key.trigger_id] = stand_in
-        if len(page) < PAGE_ROWS:
-            return runs_by_slot
-        last_key = page[-1].key
+    return runs_by_slot
 
 
 def _earlier_result(runs: dict[str, Run], range_row: Run | None) -> str:

@@ -16,8 +16,7 @@ from everbell.usecases.context import Services
 async def check_known(services: Services, job: Job, from_us: int, to_us: int) -> None:
     """Raise ValidationError if the history doesn't show which slots of a range have run."""
     deleted_us = await current_deleted_until_us(services.store)
-    history_us = int(services.settings.engine.history_days * DAY_US)
-    start_us = max(services.clock.now_us() - history_us, deleted_us)
+    start_us = max(services.clock.now_us() - services.history_us, deleted_us)
     if from_us < start_us and await _has_only_kept_slot(
         services, job, from_us, min(to_us, start_us)
     ):

@@ -18,7 +18,7 @@ from everbell.core.pipelines.resuming import resume_steps
 from everbell.core.projects import read_hint_project
 from everbell.core.work.runs import Work, read_work
 from everbell.domain.errors import ConflictError
-from everbell.domain.hint_codes import HintCode, coded_hint, not_on_pages, with_hint
+from everbell.domain.hint_codes import HintCode, cancel_hint, coded_hint, not_on_pages, with_hint
 from everbell.domain.job import Job
 from everbell.domain.jobs.definition import needed_names
 from everbell.domain.messages import At, Do, Message, Text
@@ -116,8 +116,7 @@ async def _mark(services: Services, actor: Actor, job: Job, work: Work, reason: 
         await _resume_steps(services, job, work, last)
         return last
     if last.state not in FINAL:
-        advice = Message(t"wait for it, or cancel it first: `{Do(f'run cancel {last.id}')}`")
-        hint = coded_hint(HintCode.CANCEL_RUN, advice, last.id)
+        hint = cancel_hint("wait for it, or cancel it first", last.id)
         raise ConflictError(f"run {last.id} is still going to do this work", hint=hint)
     if work.key.slot_us > now_us and last.started_us is None:
         message = f"run {last.id} is planned for the future"

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from everbell.core.work.runs import work_key
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
-from everbell.domain.hint_codes import HintCode, coded_hint, restated, with_hint
+from everbell.domain.hint_codes import cancel_hint, restated, with_hint
 from everbell.domain.job import Job
 from everbell.domain.messages import Do, Text
 from everbell.domain.run import Run, RunKey
@@ -170,8 +170,7 @@ def still_running_text(retries: Sequence[Run]) -> Text:
     """Return the warning about the running retries of dismissed work."""
     ids = ", ".join(run.id for run in retries[:NAMED_MAX])
     if len(retries) == 1:
-        hint = coded_hint(HintCode.CANCEL_RUN, t"to stop it: `{Do(f'run cancel {ids}')}`", ids)
-        return with_hint(f"the retry {ids} is still running", hint)
+        return with_hint(f"the retry {ids} is still running", cancel_hint("to stop it", ids))
     more = f" and {len(retries) - NAMED_MAX:,} more" if len(retries) > NAMED_MAX else ""
     hint = restated(t"`{Do('run cancel')}` stops them", "you can cancel each on its page")
     return with_hint(f"the retries {ids}{more} are still running", hint)

@@ -32,7 +32,6 @@ from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.expiry import expiry_us
 from everbell.domain.runs.keys import is_later, next_retry_key, origin_of
 from everbell.domain.runs.states import FAILED, NOT_RUN
-from everbell.domain.times import DAY_US
 from everbell.domain.work.slots import EARLIER, SCHEDULED, UndoneSlot, includes_slots
 from everbell.domain.work.undone import FailedCount, FailedWork, Obstacle, listing_of, obstacles
 from everbell.ports.observer import Change
@@ -118,8 +117,11 @@ async def expiry_times(
 
 def slot_expiry_us(services: Services, slot: UndoneSlot) -> int:
     """Return when a listed slot expires; FOREVER_US = not while it is undone."""
-    history_us = int(services.settings.engine.history_days * DAY_US)
-    return min(slot.key.slot_us + history_us, FOREVER_US) if slot.is_replaceable else FOREVER_US
+    return (
+        min(slot.key.slot_us + services.history_us, FOREVER_US)
+        if slot.is_replaceable
+        else FOREVER_US
+    )
 
 
 async def list_slots(

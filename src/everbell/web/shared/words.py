@@ -11,10 +11,10 @@ from everbell.domain.amounts import size as size  # noqa: PLC0414
 from everbell.domain.amounts import span as span  # noqa: PLC0414
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.job import Job
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.jobs.tags import tag_facts
 from everbell.domain.messages import Text
 from everbell.domain.times import DAY_US, US, time_text
-from everbell.usecases.ledger.timeline import schedule_of
 from everbell.web.shared.hints import worded
 
 _HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")
@@ -58,7 +58,7 @@ def schedule_words(job: Job) -> str:
     definition = job.definition
     if definition.on_each:
         return "On each machine"
-    schedule = schedule_of(job)
+    schedule = readable_schedule(job)
     if schedule is None:
         return definition.active_schedule or unscheduled_words(job)
     return sentence(schedule.describe().replace(f" ({schedule.tz})", ""))

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.jobs.policies import Misfire
 from everbell.domain.times import US
 from everbell.shapes.job_draft import Draft
@@ -19,7 +20,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import totals, verify
 from everbell.usecases.ledger.explain_run import why
-from everbell.usecases.ledger.timeline import count_slots, schedule_of
+from everbell.usecases.ledger.timeline import count_slots
 from everbell.usecases.work.backfill import BackfillRequest
 from support.callers.backfills import backfill
 from support.virtual.engine_bench import passes
@@ -202,7 +203,7 @@ async def test_a_check_of_one_job_does_not_continue_with_other_jobs(small, monke
 @on_small_cluster()
 async def test_an_estimate_of_slots_ends_with_the_last_slot_and_not_with_the_range(small):
     """The estimate extends the pace of the first three slots to 09:55, and not to midnight."""
-    schedule = schedule_of(await small.job("a", schedule="*/5 9 * * *"))
+    schedule = readable_schedule(await small.job("a", schedule="*/5 9 * * *"))
 
     slots_of_a_day = count_slots(schedule, after_us=0, until_us=86_400 * US, most=3)
 
