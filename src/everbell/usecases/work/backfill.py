@@ -14,7 +14,7 @@ and give all of its slots the periods of the current schedule.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from itertools import pairwise
 
 from msgspec.structs import replace
@@ -63,12 +63,22 @@ SlotRows = dict[int, dict[str, Run]]
 
 
 class Slot(Record, frozen=True):
-    """A slot to run; ``before`` is its earlier result, ``run`` the new run."""
+    """A slot to run."""
 
     slot_us: int
     before: str
+    """Its earlier result, in words."""
+    is_skipped_by_hand: bool
+    number: int
+    """The number in the trigger id of its new run: 2 for ``backfill2``."""
+    is_decided: bool
+    """Whether it has a row as a scheduled slot, so that no node will catch it up."""
+    is_rescheduled: bool
+    """Whether an edit of the schedule has skipped it."""
+    period_version: int | None = None
+    """In a mixed backfill, the job version whose schedule gives the period; otherwise None."""
     run: Run | None = None
-    is_skipped_by_hand: bool = False
+    """The new run, once it is stored."""
 
 
 class Filled(Record, frozen=True):
@@ -79,11 +89,22 @@ class Filled(Record, frozen=True):
     """
 
     job: Job
-    slots: tuple[Slot, ...]
+    slots: Sequence[Slot]
     done: int
     waiting: int
     more: int
-    started: bool
+    started: bool = False
+    """False = the slots are only chosen, and nothing is stored."""
+
+    @property
+    def has_slots(self) -> bool:
+        """Whether the job's schedule has any slot in the range."""
+        return bool(self.slots or self.done or self.waiting)
+
+    @property
+    def slots_us(self) -> list[int]:
+        """The times of the slots."""
+        return [slot.slot_us for slot in self.slots]
 
 
 class BackfillRequest(Record, frozen=True):
@@ -100,20 +121,6 @@ class BackfillRequest(Record, frozen=True):
     def repeats(self) -> bool:
         """Whether slots run again although they have succeeded, or their history is gone."""
         return "succeeded" in self.include
-
-
-class _OpenSlot(Record, frozen=True):
-    """A slot to run."""
-
-    slot: Slot
-    number: int
-    """The number in the trigger id of its new run: 2 for ``backfill2``."""
-    is_decided: bool
-    """Whether it has a row as a scheduled slot, so that no node will catch it up."""
-    is_rescheduled: bool
-    """Whether an edit of the schedule has skipped it."""
-    period_version: int | None = None
-    """In a mixed backfill, the job version whose schedule gives the period; otherwise None."""
 
 
 class _ScheduleChange(Record, frozen=True):
@@ -139,33 +146,13 @@ class _ScheduleChange(Record, frozen=True):
         return self.has_old_slots and (self.has_new_slots or has_dropped_slots)
 
 
-class Choice(Record, frozen=True):
-    """The slots of a job that a backfill is going to run. The numbers are those of ``Filled``."""
-
-    job: Job
-    slots: list[_OpenSlot]
-    done: int
-    waiting: int
-    more: int
-
-    @property
-    def has_slots(self) -> bool:
-        """Whether the job's schedule has any slot in the range."""
-        return bool(self.slots or self.done or self.waiting)
-
-    @property
-    def slots_us(self) -> list[int]:
-        """The times of the slots."""
-        return [open_slot.slot.slot_us for open_slot in self.slots]
-
-
 async def choose(
     services: Services,
     job: Job,
     request: BackfillRequest,
     rows: SlotRows,
     repeated_us: Collection[int],
-) -> Choice:
+) -> Filled:
     """Choose the open slots of the job's current schedule, and ``repeated_us``. Stores nothing.
 
     Raises ValidationError for an invalid range, LimitError, and ConflictError if the job can't run
@@ -188,7 +175,7 @@ async def choose(
             has_new_periods = change.has_new_slots and not request.repeats
             is_mixed = change.mixes_periods or has_new_periods
             if change.has_old_slots and not is_mixed:
-                open_us = {open_slot.slot.slot_us for open_slot in open_slots}
+                open_us = {slot.slot_us for slot in open_slots}
                 is_mixed = await has_sent_pieces(services, job, open_us, rows)
         elif change.has_new_slots and not request.repeats:
             await _refuse_or_warn_of_repeats(services, job, request, change, slots)
@@ -205,24 +192,7 @@ async def choose(
         chosen = await _with_current_periods(services, job, request, chosen)
 
     more = len(needed) - len(chosen)
-    return Choice(job=job, slots=chosen, done=done, waiting=waiting, more=more)
-
-
-def new_runs(choice: Choice, of_pass: BackfillPass, now_us: int) -> list[NewRun]:
-    """Return a run for each chosen slot. They are due at once, and so start oldest first."""
-    return [_new_run(choice.job, open_slot, of_pass, now_us) for open_slot in choice.slots]
-
-
-def planned(choice: Choice) -> Filled:
-    """Return what a backfill would do with a job."""
-    return Filled(
-        job=choice.job,
-        slots=tuple(open_slot.slot for open_slot in choice.slots),
-        done=choice.done,
-        waiting=choice.waiting,
-        more=choice.more,
-        started=False,
-    )
+    return Filled(job=job, slots=chosen, done=done, waiting=waiting, more=more)
 
 
 def _slots(job: Job, request: BackfillRequest) -> list[int]:
@@ -238,11 +208,11 @@ def _slots(job: Job, request: BackfillRequest) -> list[int]:
 
 def _classify(
     slots: list[int], rows: SlotRows, repeated_us: Collection[int]
-) -> tuple[list[_OpenSlot], int, int]:
+) -> tuple[list[Slot], int, int]:
     """Return the slots to run, and how many others are done and waiting. Raises ConflictError."""
     done = 0
     waiting = 0
-    open_slots: list[_OpenSlot] = []
+    open_slots: list[Slot] = []
     ranges = _ranges_by_slot(slots, rows)
     for slot_us in slots:
         runs = rows.get(slot_us, {})
@@ -258,19 +228,16 @@ def _classify(
         elif deciding and deciding.state not in FINAL:
             waiting += 1
         else:
+            scheduled = runs.get(SCHEDULED_ID) or ranges.get(slot_us)
             slot = Slot(
                 slot_us=slot_us,
                 before=_earlier_result(runs, ranges.get(slot_us)),
                 is_skipped_by_hand=deciding is not None and deciding.skip_note is not None,
-            )
-            scheduled = runs.get(SCHEDULED_ID) or ranges.get(slot_us)
-            open_slot = _OpenSlot(
-                slot=slot,
                 number=_next_try(runs),
                 is_decided=scheduled is not None,
                 is_rescheduled=scheduled is not None and scheduled.is_rescheduled,
             )
-            open_slots.append(open_slot)
+            open_slots.append(slot)
     return open_slots, done, waiting
 
 
@@ -300,7 +267,7 @@ def _off_schedule_runs(slots: list[int], rows: SlotRows) -> list[Run]:
 
 
 async def _last_change(
-    services: Services, job: Job, open_slots: list[_OpenSlot], off_schedule_runs: list[Run]
+    services: Services, job: Job, open_slots: list[Slot], off_schedule_runs: list[Run]
 ) -> _ScheduleChange:
     """Read when the job's schedule last changed, and compare the open slots with that time."""
     changed_us = 0
@@ -308,7 +275,7 @@ async def _last_change(
         if reschedules(old.definition, new.definition):
             changed_us = new.since_us
 
-    earlier = [open_slot.slot for open_slot in open_slots if open_slot.slot.slot_us <= changed_us]
+    earlier = [slot for slot in open_slots if slot.slot_us <= changed_us]
     return _ScheduleChange(
         at_us=changed_us,
         has_old_slots=any(slot.before != _NO_RUN for slot in earlier),
@@ -360,10 +327,10 @@ async def _continues_mixed(services: Services, job: Job, rows: SlotRows) -> bool
 
 
 async def _with_current_periods(
-    services: Services, job: Job, request: BackfillRequest, chosen: list[_OpenSlot]
-) -> list[_OpenSlot]:
+    services: Services, job: Job, request: BackfillRequest, chosen: list[Slot]
+) -> list[Slot]:
     """Give slots the periods of the current schedule. Raises ConflictError."""
-    slots = [open_slot.slot.slot_us for open_slot in chosen]
+    slots = [slot.slot_us for slot in chosen]
 
     # A span joins adjacent periods: the hourly slots 01:00 to 03:00 give 00:00 to 03:00. The first
     # period can begin before the requested range, so read the runs again.
@@ -372,12 +339,12 @@ async def _with_current_periods(
     whole_time = replace(request, from_us=spans[0].start_us, to_us=spans[-1].end_us)
     rows = await read_rows(services, job, whole_time)
     await check_periods(services, job, schedule, slots, spans=spans, rows=rows)
-    return [replace(open_slot, period_version=job.version) for open_slot in chosen]
+    return [replace(slot, period_version=job.version) for slot in chosen]
 
 
 async def _without_covered(
-    services: Services, job: Job, request: BackfillRequest, open_slots: list[_OpenSlot]
-) -> list[_OpenSlot]:
+    services: Services, job: Job, request: BackfillRequest, open_slots: list[Slot]
+) -> list[Slot]:
     """Leave out the slots whose time is inside the period of a later open slot.
 
     If an edit has skipped 01:00 and 02:00, the period of 03:00 may reach back to 00:00. That slot
@@ -387,11 +354,11 @@ async def _without_covered(
     - The cover is open too: it is enough to run the cover, so leave out the skipped slots.
     - Otherwise keep them, and warn that their time may be sent twice.
     """
-    skipped_us = [open_slot.slot.slot_us for open_slot in open_slots if open_slot.is_rescheduled]
+    skipped_us = [slot.slot_us for slot in open_slots if slot.is_rescheduled]
     if not skipped_us:
         return open_slots
     versions = await services.store.job_versions(job.id)
-    open_us = {open_slot.slot.slot_us for open_slot in open_slots}
+    open_us = {slot.slot_us for slot in open_slots}
     covered_us: set[int] = set()
 
     # Skipped slots that follow each other form one span. Its cover comes after its last slot.
@@ -405,7 +372,7 @@ async def _without_covered(
             covered_us.update(skipped_us[first:end])
         elif cover is not None:
             services.warn(cover.warning)
-    return [open_slot for open_slot in open_slots if open_slot.slot.slot_us not in covered_us]
+    return [slot for slot in open_slots if slot.slot_us not in covered_us]
 
 
 def check_range(services: Services, request: BackfillRequest) -> None:
@@ -469,28 +436,23 @@ def _next_try(runs: dict[str, Run]) -> int:
     return max(numbers, default=0) + 1
 
 
-def _new_run(job: Job, open_slot: _OpenSlot, of_pass: BackfillPass, now_us: int) -> NewRun:
-    slot = open_slot.slot
+def new_run(job: Job, slot: Slot, of_pass: BackfillPass, now_us: int) -> NewRun:
+    """Return the run of a chosen slot. All of them are due at once, and so start oldest first."""
     default_note = "repeats a success" if slot.before == "succeeded" else f"was {slot.before}"
     new = NewRun(
-        key=RunKey(slot.slot_us, job.id, backfill_id(open_slot.number)),
+        key=RunKey(slot.slot_us, job.id, backfill_id(slot.number)),
         project_id=job.project_id,
         version=job.version,
         trigger="backfill",
         due_us=now_us,
         work=RunKey(slot.slot_us, job.id),
-        period_version=open_slot.period_version,
+        period_version=slot.period_version,
         reason=Reason(note=of_pass.reason or default_note).stored,
         backfill_pass=of_pass,
     )
-    if _is_undecided(job, open_slot):
+    is_ahead = job.next_slot_us is not None and slot.slot_us >= job.next_slot_us
+    if is_ahead and not slot.is_decided:
         # A node has yet to decide this slot, for example when a hold ends. If the run has the
         # slot's own key, the database refuses a second one.
         return replace(new, key=RunKey(slot.slot_us, job.id), trigger="catch_up")
     return new
-
-
-def _is_undecided(job: Job, open_slot: _OpenSlot) -> bool:
-    cursor_us = job.next_slot_us
-    is_ahead = cursor_us is not None and open_slot.slot.slot_us >= cursor_us
-    return is_ahead and not open_slot.is_decided

@@ -1,4 +1,4 @@
-"""The refusals of a backfill. Advice checks them too, before it recommends one."""
+"""The refusals of a backfill."""
 
 from everbell.core.ledger import current_deleted_until_us
 from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
@@ -8,7 +8,6 @@ from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.messages import At, Do, Message, Options
 from everbell.domain.run import RunKey
 from everbell.domain.schedule.intervals import EverySchedule
-from everbell.domain.times import DAY_US
 from everbell.domain.work.slots import is_undone
 from everbell.usecases.context import Services
 
@@ -16,13 +15,23 @@ from everbell.usecases.context import Services
 async def check_known(services: Services, job: Job, from_us: int, to_us: int) -> None:
     """Raise ValidationError if the history doesn't show which slots of a range have run."""
     deleted_us = await current_deleted_until_us(services.store)
-    start_us = max(services.clock.now_us() - services.history_us, deleted_us)
-    if from_us < start_us and await _has_only_kept_slot(
-        services, job, from_us, min(to_us, start_us)
-    ):
+    oldest_us = services.clock.now_us() - services.history_us
+    start_us = max(oldest_us, deleted_us)
+    if from_us >= start_us:
         return
-    check_age(services, from_us)
-    check_history(job, from_us, deleted_us)
+    if await _has_only_kept_slot(services, job, from_us, min(to_us, start_us)):
+        return
+
+    if from_us < oldest_us:
+        days = services.settings.engine.history_days
+        hint = "older runs are deleted, so include `succeeded` to run those times anyway"
+        problem = FieldProblem("/from", f"is more than {days:g} days ago", hint=hint)
+        raise ValidationError.of(problem)
+    # Runs have been deleted under an earlier, shorter setting.
+    if job.created_us < deleted_us:
+        message = Message(t"is before {At(deleted_us)}, up to which runs have been deleted")
+        hint = "it is unknown which of those slots have run; use that time or a later one"
+        raise ValidationError.of(FieldProblem("/from", message, hint=hint))
 
 
 async def _has_only_kept_slot(services: Services, job: Job, from_us: int, to_us: int) -> bool:
@@ -37,24 +46,6 @@ async def _has_only_kept_slot(services: Services, job: Job, from_us: int, to_us:
     planned = (await services.store.get_runs([key])).get(key)
     # One row for several slots can outlast their backfills, so it proves nothing.
     return planned is not None and planned.until_us is None and is_undone(planned)
-
-
-def check_age(services: Services, from_us: int) -> None:
-    """Raise ValidationError if a range begins before the time for which runs are kept."""
-    days = services.settings.engine.history_days
-    if from_us < services.clock.now_us() - int(days * DAY_US):
-        hint = "older runs are deleted, so include `succeeded` to run those times anyway"
-        problem = FieldProblem("/from", f"is more than {days:g} days ago", hint=hint)
-        raise ValidationError.of(problem)
-
-
-def check_history(job: Job, from_us: int, deleted_us: int) -> None:
-    """Raise ValidationError if runs of a range may have been deleted under an earlier setting."""
-    has_lost_runs = job.created_us < deleted_us
-    if has_lost_runs and from_us < deleted_us:
-        message = Message(t"is before {At(deleted_us)}, up to which runs have been deleted")
-        hint = "it is unknown which of those slots have run; use that time or a later one"
-        raise ValidationError.of(FieldProblem("/from", message, hint=hint))
 
 
 def no_slot_error(job: Job, from_us: int, to_us: int) -> ConflictError:

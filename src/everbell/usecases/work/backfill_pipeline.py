@@ -37,7 +37,7 @@ from everbell.usecases.jobs.next_version import TRIES
 from everbell.usecases.runs.repeats import after_storing
 from everbell.usecases.runs.runs import waiting_for_needs
 from everbell.usecases.work import backfill, backfill_checks, backfill_passes
-from everbell.usecases.work.backfill import BackfillRequest, Choice, Filled
+from everbell.usecases.work.backfill import BackfillRequest, Filled
 
 JOBS_MAX = 100
 _UNDER_WAY_OR_DONE = MET | IN_PROGRESS
@@ -55,7 +55,7 @@ class _Plan(NamedTuple):
     """What a request is going to queue: the choice for each job, and the runs of all jobs."""
 
     of_pass: BackfillPass
-    choices: Sequence[Choice]
+    choices: list[Filled]
     runs: Sequence[NewRun]
 
 
@@ -75,7 +75,7 @@ async def run(services: Services, actor: Actor, job: Job, request: BackfillReque
     for _ in range(TRIES):
         plan = await _plan(services, job, request)
         if request.dry_run:
-            return [backfill.planned(choice) for choice in plan.choices]
+            return plan.choices
 
         queued = await queue_work(store, plan.runs, repeats=request.repeats)
         if queued or not await _has_changed(services, plan):
@@ -103,7 +103,7 @@ async def _plan(services: Services, job: Job, request: BackfillRequest) -> _Plan
     new_pass = BackfillPass(job.id, now_us, request.reason, request.repeats)
     of_pass = await backfill_passes.continued(services, new_pass, rows_of_steps)
 
-    choices: dict[int, Choice] = {}
+    choices: dict[int, Filled] = {}
     chosen: set[RunKey] = set()
     runs: list[NewRun] = []
     for step, its_request, rows in zip(steps, requests, rows_of_steps, strict=True):
@@ -123,7 +123,7 @@ async def _plan(services: Services, job: Job, request: BackfillRequest) -> _Plan
         if repeated_us.intersection(choice.slots_us):
             await _warn_of_followers(services, step.job)
 
-        due_runs = backfill.new_runs(choice, of_pass, now_us)
+        due_runs = [backfill.new_run(step.job, slot, of_pass, now_us) for slot in choice.slots]
         runs += _with_waits(step.job, due_runs, needs_of_slots, choices)
         chosen.update(key for _, key in slots)
         choices[step.job.id] = choice
@@ -136,7 +136,7 @@ def _with_waits(
     job: Job,
     runs: Sequence[NewRun],
     needs_of_runs: Sequence[Sequence[Need]],
-    earlier: Mapping[int, Choice],
+    earlier: Mapping[int, Filled],
 ) -> list[NewRun]:
     """Make runs wait for their unmet needs, and for the slots that the ``earlier`` steps run.
 
@@ -190,12 +190,11 @@ async def _results(services: Services, plan: _Plan, queued: int) -> list[Filled]
     return [_result(choice, run_by_slot, done) for choice in plan.choices]
 
 
-def _result(choice: Choice, run_by_slot: Mapping[RunKey, Run], done: set[RunKey]) -> Filled:
-    planned = backfill.planned(choice)
+def _result(choice: Filled, run_by_slot: Mapping[RunKey, Run], done: set[RunKey]) -> Filled:
     slots = []
-    done_count = planned.done
-    waiting_count = planned.waiting
-    for slot in planned.slots:
+    done_count = choice.done
+    waiting_count = choice.waiting
+    for slot in choice.slots:
         key = RunKey(slot.slot_us, choice.job.id)
         if key in run_by_slot:
             slots.append(replace(slot, run=run_by_slot[key]))
@@ -203,16 +202,14 @@ def _result(choice: Choice, run_by_slot: Mapping[RunKey, Run], done: set[RunKey]
             done_count += 1
         else:
             waiting_count += 1
-    return replace(
-        planned, slots=tuple(slots), done=done_count, waiting=waiting_count, started=True
-    )
+    return replace(choice, slots=slots, done=done_count, waiting=waiting_count, started=True)
 
 
 def _check_needs(
     services: Services,
     step: _Step,
     needs_of_slots: Sequence[Sequence[Need]],
-    earlier: Mapping[int, Choice],
+    earlier: Mapping[int, Filled],
 ) -> None:
     """Warn of unmet needs that aren't included. Raises ConflictError for one without a slot."""
     unmet = {

@@ -88,8 +88,14 @@ def next_run(job: Job, work: Work, now_us: int) -> NewRun:
     """Return the run that attempts ended work again. Simultaneous callers get the same key."""
     last = work.last_ended
     retry = due_retry(job, last, next_retry_key(last), work.key, now_us)
-    if last.until_us is None:
-        return retry
-    # `needs` finds a slot only by its scheduled run or a backfill, and would overlook a retry.
-    backfill = replace(retry, key=replace(work.key, trigger_id=backfill_id(1)))
+    return retry if last.until_us is None else as_backfill(retry, work.key)
+
+
+def as_backfill(retry: NewRun, slot: RunKey) -> NewRun:
+    """Turn the retry of a range into the first run of one of its slots.
+
+    ``needs`` finds a slot only by its scheduled run or a backfill, and would overlook a retry.
+    """
+    backfill = replace(retry, key=replace(slot, trigger_id=backfill_id(1)))
+    # The run of a disabled or parked job must stay manual, because no other would start.
     return backfill if retry.trigger == "manual" else replace(backfill, trigger="backfill")

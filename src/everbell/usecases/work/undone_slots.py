@@ -23,8 +23,8 @@ from everbell.core.work.queueing import queue_work
 from everbell.core.work.slots import SlotRules
 from everbell.domain.attempts.retries import has_unasked_check
 from everbell.domain.ledger.why import refusal_advice
-from everbell.domain.run import NewRun, RunKey, Trigger
-from everbell.domain.runs.keys import backfill_id, next_retry_key
+from everbell.domain.run import NewRun, RunKey
+from everbell.domain.runs.keys import next_retry_key
 from everbell.domain.work.retries import due_retry
 from everbell.domain.work.slots import EARLIER, Dismissal, EarlierSlots, UndoneSlot, slot_groups
 from everbell.ports.observer import Change
@@ -45,6 +45,7 @@ from everbell.usecases.work.selection import (
     still_running_text,
     was_edited,
 )
+from everbell.usecases.work.slot_work import as_backfill
 
 _FIRST = Position(job_id=0)
 
@@ -202,12 +203,8 @@ def _new_run(slot: UndoneSlot, now_us: int) -> NewRun:
         return retry_run
 
     # `slot.run` is one row for a whole range of missed or skipped slots, so this slot has no run of
-    # its own to retry. Give it one as a backfill (a first run for a past slot). Dependent jobs find
-    # a slot only by its scheduled run or a backfill, and would overlook a plain retry.
-    key = replace(slot.key, trigger_id=backfill_id(1))
-    # The run of a disabled or parked job must stay manual, because no other would start.
-    trigger: Trigger = "manual" if retry_run.trigger == "manual" else "backfill"
-    return replace(retry_run, key=key, trigger=trigger, reason=f"was {slot.run.state}")
+    # its own to retry.
+    return replace(as_backfill(retry_run, slot.key), reason=f"was {slot.run.state}")
 
 
 async def dismiss(
