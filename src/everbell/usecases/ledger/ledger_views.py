@@ -3,8 +3,6 @@
 from collections.abc import Iterable, Sequence
 from functools import partial
 
-import msgspec
-
 from everbell.domain.job import Job
 from everbell.domain.times import local_text
 from everbell.domain.work.each_slot import as_planned
@@ -69,9 +67,8 @@ def cancelled_backfill(it: Cancelled, *, dry_run: bool) -> BackfillCancelOut:
     return BackfillCancelOut(cancelled=not dry_run, jobs=jobs, more=it.more)
 
 
-def why(it: Why, job: Job) -> WhyOut:
+def why(explanation: Why, job: Job) -> WhyOut:
     """Show why a job ran, or not."""
-    explanation = it
     definition = job.definition if explanation.version is None else explanation.version.definition
     zone = definition.timezone
 
@@ -111,13 +108,12 @@ def why(it: Why, job: Job) -> WhyOut:
         wait=shown_wait,
         # Unlike `facts`, this names policies and other runs only if they are the cause.
         relevant_facts=(*map(": ".join, compared), *explanation.relevant_facts),
-        status=job_status(explanation.status, job) if explanation.status else msgspec.UNSET,
+        status=job_status(explanation.status, job),
     )
 
 
-def verified(it: Verified, stalled: tuple[StallOut, ...] = ()) -> VerifyOut:
+def verified(verification: Verified, stalled: tuple[StallOut, ...] = ()) -> VerifyOut:
     """Show a part of a verification."""
-    verification = it
     return show(
         VerifyOut,
         verification,

@@ -13,7 +13,6 @@ from datetime import UTC, datetime, tzinfo
 from functools import partial
 from typing import NamedTuple
 
-from everbell.core.pipelines.advice import remedies_of
 from everbell.core.pipelines.deadlines import has_open_end
 from everbell.core.pipelines.dependents import dependent_runs
 from everbell.core.pipelines.needed import needing, needs_of, next_slot_us, read_needs, read_slots
@@ -193,11 +192,6 @@ def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:
     day = "" if moment.date() == today else f"{moment:%Y-%m-%d} "
     seconds = f":{moment:%S}" if moment.second else ""
     return f"{day}{moment:%H:%M}{seconds} {moment:%Z}"
-
-
-async def remedy_hint(store: Store, job: Job, run: Run) -> Text:
-    """Return the command that unblocks a run that waits or gave up, or "" if there is none."""
-    return (await remedies_of(store, job, run)).hint
 
 
 async def run_needs(services: Services, actor: Actor, job: Job, run: Run) -> list[Need]:

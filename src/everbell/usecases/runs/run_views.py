@@ -37,9 +37,8 @@ async def runs(services: Services, stored: Sequence[Run]) -> list[RunOut]:
     return [run(row, owners.get(row.key.job_id)) for row in stored]
 
 
-def run(it: Run, job: Job | None, attempts: Sequence[Attempt] | None = None) -> RunOut:
+def run(row: Run, job: Job | None, attempts: Sequence[Attempt] | None = None) -> RunOut:
     """Show a run, with its earlier attempts if they are given."""
-    row = it
     shown_attempts: tuple[AttemptOut, ...] | msgspec.UnsetType = msgspec.UNSET
     if attempts is not None:
         shown_attempts = tuple(show(AttemptOut, attempt) for attempt in attempts)
