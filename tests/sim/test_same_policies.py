@@ -191,7 +191,7 @@ async def test_a_hold_only_pauses_a_retry_if_it_says_so(small, kept, pauses, mon
     assert [run.state for run in await small.rows(job)] == ["claimed" if kept else "queued"]
 
     hold = await holds.add(small.services, LOCAL, "all", pause_retries=pauses)
-    notes = await holds.retry_notes(small.store, hold)
+    notes = await holds.warnings_of(small.services, LOCAL, hold)
     await passes(20)
 
     assert bool(notes) != pauses  # a hold warns of the retries that it lets through

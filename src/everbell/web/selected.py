@@ -75,7 +75,7 @@ async def delete_jobs(visit: Visit) -> Response:
     selected_jobs = await _selected(visit)
 
     async def delete() -> Response:
-        results = await batches.delete(services, actor, selected_jobs, keep=True)
+        results = await batches.delete(services, actor, selected_jobs)
         response = _done(visit, "deleted", results)
         await offer_undo(visit, response, selected_jobs)
         return response

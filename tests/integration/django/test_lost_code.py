@@ -13,8 +13,8 @@ from django.test import Client, modify_settings, override_settings
 
 from everbell.domain.times import US
 from everbell.system import SystemClock
-from everbell.usecases.alerts.alerts import report_stalls
 from everbell.usecases.alerts.coverage import find_gaps
+from everbell.usecases.alerts.health_alerts import report_health
 from support.shop import shop_in
 
 ALERT = "scheduled-jobs-email"
@@ -88,7 +88,7 @@ def an_hour_later(monkeypatch):
 
 @pytest.mark.usefixtures("an_hour_later")
 def test_a_stall_queues_a_mail(client):
-    with_services(lambda services: report_stalls(services, 0))
+    with_services(lambda services: report_health(services, 0))
 
     assert client.runs.list(job=ALERT).first().items
 

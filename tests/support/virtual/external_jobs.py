@@ -7,7 +7,7 @@ from everbell.executors.external import ExternalExecutor
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
-from everbell.usecases.urls import pings
+from everbell.usecases.urls import job_urls, pings
 from support.sim.cluster import SECRET
 
 SLOT_S = 30
@@ -33,5 +33,5 @@ async def make(small, name="backup", *, grace_s=20.0, **given):
 
 async def ping(small, job, kind="success", **more):
     """Report as another machine does."""
-    found = await pings.find_job(small.services, ping_token(SECRET, job))
+    found = await job_urls.find_job(small.services, ping_token(SECRET, job), "ping")
     return await pings.receive(small.services, found, kind, **more)

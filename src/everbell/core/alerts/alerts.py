@@ -242,14 +242,14 @@ async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: in
     examiner = Examiner(store, now_us)
 
     async def is_late_without_pause(candidate: Run) -> bool:
-        return is_late(candidate, job, now_us, await examiner.late_since_us(job, candidate))
+        return is_late(candidate, job, now_us, await examiner.pauses.late_since_us(job, candidate))
 
     if not await is_late_without_pause(run):
         return False
     previous = await _previous_run(store, run)
     if previous is not None and await is_late_without_pause(previous):
         return False
-    return not await examiner.is_drained(job)
+    return not await examiner.pauses.is_drained(job)
 
 
 async def runs_before(store: RunStore, run: Run, count: int) -> list[Run]:

@@ -109,7 +109,8 @@ class Pauses:
     async def late_since_us(self, job: Job, run: Run) -> int:
         """Return when the last pause before a run's start ended; 0 = there was none.
 
-        If the run hasn't started and the pause still lasts, return the current time.
+        The run's delay counts from then: the end of its hold or drain, or the moment when its job
+        was enabled. If the run hasn't started and the pause still lasts, return the current time.
         """
         if run.started_us is None and await self.is_paused(job):
             return self._now_us

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.core.last_runs import last_runs_of
 from everbell.core.lookup import jobs_by_id
 from everbell.domain.job import Job
 from everbell.domain.rights.credentials import ApiKey
@@ -25,7 +24,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import health_views, job_health, server
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.health.unreadable import unreadable_jobs
-from everbell.usecases.jobs import job_status, job_views
+from everbell.usecases.jobs import job_details
 from everbell.usecases.ledger.run_lists import explained_runs, with_explanation
 from everbell.usecases.ledger.run_state import explain_state
 from everbell.usecases.rights import credential_views, credentials
@@ -56,6 +55,9 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     held = await holds.without_retired_jobs(services, actor)
     plans = await planned_holds.list_all(services, actor)
 
+    async def with_status(listed: Sequence[Job]) -> tuple[JobOut, ...]:
+        return tuple(await job_details.show(services, actor, listed, ["status"]))
+
     # The lists are cut, so `totals` has the whole length of each, by its name. The two functions
     # below add an entry whenever they read a list, including in the arguments of `StatusOut`.
     totals: dict[str, int] = {}
@@ -63,7 +65,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     async def jobs(name: str, where: JobFilter) -> tuple[JobOut, ...]:
         page, total = await store.list_jobs(where, Page(limit=JOBS, max_bytes=PAGE_BYTES))
         totals[name] = total
-        return await _with_status(services, actor, page)
+        return await with_status(page)
 
     async def runs(name: str, where: RunFilter) -> list[Run]:
         page = await store.list_runs(where, RUNS)
@@ -86,7 +88,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     parked_ids = {job.id for job in parked}
     unreadable = await unreadable_jobs(store, project_ids, services.offload)
     unlisted = [job for job in unreadable if job.id not in parked_ids]
-    parked += await _with_status(services, actor, unlisted[: JOBS - len(parked)])
+    parked += await with_status(unlisted[: JOBS - len(parked)])
     totals["parked"] = max(totals["parked"], len(parked_ids) + len(unlisted))
 
     return StatusOut(
@@ -109,7 +111,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         failing=await jobs("failing", attention.where),
         attention=await health_views.stalls(services, attention.problems),
         parked=parked,
-        overdue=await _with_status(services, actor, [it.job for it in attention.stalls[:JOBS]]),
+        overdue=await with_status([it.job for it in attention.stalls[:JOBS]]),
         totals=totals,
         server_problems=tuple(
             ServerProblemOut(
@@ -120,16 +122,6 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         expiring_keys=tuple(map(credential_views.credential, await expiring_keys(services, actor))),
         has_uncounted=attention.is_cut,
         undone_slots=await _undone_slots(services, actor),
-    )
-
-
-async def _with_status(services: Services, actor: Actor, jobs: Sequence[Job]) -> tuple[JobOut, ...]:
-    last_runs = await last_runs_of(services.store, jobs, services.clock.now_us())
-    statuses = await job_status.of_jobs(services, jobs, last_runs)
-    shown_jobs = await job_views.jobs(services, actor, jobs, last=last_runs)
-    return tuple(
-        replace(shown, status=job_views.job_status(statuses[job.id], job))
-        for job, shown in zip(jobs, shown_jobs, strict=True)
     )
 
 

@@ -16,6 +16,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.actions import NotifyAction
 from everbell.domain.jobs.declared import deletion_warning
 from everbell.domain.jobs.definition import Definition, needed_names
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.messages import Do, Message
 from everbell.domain.rights.levels import Rights
 from everbell.ports.store import JobFilter, Store
@@ -44,6 +45,11 @@ async def _referring(store: Store, project_ids: tuple[int, ...] | None) -> list[
         needing = await store.needing_jobs(project_id, None, NEEDING_MAX)
         jobs_by_id |= {job.id: job for job in needing if not job.copy_of}
     return [jobs_by_id[job_id] for job_id in sorted(jobs_by_id)]
+
+
+def may_name_jobs(definition: Definition) -> bool:
+    """Return whether a job may name other jobs: in ``then``, in ``needs``, or as an alert."""
+    return bool(definition.then or definition.needs) or kind_of(definition.action).sends_messages
 
 
 def _watched(definition: Definition) -> tuple[str, ...]:

@@ -28,11 +28,11 @@ from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job_draft import Draft
 from everbell.usecases.alerts.alerts import (
     report_runs,
-    starts_on_time,
     sync_configured_alert,
 )
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import unsent_alerts
+from everbell.usecases.health.late_work import is_on_time
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.projects import projects, quotas
@@ -332,12 +332,12 @@ async def test_an_overdue_slot_means_that_jobs_do_not_start_on_time(small):
     await small.job("a", schedule="@every 10s")
     await small.job("of a machine that is off", schedule="@every 10s", run_on="host=laptop")
     await passes(60)
-    assert await starts_on_time(small.services)
+    assert await is_on_time(small.store, small.services.clock.now_us())
 
     crash_node(small)
     await passes(60)
 
-    assert not await starts_on_time(small.services)
+    assert not await is_on_time(small.store, small.services.clock.now_us())
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ async def test_a_retry_waits_for_the_release(small, scope, target, takes_s, dela
     await small.start(job)
     await passes(5)
     hold = await holds.add(small.services, LOCAL, scope, target, pause_retries=True)
-    assert await holds.retry_notes(small.store, hold) == []
+    assert await holds.warnings_of(small.services, LOCAL, hold) == []
     await passes(60)
     assert len(small.calls) == 1
     await holds.release(small.services, LOCAL, hold.id, "skip")
@@ -35,7 +35,7 @@ async def test_without_the_option_a_hold_warns_about_its_pending_retries(small):
         await small.start(await small.job(name, retry=Retry(max=1, delay_s=10)))
     await passes(5)
     hold = await holds.add(small.services, LOCAL, "job", "a")
-    [text] = await holds.retry_notes(small.store, hold)
+    [text] = await holds.warnings_of(small.services, LOCAL, hold)
     assert text.startswith("1 retry is pending")
     await passes(10)
     assert ("a", "work", 2) in small.calls

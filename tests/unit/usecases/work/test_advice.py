@@ -24,7 +24,7 @@ from everbell.domain.run import Outcome
 from everbell.domain.run_input import RunInput
 from everbell.domain.times import US
 from everbell.executors.notify import incident_runs, reader, work_advice
-from everbell.usecases.alerts.alerts import report_stalls
+from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why
@@ -275,7 +275,7 @@ async def test_the_message_about_a_stall_says_why_and_has_no_repair(small):
     await small.start(await small.job("a", run_on="host=off"))
     await passes(601)  # a run that has waited for 600 seconds is a stall
 
-    await report_stalls(small.services)
+    await report_health(small.services)
     await passes(2)
 
     [text] = receivers.texts(A)

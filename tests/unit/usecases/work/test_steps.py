@@ -6,7 +6,7 @@
 import pytest
 
 from everbell.domain.jobs.policies import Misfire, Needs, Then
-from everbell.usecases.alerts.alerts import report_stalls
+from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.runs import runs
 from everbell.usecases.work import undone_work
@@ -135,7 +135,7 @@ async def test_a_manual_run_does_not_work_again_while_a_step_waits(small):
 
     async def recoveries():
         await passes(70)
-        await report_stalls(small.services)
+        await report_health(small.services)
         await passes(310)  # until the alert's next summary
         return sum("works again" in text for text in receivers.texts(A))
 
