@@ -37,6 +37,7 @@ from everbell.domain.alerts.alerts import (
     has_event,
     is_alert,
     is_late,
+    message_run,
     name_of,
     reported_scope,
     scope_of,
@@ -206,15 +207,8 @@ def _runs_of(notice: Notice, period: Period, event_us: int, summary_us: int) -> 
     alert, event, reason = notice
 
     def message(trigger_id: str, due_us: int) -> NewRun:
-        return NewRun(
-            key=RunKey(period.start_us, alert.id, trigger_id),
-            project_id=alert.project_id,
-            version=alert.version,
-            trigger="chain",
-            due_us=due_us,
-            reason=reason,
-            parent=event.run,
-        )
+        key = RunKey(period.start_us, alert.id, trigger_id)
+        return message_run(alert, key, due_us, reason, parent=event.run)
 
     summary = message(SUMMARY, summary_us)
     if period.is_quiet:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from everbell.domain.alerts.alerts import MARGIN_US, action_of, quiet_at
+from everbell.domain.alerts.alerts import MARGIN_US, action_of, message_run, quiet_at
 from everbell.domain.alerts.outages import ReportedOutage
 from everbell.domain.job import Job
 from everbell.domain.remembered import topic
@@ -20,15 +20,9 @@ async def outage_message(store: DefinitionStore, alert: Job, from_us: int, to_us
     stored_end = await store.remember(scope, str(from_us), str(to_us).encode(), to_us)
     outage = ReportedOutage(alert.id, from_us, int(stored_end or to_us))
     quiet = quiet_at(action_of(alert).quiet, alert.definition.timezone, to_us)
-    return NewRun(
-        key=outage.message_key,
-        project_id=alert.project_id,
-        version=alert.version,
-        trigger="chain",
-        due_us=outage.to_us if quiet is None else quiet.end_us + MARGIN_US,
-        reason="after an outage",
-        parent=RunKey(from_us, alert.id).id,  # every message has one; as for a stall, it has no row
-    )
+    due_us = outage.to_us if quiet is None else quiet.end_us + MARGIN_US
+    parent = RunKey(from_us, alert.id).id  # every message has one; as for a stall, it has no row
+    return message_run(alert, outage.message_key, due_us, "after an outage", parent=parent)
 
 
 async def read_outages(store: DefinitionStore, alert_ids: Sequence[int]) -> list[ReportedOutage]:

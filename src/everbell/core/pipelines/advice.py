@@ -15,6 +15,7 @@ This module searches for the slots at which the problem began. For each of them,
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from shlex import quote
 from typing import NamedTuple
@@ -225,69 +226,45 @@ def _waits(run: Run) -> bool:
     return run.state in WAITING and run.started_us is None and has_waited(run)
 
 
+@dataclass(slots=True)
 class _Findings:
     """Collects the advice for single slots, and merges it into one ``Remedies``."""
 
-    def __init__(self, project: str) -> None:
-        self._project = project
-        self._slot_by_command: dict[Text, int] = {}
-        self._selections: list[Selection] = []
-        self._series_starts_us: list[int] = []
-        self._needs_since = False
-        self._cause_by_job: dict[int, Need] = {}
-        self._obstacle = ""
+    project: str
+    slot_by_command: dict[Text, int] = field(default_factory=dict)
+    """The commands for the slots that the shared `failed retry` won't repeat."""
+    selections: list[Selection] = field(default_factory=list)
+    """The slots of the shared `failed retry`."""
+    series_starts_us: list[int] = field(default_factory=list)
+    """When the current series of failures began, for each of those slots."""
+    needs_since: bool = False
+    """Whether each slot counts for one of their jobs, or for a job that waits for them.
 
-    @property
-    def has_obstacle(self) -> bool:
-        """Whether the search has met a job that no command repairs."""
-        return bool(self._obstacle)
-
-    def add_obstacle(self, need: Need) -> None:
-        """Note a job that no command repairs. Only the first is reported."""
-        if not self._obstacle:
-            self._obstacle = quote(need.job) + project_flag(self._project)
-
-    def add_cause(self, need: Need) -> None:
-        """Note a broken slot. Only the first of each job is reported."""
-        self._cause_by_job.setdefault(need.job_id, need)
-
-    def add_single_command(self, command: Text, slot_us: int) -> None:
-        """Add the command for a slot that the shared `failed retry` won't repeat."""
-        self._slot_by_command.setdefault(command, slot_us)
-
-    def add_selection(self, selection: Selection) -> None:
-        """Add a slot to the shared `failed retry`."""
-        self._selections.append(selection)
-
-    def add_series(self, start_us: int, jobs: Sequence[Job]) -> None:
-        """Note when the current series of failures began for a slot of the shared `failed retry`.
-
-        ``jobs`` are the slot's job and those that wait for it. If each slot of one of them counts,
-        not just its latest, the command would also repeat failures from before the last success. A
-        user may have done that work in another way, so ``--since`` limits it to the earliest
-        series.
-        """
-        self._series_starts_us.append(start_us)
-        if any(each_slot_counts(job.definition) for job in jobs):
-            self._needs_since = True
+    The command would then also repeat failures from before the last success. A user may have done
+    that work in another way, so ``--since`` limits it to the earliest series.
+    """
+    cause_by_job: dict[int, Need] = field(default_factory=dict)
+    """The first broken slot of each job."""
+    obstacle: str = ""
+    """The first job that no command repairs; see ``Remedies``."""
 
     def repair(self) -> Remedies:
         """Return the result. A retry with ``--downstream`` replaces the same one without it."""
-        by_slot = sorted(self._slot_by_command, key=self._slot_by_command.__getitem__)
+        by_slot = sorted(self.slot_by_command, key=self.slot_by_command.__getitem__)
 
         # Merge the selections into one `failed retry`. It follows needs in both directions, so one
         # `--job` reaches the others. We name the first: it is a cause, so the command also reaches
         # any further jobs that have waited for it.
-        first_job = self._selections[0].job if self._selections else None
-        selection = covering(first_job, self._selections)
-        if selection is not None and self._needs_since:
-            selection = selection._replace(since_us=min(self._series_starts_us))
+        first_job = self.selections[0].job if self.selections else None
+        selection = covering(first_job, self.selections)
+        if selection is not None and self.needs_since:
+            selection = selection._replace(since_us=min(self.series_starts_us))
         return Remedies(
-            project=self._project,
+            project=self.project,
             commands=tuple(line for line in by_slot if f"{line} --downstream" not in by_slot),
             selection=selection,
-            obstacle=self._obstacle,
-            causes=tuple(self._cause_by_job.values()),
+            obstacle=self.obstacle,
+            causes=tuple(self.cause_by_job.values()),
         )
 
 
@@ -337,7 +314,7 @@ class _Search:
         # If no command for its needs retries a run that gave up, it needs its own. But a retry is
         # of no use behind a job that no command repairs, because it would only wait again. We don't
         # track which runs are behind that job, so any obstacle found so far counts.
-        if has_given_up(run) and not has_downstream and not self.findings.has_obstacle:
+        if has_given_up(run) and not has_downstream and not self.findings.obstacle:
             advice = await self.add_command(job, run, run.key.slot_us, (), needs_downstream=True)
             has_downstream = advice.has_downstream
         self._followed[visit] = has_downstream
@@ -354,7 +331,7 @@ class _Search:
             return await self.follow_needs(job, run, needs_downstream=needs_downstream)
 
         if need.state in BROKEN:
-            self.findings.add_cause(need)
+            self.findings.cause_by_job.setdefault(need.job_id, need)
         if need.state in BROKEN and need.slot_us is not None:
             needs_downstream = needs_downstream or self._mode is _Mode.LATER
             advice = await self.add_command(
@@ -365,8 +342,8 @@ class _Search:
 
         # No command helps. Unless the slot is under way or was skipped on purpose, point the user
         # to `everbell why` for that job, which may be disabled, for example.
-        if need.state not in {"queued", "running", "skipped"}:
-            self.findings.add_obstacle(need)
+        if need.state not in {"queued", "running", "skipped"} and not self.findings.obstacle:
+            self.findings.obstacle = quote(need.job) + project_flag(self._project)
         return False
 
     async def add_command(
@@ -384,13 +361,15 @@ class _Search:
             job, run, origin, self._project, needed_us=slot_us, downstream=needs_downstream
         )
         if origin == "slot" and advice.selection is not None:
-            self.findings.add_selection(advice.selection)
+            self.findings.selections.append(advice.selection)
             # An alert sets its own `--since`, from the first slot of its incident.
             if self._mode is not _Mode.LATER:
                 start_us = await incident_start_us(self._store, job, slot_us)
-                self.findings.add_series(start_us, [job, *waiters])
+                self.findings.series_starts_us.append(start_us)
+                if any(each_slot_counts(one.definition) for one in (job, *waiters)):
+                    self.findings.needs_since = True
         elif advice.command:
-            self.findings.add_single_command(advice.command, slot_us)
+            self.findings.slot_by_command.setdefault(advice.command, slot_us)
         return advice
 
     async def _origin(self, job: Job, run: Run | None, waiters: Sequence[Job]) -> Origin:

@@ -22,7 +22,7 @@ from everbell.domain.questions import Doubt
 from everbell.domain.remembered import topic
 from everbell.domain.rights import passwords
 from everbell.domain.rights.access import ROLES
-from everbell.domain.rights.credentials import Creator, PersonCredential
+from everbell.domain.rights.credentials import Creator, Credential, PersonCredential
 from everbell.domain.rights.levels import Scope
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.domain.times import US
@@ -135,16 +135,21 @@ async def _named(services: Services, name: str) -> PersonCredential | None:
     return person if isinstance(person, PersonCredential) and not person.archived else None
 
 
+async def _with_key(services: Services, key: int | str) -> Credential | None:
+    """Return the credential with an id or a person's name. It may be archived, or of any kind."""
+    if isinstance(key, str):
+        return await services.store.find_credential(key_of(services, key))
+    try:
+        return await services.store.get_credential(key)
+    except NotFoundError:
+        return None
+
+
 async def get(services: Services, actor: Actor, key: int | str) -> PersonCredential:
     """Return a person by id or name. Raises ForbiddenError, NotFoundError."""
     actor.require_administrator("manage people")
     key = as_key(key)
-    try:
-        person = await (
-            _named(services, key) if isinstance(key, str) else services.store.get_credential(key)
-        )
-    except NotFoundError:
-        person = None
+    person = await _with_key(services, key)
     if person is None or person.kind != "person" or person.archived:
         raise NotFoundError(
             f"no person {str(key)[:80]!r}", hint=not_on_pages(t"see `{Do('person list')}`")
@@ -238,15 +243,8 @@ async def find_removed(services: Services, actor: Actor, key: int | str) -> Crea
     A person who is present hides a removed one with the same name.
     """
     actor.require_administrator("manage people")
-    store = services.store
     key = as_key(key)
-    try:
-        if isinstance(key, str):
-            person = await store.find_credential(key_of(services, key))
-        else:
-            person = await store.get_credential(key)
-    except NotFoundError:
-        person = None
+    person = await _with_key(services, key)
     if person is not None:
         return as_source(person) if person.kind == "person" and person.archived else None
 
@@ -261,7 +259,7 @@ async def find_removed(services: Services, actor: Actor, key: int | str) -> Crea
         if is_wanted:
             return creator
     if isinstance(key, int):
-        for _, _, name in await store.recall([topic("name", "person", key)]):
+        for _, _, name in await services.store.recall([topic("name", "person", key)]):
             return _source(key, name.decode())
     return None
 

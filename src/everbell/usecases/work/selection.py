@@ -19,6 +19,7 @@ from everbell.core.work.runs import work_key
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.hint_codes import cancel_hint, restated, with_hint
 from everbell.domain.job import Job
+from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.messages import Do, Text
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.states import FINAL
@@ -174,6 +175,14 @@ def still_running_text(retries: Sequence[Run]) -> Text:
     more = f" and {len(retries) - NAMED_MAX:,} more" if len(retries) > NAMED_MAX else ""
     hint = restated(t"`{Do('run cancel')}` stops them", "you can cancel each on its page")
     return with_hint(f"the retries {ids}{more} are still running", hint)
+
+
+def warn_of_refusals(services: Services, retried: Iterable[tuple[Run, Job]]) -> None:
+    """Say what helps against "429 Too Many Requests", because all retries are due at once."""
+    # This names no job, because thousands of one-time jobs may call the same receiver.
+    texts = {refusal_advice(run, job.definition) for run, job in retried}
+    for advice in sorted(texts - {""}):
+        services.warn(advice)
 
 
 async def was_edited(store: DefinitionStore, read_jobs: Iterable[Job]) -> bool:

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from everbell.core.work.queueing import queue_work
 from everbell.core.work.slots import SlotRules
 from everbell.domain.attempts.retries import has_unasked_check
-from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.keys import next_retry_key
 from everbell.domain.work.retries import due_retry
@@ -43,6 +42,7 @@ from everbell.usecases.work.selection import (
     by_project,
     cancel_waiting_retries,
     still_running_text,
+    warn_of_refusals,
     was_edited,
 )
 from everbell.usecases.work.slot_work import as_backfill
@@ -89,10 +89,7 @@ async def retry(
     waiting = await _with_rights_checked(services, actor, waiting, include)
     chosen = [slot for slot in waiting if slot.obstacle is None]
 
-    # All retries become due at once. Warn if they would hit a server that has already answered
-    # "429 Too Many Requests".
-    for advice in sorted({refusal_advice(slot.run, slot.job.definition) for slot in chosen} - {""}):
-        services.warn(advice)
+    warn_of_refusals(services, ((slot.run, slot.job) for slot in chosen))
 
     # For the report only, count the earlier slots that we aren't going to run. If the user gave a
     # start time, count from there for every selected job. Otherwise count only for the jobs being

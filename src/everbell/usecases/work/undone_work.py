@@ -26,7 +26,6 @@ from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.hint_codes import not_on_pages, with_hint
 from everbell.domain.job import Job
-from everbell.domain.ledger.why import refusal_advice
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import NewRun, RunKey
 from everbell.domain.runs.expiry import expiry_us
@@ -52,6 +51,7 @@ from everbell.usecases.work.selection import (
     by_project,
     cancel_waiting_retries,
     still_running_text,
+    warn_of_refusals,
     was_edited,
     work_filter,
 )
@@ -188,7 +188,7 @@ async def _retry_listed(
     ]
     retrying = len(page) - len(waiting)
     chosen, left_out = await _choose(store, actor, waiting, include)
-    _warn_of_refusals(services, chosen)
+    warn_of_refusals(services, ((work.run, job) for job, work in chosen))
     if dry_run or not chosen:
         return Handled(len(chosen), next_cursor, left_out, retrying)
 
@@ -213,14 +213,6 @@ async def _retry_listed(
     if queued < len(chosen) and await was_edited(store, [job for job, _ in chosen]):
         return Handled(queued, cursor)
     return Handled(queued, next_cursor, left_out, retrying + len(chosen) - queued)
-
-
-def _warn_of_refusals(services: Services, chosen: Sequence[tuple[Job, FailedWork]]) -> None:
-    """Say what helps against the status 429, because all retries are due at once."""
-    # This names no job, because thousands of one-time jobs may call the same receiver.
-    texts = {refusal_advice(work.run, job.definition) for job, work in chosen}
-    for advice in sorted(texts - {""}):
-        services.warn(advice)
 
 
 async def dismiss(
