@@ -3,7 +3,8 @@
 Use cases and the engine share these functions. They check no rights, and all raise StoreError.
 """
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from contextlib import aclosing
 
 from msgspec.structs import replace
 
@@ -61,7 +62,7 @@ async def jobs_by_id(store: DefinitionStore, ids: Iterable[int]) -> dict[int, Jo
 
 async def job_pages(
     store: DefinitionStore, where: JobFilter, limit: int = 1000
-) -> AsyncIterator[list[Job]]:
+) -> AsyncGenerator[list[Job]]:
     """Yield the jobs that match, in order of id, as pages of limited size."""
     size = Page(limit=limit, max_bytes=PAGE_BYTES, most_counted=1)  # the total isn't needed
     while True:
@@ -74,9 +75,11 @@ async def job_pages(
 
 async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Job]:
     """Yield all jobs that match, in order of id."""
-    async for page in job_pages(store, where):
-        for job in page:
-            yield job
+    # A caller may stop early. The event loop then closes only this generator, not the inner one.
+    async with aclosing(job_pages(store, where)) as pages:
+        async for page in pages:
+            for job in page:
+                yield job
 
 
 async def all_runs(store: RunStore, where: RunFilter, page_rows: int) -> AsyncIterator[Run]:

@@ -14,7 +14,7 @@ and give all of its slots the periods of the current schedule.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from itertools import pairwise
 
 from msgspec.structs import replace
@@ -89,7 +89,7 @@ class Filled(Record, frozen=True):
     """
 
     job: Job
-    slots: Sequence[Slot]
+    slots: tuple[Slot, ...]
     done: int
     waiting: int
     more: int
@@ -192,7 +192,7 @@ async def choose(
         chosen = await _with_current_periods(services, job, request, chosen)
 
     more = len(needed) - len(chosen)
-    return Filled(job=job, slots=chosen, done=done, waiting=waiting, more=more)
+    return Filled(job=job, slots=tuple(chosen), done=done, waiting=waiting, more=more)
 
 
 def _slots(job: Job, request: BackfillRequest) -> list[int]:

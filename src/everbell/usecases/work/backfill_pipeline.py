@@ -202,7 +202,7 @@ def _result(choice: Filled, run_by_slot: Mapping[RunKey, Run], done: set[RunKey]
             done_count += 1
         else:
             waiting_count += 1
-    return replace(choice, slots=slots, done=done_count, waiting=waiting_count, started=True)
+    return replace(choice, slots=tuple(slots), done=done_count, waiting=waiting_count, started=True)
 
 
 def _check_needs(

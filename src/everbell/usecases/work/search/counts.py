@@ -15,14 +15,14 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from everbell.core.lookup import find_job, job_pages
+from everbell.core.lookup import find_job
 from everbell.core.work.slots import SlotRules
 from everbell.domain.errors import LimitError
 from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import followers
 from everbell.domain.work.counts import UndoneSlots
 from everbell.domain.work.slots import UndoneSlot
-from everbell.ports.store import DefinitionStore, JobFilter, Page
+from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import WAIT_S, Pause
 from everbell.usecases.work.search.candidates import read_candidates
@@ -112,16 +112,21 @@ async def _jobs_whose_slots_may_count(
     The database does the filtering, so other jobs aren't loaded and don't count towards JOBS_MAX.
     """
     remaining = JobFilter(project_ids=project_ids, retired=False)
+    # We don't need the total number of jobs; `most_counted=1` keeps the store from counting them.
+    page = Page(limit=PAGE, max_bytes=PAGE_BYTES, most_counted=1)
     while True:
         # If few jobs match, one query could scan all definitions without a pause. So find the job
         # that is SEARCHED places ahead, and search only up to it. If there is none, search the
         # rest.
         last, _ = await store.list_jobs(remaining, Page(limit=1, offset=SEARCHED, most_counted=1))
         where = replace(remaining, each_slot_may_count=True, up_to=last[0].id if last else None)
-        async for jobs in job_pages(store, where, PAGE):
+        while True:
+            jobs, _ = await store.list_jobs(where, page)
             await pause()
+            if not jobs:
+                break
             yield jobs
-        await pause()
+            where = replace(where, after=jobs[-1].id)
         if not last:
             return
         remaining = replace(remaining, after=last[0].id)
