@@ -37,6 +37,7 @@ from everbell.domain.alerts.alerts import (
     has_event,
     is_alert,
     is_late,
+    message_run,
     name_of,
     reported_scope,
     scope_of,
@@ -206,15 +207,8 @@ def _runs_of(notice: Notice, period: Period, event_us: int, summary_us: int) -> 
     alert, event, reason = notice
 
     def message(trigger_id: str, due_us: int) -> NewRun:
-        return NewRun(
-            key=RunKey(period.start_us, alert.id, trigger_id),
-            project_id=alert.project_id,
-            version=alert.version,
-            trigger="chain",
-            due_us=due_us,
-            reason=reason,
-            parent=event.run,
-        )
+        key = RunKey(period.start_us, alert.id, trigger_id)
+        return message_run(alert, key, due_us, reason, parent=event.run)
 
     summary = message(SUMMARY, summary_us)
     if period.is_quiet:
@@ -242,14 +236,14 @@ async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: in
     examiner = Examiner(store, now_us)
 
     async def is_late_without_pause(candidate: Run) -> bool:
-        return is_late(candidate, job, now_us, await examiner.late_since_us(job, candidate))
+        return is_late(candidate, job, now_us, await examiner.pauses.late_since_us(job, candidate))
 
     if not await is_late_without_pause(run):
         return False
     previous = await _previous_run(store, run)
     if previous is not None and await is_late_without_pause(previous):
         return False
-    return not await examiner.is_drained(job)
+    return not await examiner.pauses.is_drained(job)
 
 
 async def runs_before(store: RunStore, run: Run, count: int) -> list[Run]:

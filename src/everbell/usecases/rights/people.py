@@ -22,7 +22,7 @@ from everbell.domain.questions import Doubt
 from everbell.domain.remembered import topic
 from everbell.domain.rights import passwords
 from everbell.domain.rights.access import ROLES
-from everbell.domain.rights.credentials import Creator, PersonCredential
+from everbell.domain.rights.credentials import Creator, Credential, PersonCredential
 from everbell.domain.rights.levels import Scope
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.domain.times import US
@@ -69,11 +69,6 @@ def _pepper(services: Services) -> bytes:
     return derive_cluster_secret(services.secret_key, "person/password")
 
 
-def _require_administrator(actor: Actor) -> None:
-    actor.require("admin")
-    actor.require_all_projects("manage people")
-
-
 async def _scopes(services: Services, role: str, project_id: int | None) -> tuple[Scope, ...]:
     if role not in ROLES:
         raise ValidationError.of(FieldProblem("/role", f"is not one of {', '.join(ROLES)}"))
@@ -100,7 +95,7 @@ async def invite(
     services: Services, actor: Actor, name: str, role: str, project: int | str | None = None
 ) -> Invitation:
     """Add a person. Raises ForbiddenError, ValidationError, NotFoundError, ConflictError."""
-    _require_administrator(actor)
+    actor.require_administrator("manage people")
     problems = name_problems(name)
     if name.casefold() in {LOCAL.name, MACHINES.name} or looks_like_id(name):
         problems += (FieldProblem("/name", "is reserved, or looks like an id"),)
@@ -140,16 +135,21 @@ async def _named(services: Services, name: str) -> PersonCredential | None:
     return person if isinstance(person, PersonCredential) and not person.archived else None
 
 
+async def _with_key(services: Services, key: int | str) -> Credential | None:
+    """Return the credential with an id or a person's name. It may be archived, or of any kind."""
+    if isinstance(key, str):
+        return await services.store.find_credential(key_of(services, key))
+    try:
+        return await services.store.get_credential(key)
+    except NotFoundError:
+        return None
+
+
 async def get(services: Services, actor: Actor, key: int | str) -> PersonCredential:
     """Return a person by id or name. Raises ForbiddenError, NotFoundError."""
-    _require_administrator(actor)
+    actor.require_administrator("manage people")
     key = as_key(key)
-    try:
-        person = await (
-            _named(services, key) if isinstance(key, str) else services.store.get_credential(key)
-        )
-    except NotFoundError:
-        person = None
+    person = await _with_key(services, key)
     if person is None or person.kind != "person" or person.archived:
         raise NotFoundError(
             f"no person {str(key)[:80]!r}", hint=not_on_pages(t"see `{Do('person list')}`")
@@ -159,7 +159,7 @@ async def get(services: Services, actor: Actor, key: int | str) -> PersonCredent
 
 async def list_all(services: Services, actor: Actor) -> list[PersonCredential]:
     """Return all people by name. Raises ForbiddenError."""
-    _require_administrator(actor)
+    actor.require_administrator("manage people")
     people = await all_people(services.store)
     return sorted(
         (person for person in people if not person.archived),
@@ -242,16 +242,9 @@ async def find_removed(services: Services, actor: Actor, key: int | str) -> Crea
 
     A person who is present hides a removed one with the same name.
     """
-    _require_administrator(actor)
-    store = services.store
+    actor.require_administrator("manage people")
     key = as_key(key)
-    try:
-        if isinstance(key, str):
-            person = await store.find_credential(key_of(services, key))
-        else:
-            person = await store.get_credential(key)
-    except NotFoundError:
-        person = None
+    person = await _with_key(services, key)
     if person is not None:
         return as_source(person) if person.kind == "person" and person.archived else None
 
@@ -266,7 +259,7 @@ async def find_removed(services: Services, actor: Actor, key: int | str) -> Crea
         if is_wanted:
             return creator
     if isinstance(key, int):
-        for _, _, name in await store.recall([topic("name", "person", key)]):
+        for _, _, name in await services.store.recall([topic("name", "person", key)]):
             return _source(key, name.decode())
     return None
 

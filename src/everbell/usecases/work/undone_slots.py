@@ -22,9 +22,8 @@ from msgspec.structs import replace
 from everbell.core.work.queueing import queue_work
 from everbell.core.work.slots import SlotRules
 from everbell.domain.attempts.retries import has_unasked_check
-from everbell.domain.ledger.why import refusal_advice
-from everbell.domain.run import NewRun, RunKey, Trigger
-from everbell.domain.runs.keys import backfill_id, next_retry_key
+from everbell.domain.run import NewRun, RunKey
+from everbell.domain.runs.keys import next_retry_key
 from everbell.domain.work.retries import due_retry
 from everbell.domain.work.slots import EARLIER, Dismissal, EarlierSlots, UndoneSlot, slot_groups
 from everbell.ports.observer import Change
@@ -43,8 +42,10 @@ from everbell.usecases.work.selection import (
     by_project,
     cancel_waiting_retries,
     still_running_text,
+    warn_of_refusals,
     was_edited,
 )
+from everbell.usecases.work.slot_work import as_backfill
 
 _FIRST = Position(job_id=0)
 
@@ -88,10 +89,7 @@ async def retry(
     waiting = await _with_rights_checked(services, actor, waiting, include)
     chosen = [slot for slot in waiting if slot.obstacle is None]
 
-    # All retries become due at once. Warn if they would hit a server that has already answered
-    # "429 Too Many Requests".
-    for advice in sorted({refusal_advice(slot.run, slot.job.definition) for slot in chosen} - {""}):
-        services.warn(advice)
+    warn_of_refusals(services, ((slot.run, slot.job) for slot in chosen))
 
     # For the report only, count the earlier slots that we aren't going to run. If the user gave a
     # start time, count from there for every selected job. Otherwise count only for the jobs being
@@ -202,12 +200,8 @@ def _new_run(slot: UndoneSlot, now_us: int) -> NewRun:
         return retry_run
 
     # `slot.run` is one row for a whole range of missed or skipped slots, so this slot has no run of
-    # its own to retry. Give it one as a backfill (a first run for a past slot). Dependent jobs find
-    # a slot only by its scheduled run or a backfill, and would overlook a plain retry.
-    key = replace(slot.key, trigger_id=backfill_id(1))
-    # The run of a disabled or parked job must stay manual, because no other would start.
-    trigger: Trigger = "manual" if retry_run.trigger == "manual" else "backfill"
-    return replace(retry_run, key=key, trigger=trigger, reason=f"was {slot.run.state}")
+    # its own to retry.
+    return replace(as_backfill(retry_run, slot.key), reason=f"was {slot.run.state}")
 
 
 async def dismiss(
