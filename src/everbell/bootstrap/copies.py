@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 from everbell import presence
-from everbell.bootstrap.storage import database_file, rqlite_client
+from everbell.bootstrap.storage import closing, database_file, rqlite_client
 from everbell.config.loader import Loaded
 from everbell.stores.sqlite import backup
 from everbell.stores.sqlite.scratch import scratch_directory
@@ -106,10 +106,7 @@ def database_copy(loaded: Loaded, directory: Path) -> Iterator[Path]:
 
 def _with_rqlite[T](loaded: Loaded, operation: Callable[[rqlite.Client], Awaitable[T]]) -> T:
     async def call() -> T:
-        client = rqlite_client(loaded.settings, Path(loaded.directory))
-        try:
+        async with closing(rqlite_client(loaded.settings, Path(loaded.directory))) as client:
             return await operation(client)
-        finally:
-            await client.close()
 
     return asyncio.run(call())

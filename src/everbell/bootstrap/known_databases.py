@@ -6,7 +6,9 @@ key and a database that has vanished, instead of silently starting with an empty
 """
 
 import asyncio
+import contextlib
 import os
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 from everbell import presence
@@ -15,6 +17,7 @@ from everbell.bootstrap.storage import (
     POSTGRES_SCHEMES,
     RQLITE_SCHEMES,
     check_server,
+    closing,
     database_file,
     open_store,
 )
@@ -28,10 +31,7 @@ from everbell.config.secrets import (
 )
 from everbell.domain import meta_keys
 from everbell.domain.database.upgrade import Announce
-from everbell.domain.errors import (
-    DatabaseMissing,
-    EverbellError,
-)
+from everbell.domain.errors import DatabaseMissing
 from everbell.domain.messages import Do, Message
 from everbell.domain.secrets.secrets import key_check
 from everbell.system import SystemClock, SystemEntropy
@@ -55,6 +55,7 @@ def database_exists(loaded: Loaded) -> bool:
     return presence.exists(path) and path.stat().st_size > 0
 
 
+@contextlib.asynccontextmanager
 async def open_checked(
     loaded: Loaded,
     secrets: Secrets,
@@ -62,8 +63,8 @@ async def open_checked(
     create: bool = False,
     upgrade: Announce | None = None,
     is_brief: bool = False,
-) -> Store:
-    """Open the database and check that it belongs to the secret key.
+) -> AsyncIterator[Store]:
+    """Open the database for a block, and check that it belongs to the secret key.
 
     With ``create``, a missing database is created; otherwise it raises DatabaseMissing, with a hint
     how to recover it. Raises ConfigError if the database was created with another key.
@@ -77,17 +78,14 @@ async def open_checked(
 
     # The first process to open the database stores the check value of its key.
     expected_check = key_check(secrets.key)
-    try:
+    async with closing(store):
         stored_check = await store.read_current_meta(meta_keys.SECRET_CHECK)
         if not stored_check:
             stored_check = await store.insert_meta(meta_keys.SECRET_CHECK, expected_check)
         if stored_check != expected_check:
             raise wrong_key(loaded.secrets_home, os.environ, secrets.key, stored_check)
         await make_default(store, SystemClock(), SystemEntropy())
-    except EverbellError:
-        await store.close()
-        raise
-    return store
+        yield store
 
 
 def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseMissing:

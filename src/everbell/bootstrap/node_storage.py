@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from everbell import queues
 from everbell.bootstrap import left_behind, originals
 from everbell.bootstrap.known_databases import open_checked, remember
+from everbell.bootstrap.storage import closing
 from everbell.config import published_key
 from everbell.config.file_facts import is_unused
 from everbell.config.loader import Loaded, without_password
@@ -53,16 +54,13 @@ async def draft_store(loaded: Loaded, secrets: Secrets) -> AsyncIterator[Store]:
     ``everbell init`` creates an admin key, but a cluster has no database until its nodes run. So
     new credentials are saved in the secrets file, and ``open_connections`` stores them later.
     """
-    store: Store = SqliteStore.in_memory()
-    await make_default(store, SystemClock(), SystemEntropy())
-    await _add_credentials(store, map(from_row, secrets.credentials))
-    try:
+    async with closing(SqliteStore.in_memory()) as store:
+        await make_default(store, SystemClock(), SystemEntropy())
+        await _add_credentials(store, map(from_row, secrets.credentials))
         yield store
         credentials = await all_keys(store)
         if len(credentials) > len(secrets.credentials):
             save_credentials(loaded.secrets_home, credentials)
-    finally:
-        await store.close()
 
 
 async def _keys_of_unused_file(loaded: Loaded, secrets: Secrets) -> list[ApiKey]:
@@ -70,13 +68,10 @@ async def _keys_of_unused_file(loaded: Loaded, secrets: Secrets) -> list[ApiKey]
     path = Path(loaded.directory, left_behind.DEFAULT_FILE)
     if not is_unused(path):
         return []
-    store = await SqliteStore.open_read_only_file(path)
-    try:
+    async with closing(await SqliteStore.open_read_only_file(path)) as store:
         if await store.read_meta(meta_keys.SECRET_CHECK) != key_check(secrets.key):
             return []
         return await all_keys(store)
-    finally:
-        await store.close()
 
 
 async def _add_credentials(store: DefinitionStore, credentials: Iterable[Credential]) -> None:
@@ -101,14 +96,11 @@ async def open_connections(
     is_known = bool(secrets.database_id(loaded.settings.database.url))
     is_new_member = bool(loaded.settings.cluster.members) and not is_known
     may_create = create or is_new_member
-    store = await open_checked(loaded, secrets, create=may_create, upgrade=log.warning)
     redis = loaded.settings.redis
-    try:
+    async with open_checked(loaded, secrets, create=may_create, upgrade=log.warning) as store:
         await _prepare_for_node(store, loaded, secrets, is_new_member=is_new_member)
         async with queues.opened(redis, SystemClock(), process_id, loaded.directory) as parts:
             yield store, parts
-    finally:
-        await store.close()
 
 
 def copy_refusal(loaded: Loaded, original: Path | None = None) -> ConfigError:

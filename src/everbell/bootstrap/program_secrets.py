@@ -7,7 +7,7 @@ from pathlib import Path
 
 from everbell import presence
 from everbell.bootstrap import release_directories
-from everbell.bootstrap.storage import open_store
+from everbell.bootstrap.storage import closing, open_store
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import (
     Secrets,
@@ -101,7 +101,7 @@ async def read_or_create_key(loaded: Loaded, *, create: bool = False) -> Secrets
     """
     upgrade = log.warning if create else None
     store = await open_store(loaded.settings, loaded.directory, create=create, upgrade=upgrade)
-    try:
+    async with closing(store):
         is_used = await store.read_current_meta(meta_keys.SECRET_CHECK)
         key = await store.read_current_meta(meta_keys.SECRET_KEY)
         if is_used and not key:
@@ -111,5 +111,3 @@ async def read_or_create_key(loaded: Loaded, *, create: bool = False) -> Secrets
             raise ConfigError(message, hint=hint)
         new_key = new_secret_key(SystemEntropy().token_bytes(32))
         return Secrets(secret_key=key or await store.insert_meta(meta_keys.SECRET_KEY, new_key))
-    finally:
-        await store.close()

@@ -175,8 +175,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
 
 async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
     entropy = SystemEntropy()
-    store = await open_checked(loaded, require_secrets(loaded.secrets_home), upgrade=note)
-    try:
+    async with open_checked(loaded, require_secrets(loaded.secrets_home), upgrade=note) as store:
         now_us = SystemClock().now_us()
         living = [
             node for node in await store.list_nodes() if node.state in LIVING and not node.is_agent
@@ -186,8 +185,6 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
             raise ConflictError(message, hint=t"stop all nodes first: `{Do('stop')}`")
         secrets = save_encryption_key(loaded.secrets_home, new_secret_key(entropy.token_bytes(32)))
         return await change_key(store, secrets.keys_of_values, entropy), secrets
-    finally:
-        await store.close()
 
 
 @secret.command("delete")
