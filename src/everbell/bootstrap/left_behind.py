@@ -15,6 +15,7 @@ from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
 
+from everbell import presence
 from everbell.config.file_facts import read_file_facts
 from everbell.config.last_database import LastDatabase, read_last_database, write_last_database
 from everbell.config.loader import Loaded, without_password
@@ -271,22 +272,14 @@ def refuse_unused_default(loaded: Loaded, on_warning: Callable[[str], None]) -> 
         return  # opening the file fails, and that error says where the data went
     forget = f"if that database is obsolete, delete {Path(loaded.directory, LAST_DATABASE)}"
     last_file = _file(loaded, last.url)
-    if last_file is not None and _is_gone(last_file):
+    # A file in another user's directory may well exist.
+    if last_file and not presence.is_unknown(last_file) and not presence.exists(last_file):
         on_warning(f"the node here last used {last.url}, which no longer exists; {forget}")
         return
     hint = f"{_NAME_IT}; {forget}"
     if facts is not None:
         hint += f"; to use the file anyway, set that variable to sqlite:///{DEFAULT_FILE}"
     raise ConfigError(f"no database is named, but the node here last used {last.url}", hint=hint)
-
-
-def _is_gone(file: Path) -> bool:
-    try:
-        file.stat()
-    except OSError as error:
-        # A file in another user's directory may well exist.
-        return isinstance(error, FileNotFoundError | NotADirectoryError)
-    return False
 
 
 def of_directory(loaded: Loaded) -> LeftBehind | None:

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Sequence
+from functools import partial
 
 lazy from starlette.applications import Starlette
 
@@ -28,20 +29,19 @@ def create_api(node: AssembledNode) -> Starlette:
     """Return the API and the dashboard of a node, with ``/metrics`` if it is enabled."""
     engine = node.engine
     services = node.services
-    instruments = node.instruments
-    offload = node.offload
-
-    def ready() -> str:
-        return not_ready_reason(engine)
-
-    pages = dashboard_routes(services, offload)
-    metrics = instruments.metrics
+    pages = dashboard_routes(services, node.offload)
+    new_app = partial(
+        create_app,
+        services,
+        ready=partial(not_ready_reason, engine),
+        notices=engine.notices,
+        offload=node.offload,
+    )
+    metrics = node.instruments.metrics
     # `app` is assigned below. The lambda is only called later, when metrics are requested.
-    exposition = instruments.exposition(lambda: _reading(engine, app), __version__)
+    exposition = node.instruments.exposition(lambda: _reading(engine, app), __version__)
     if metrics is None or exposition is None:
-        app = create_app(
-            services, ready=ready, notices=engine.notices, extra_routes=pages, offload=offload
-        )
+        app = new_app(extra_routes=pages)
         return app
 
     def is_database_down() -> bool:
@@ -56,14 +56,7 @@ def create_api(node: AssembledNode) -> Starlette:
         return exposition.text(accept, jobs)
 
     route = metrics_route(services, render, is_database_down)
-    app = create_app(
-        services,
-        ready=ready,
-        notices=engine.notices,
-        answered=metrics.answered,
-        extra_routes=[route, *pages],
-        offload=offload,
-    )
+    app = new_app(extra_routes=[route, *pages], answered=metrics.answered)
     return app
 
 

@@ -1,16 +1,13 @@
 """Builds services for callers that have a store, but neither a node nor its secrets."""
 
 from collections.abc import Callable
-from functools import partial
 
 from everbell.config.schema import Settings
-from everbell.domain.work.counts import CountUndone
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
 from everbell.system import SystemEntropy
 from everbell.usecases.context import Services
 from everbell.usecases.offload import InPlace, Offload
-from everbell.usecases.work.search.counts import count_of_job
 
 
 def reading_services(
@@ -25,10 +22,3 @@ def reading_services(
         secret_key=b"",
         background=background,
     )
-
-
-def undone_counter(
-    store: Store, clock: Clock, settings: Settings, background: Callable[[], Offload] = InPlace
-) -> CountUndone:
-    """Return the count for messages, whose executor is built before the node's services."""
-    return partial(count_of_job, reading_services(store, clock, settings, background))
