@@ -66,7 +66,7 @@ class Messages(Functions):
     def __init__(self, world, broker):
         super().__init__(world.target)
         queues = memory_queue.MemoryMessages(broker)
-        real = QueueExecutor(world.settings, SimClock(world.base_us), queues)
+        real = QueueExecutor(world.settings, queues)
         self.run = lambda *args: (real if broker.lost else world.target).run(*args)
 
 

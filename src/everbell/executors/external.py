@@ -13,6 +13,7 @@ A hold can't stop the other machine. Its pings are kept, and the runs judge them
 """
 
 import asyncio
+import contextlib
 import logging
 
 from msgspec.structs import replace
@@ -201,11 +202,8 @@ class ExternalExecutor:
                 await self._read(list(self._inboxes), self._clock.now_us() - OVERLAP_US)
             except StoreError as error:
                 log.warning("database unavailable, reading pings again soon: %s", error)
-            try:
-                async with asyncio.timeout(POLL_S):
-                    await self._wakeup.wait()
-            except TimeoutError:
-                pass
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._wakeup.wait(), POLL_S)
         self._poller = None
 
     async def _read(self, scopes: list[Topic], since_us: int) -> None:

@@ -20,7 +20,6 @@ from everbell.domain.jobs.actions import Action, QueueAction
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_SENT, Deadline, SharedTimer
 from everbell.executors.http.callback import iso
-from everbell.ports.clock import Clock
 from everbell.ports.executor import (
     AttemptRequest,
     LeaseInDoubt,
@@ -53,8 +52,7 @@ class QueueExecutor:
     Implements ``ports.executor.Executor``. ``queues`` None = no server is configured.
     """
 
-    def __init__(self, settings: Settings, clock: Clock, queues: MessageQueues | None) -> None:
-        self._clock = clock
+    def __init__(self, settings: Settings, queues: MessageQueues | None) -> None:
         self._settings = settings.queues
         self._salt = settings.crypto.salt.encode()
         self._max_mb = settings.callbacks.payload_max_mb

@@ -41,7 +41,7 @@ def build_executors(
         "script": commands,
         "container": ContainerExecutor(settings, clock),
         "python": PythonExecutor(settings, functions),
-        "queue": QueueExecutor(settings, clock, queues),
+        "queue": QueueExecutor(settings, queues),
         "external": ExternalExecutor(clock, store),
         "notify": NotifyExecutor(
             settings.notifications,

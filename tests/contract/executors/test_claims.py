@@ -35,9 +35,7 @@ async def batch(callback):
 async def message(redis_server):
     redis_server.flush()
     rig = RedisRig(redis_server, timeout=30.0)
-    executor = QueueExecutor(
-        Settings(queues=Queues(drivers=("x",))), SystemClock(), rig.parts().messages
-    )
+    executor = QueueExecutor(Settings(queues=Queues(drivers=("x",))), rig.parts().messages)
     yield (
         executor,
         QueueAction(driver="x"),
@@ -137,7 +135,7 @@ async def test_a_message_is_not_sent_when_its_claim_is_lost_during_a_queue_outag
     redis_server.flush()
     rig = RedisRig(redis_server, timeout=2.0)
     queues = rig.parts().messages
-    executor = QueueExecutor(Settings(queues=Queues(drivers=("x",))), SystemClock(), queues)
+    executor = QueueExecutor(Settings(queues=Queues(drivers=("x",))), queues)
     claim = Claim()
     claim.sure = True
     queues._link.lost(StoreUnavailable("away"))

@@ -6,13 +6,14 @@ from yarl import URL
 
 from everbell.domain.jobs.actions import HttpAction
 from everbell.domain.run import Outcome
-from everbell.executors.http.batch import BatchedRun, Chunk, Shared
+from everbell.executors.http.batch import BatchedRun, Chunk
+from everbell.executors.http.rules import CheckedRequest
 from support.contracts.executor_contract import ListSink, assignment
 
 
 async def test_a_run_that_is_interrupted_as_the_response_arrives_does_not_affect_the_others():
     action, done = HttpAction(url="http://example.com", batch=True), Outcome(state="succeeded")
-    chunk = Chunk(Shared(action, URL(action.url), bool, b""), None, assignment(action))
+    chunk = Chunk(assignment(action), CheckedRequest(URL(action.url), bool), None)
     first, second = (BatchedRun(assignment(action), b"{}", ListSink()) for _ in range(2))
     chunk.add(first)
     chunk.add(second)

@@ -187,6 +187,6 @@ def test_a_long_text_is_shortened_without_writing_it_again_for_each_line(monkeyp
 
     monkeypatch.setattr(Message, "text", measured)
     output = "\n".join(f"line {number}" for number in range(2000))
-    _, text = shortened(Message("title", output=output), Limit(65, lambda _: True))
+    _, text = shortened(Message("title", output=output), Limit(65, lambda *_: True))
     assert text == "The end of the output:\n\n    line 1998\n    line 1999\n"
     assert sum(lengths) < 2 * len(output)
