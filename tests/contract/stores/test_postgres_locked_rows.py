@@ -253,8 +253,8 @@ async def test_a_start_waits_for_its_locked_run_but_not_for_its_locked_job(
     starts = [(await claimed(store, job), NOW + 1) for job in (a, b, c)]
 
     async with locked(con, "jobs", a), locked(con, "runs", b):
-        while_locked = await store.mark_running(starts, NOW)
-    afterwards = await store.mark_running(starts, NOW)
+        while_locked = await store.mark_running(starts)
+    afterwards = await store.mark_running(starts)
 
     assert while_locked == ["stored", "busy", "stored"]
     assert afterwards == ["stored", "stored", "stored"]

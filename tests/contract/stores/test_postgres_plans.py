@@ -121,7 +121,7 @@ async def claim_due_jobs(
 
 
 async def start_runs(store: PostgresStore, runs: list[Run]) -> None:
-    await store.mark_running([(run, NOW) for run in runs], NOW)
+    await store.mark_running([(run, NOW) for run in runs])
     await store.still_claimed([(run.key, run.token) for run in runs])
     await store.append_output([chunk(run.key, 0, b"x") for run in runs])
 

@@ -185,7 +185,7 @@ def start_run_after_next_read(store: PostgresStore, monkeypatch: pytest.MonkeyPa
     async def read_then_start(sql: Any, key: RunKey) -> Run:
         monkeypatch.setattr(ledger, "get_run", get_run)
         run = await get_run(sql, key)
-        assert await store.mark_running([(run, NOW)], NOW) == ["stored"]
+        assert await store.mark_running([(run, NOW)]) == ["stored"]
         return run
 
     monkeypatch.setattr(ledger, "get_run", read_then_start)

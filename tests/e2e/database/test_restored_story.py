@@ -59,7 +59,7 @@ async def add_active_run(store, job, situation, at_us):
     job = await store.get_job(job.id)
     await store.change_job(replace(job, next_slot_us=at_us + 24 * HOUR_US), job.version, at_us)
     if situation in {"on-a-node", "on-an-agent"}:
-        await store.mark_running([(run, at_us)], at_us)
+        await store.mark_running([(run, at_us)])
         return
 
     failure = end(run, state="failed", started_us=at_us, finished_us=at_us, next_due_us=at_us + US)

@@ -35,7 +35,7 @@ async def ran(world, job, state="succeeded", output=b""):
     stored = await world.store.get_job(job["id"])
     now_us = world.clock.us = stored.next_slot_us
     run = await claimed(world.store, stored, now_us=now_us)
-    await world.store.mark_running([(run, now_us)], now_us)
+    await world.store.mark_running([(run, now_us)])
     if output:
         chunk = OutputChunk(
             key=run.key, attempt=run.attempt, offset=0, stream="out", at_us=now_us, data=output

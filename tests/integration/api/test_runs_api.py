@@ -57,7 +57,7 @@ async def started(world, job):
     run_id = await queued(world, job)
     runs = await world.store.take_queued("node-1", world.clock.us, 10)
     run = next(one for one in runs if one.id == run_id)
-    await world.store.mark_running([(run, world.clock.us)], world.clock.us)
+    await world.store.mark_running([(run, world.clock.us)])
     return await world.store.get_run(run.key)
 
 
@@ -244,7 +244,7 @@ async def test_follow_continues_after_a_retry(world):
 
     async def succeed_in_second_attempt():
         retry = await world.store.get_run(run.key)
-        await world.store.mark_running([(retry, world.clock.us)], world.clock.us)
+        await world.store.mark_running([(retry, world.clock.us)])
         retry = await world.store.get_run(run.key)
         await write(world, retry, 0, b"second")
         await end(world, retry)

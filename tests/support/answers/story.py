@@ -123,7 +123,7 @@ class JobPast:
     def begin(self, run, at):
         """Start a claimed run or its next attempt, and return it."""
         at_us = microseconds(at)
-        self.wait_for(self.store.mark_running([(run, at_us)], at_us))
+        self.wait_for(self.store.mark_running([(run, at_us)]))
         printed = f"started {at}\n".encode()
         chunk = OutputChunk(run.key, run.attempt, offset=0, stream="out", at_us=at_us, data=printed)
         self.wait_for(self.store.append_output([chunk]))

@@ -88,7 +88,7 @@ class ClaimsContract:
     async def test_due_counts_active_and_queued_runs(self, store):
         job = await add_job(store)
         running = await claimed(store, job)
-        await store.mark_running([(running, NOW)], NOW)
+        await store.mark_running([(running, NOW)])
         await claimed(store, job)
         await store.enqueue(new_run(job), NOW)
 

@@ -54,7 +54,7 @@ async def add_jobs_in_three_states(store):
     running = await add_job(store, "B-running")
     failed = await add_job(store, "c-failed", cursor=NOW - SEC)
     held = await add_job(store, "a-held", cursor=None)
-    await store.mark_running([(await claimed(store, running), NOW)], NOW)
+    await store.mark_running([(await claimed(store, running), NOW)])
     await store.finish([end(await claimed(store, failed), state="failed", failures="count")], NOW)
     await store.add_hold(hold("job", held.id))
     return running, failed, held
@@ -141,7 +141,7 @@ class FiltersContract:
 
     async def test_future_runs_give_each_jobs_next_start_and_are_not_counted_yet(self, store):
         later, sooner = await add_job(store, "later"), await add_job(store, "sooner")
-        await store.mark_running([(await claimed(store, later), NOW)], NOW)
+        await store.mark_running([(await claimed(store, later), NOW)])
         await defer_run(store, sooner, NOW)  # its time has come, so it isn't a future run
         await defer_run(store, sooner, NOW + 1)
         await defer_run(store, sooner, NOW + 2)
@@ -294,7 +294,7 @@ class FiltersContract:
 
         job = await add_job(store)
         long, retried, short, endless = [await claimed(store, job) for _ in range(4)]
-        await store.mark_running([(endless, NOW + 400 * SEC)], NOW)
+        await store.mark_running([(endless, NOW + 400 * SEC)])
         await finish(long, from_s=0, to_s=600)
         await finish(retried, from_s=60, to_s=200, state="failed", next_due_us=NOW + 9000 * SEC)
         await finish(short, from_s=121, to_s=122)

@@ -417,7 +417,7 @@ class HistoryContract:
 
         await store.change_job(replace(job, enabled=False), job.version, NOW)
 
-        assert await store.mark_running([(run, NOW)], NOW, begins=True) == ["stale"]
+        assert await store.mark_running([(run, NOW)], begins=True) == ["stale"]
 
     # --- deleting old runs ------------------------------------------------------------------------
 

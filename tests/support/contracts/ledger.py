@@ -26,9 +26,7 @@ class LedgerContract:
         a, b = await add_jobs(store, new_job("a"), new_job("b"))
         first, second = await claimed(store, a), await claimed(store, b)
         old = replace(second, attempt=2)
-        answers = await store.mark_running(
-            [(first, NOW + 1), (old, NOW + 2), (second, NOW + 3)], NOW + 9
-        )
+        answers = await store.mark_running([(first, NOW + 1), (old, NOW + 2), (second, NOW + 3)])
         assert answers == ["stored", "stale", "stored"]
         run = await store.get_run(second.key)
         assert run == replace(second, state="running", started_us=NOW + 3)
@@ -43,15 +41,15 @@ class LedgerContract:
         for job in jobs[2:]:
             await store.change_job(replace(job, enabled=False), 1, NOW)
         starts = [(run, NOW + 1) for run in runs]
-        answers = await store.mark_running(starts, NOW, begins=True)
+        answers = await store.mark_running(starts, begins=True)
         assert answers == ["stored", "stale", "stale", "stored"]
         assert (await store.get_run(runs[1].key)).state == "claimed"
         # Runs that have started are reported to the store too.
-        assert await store.mark_running(starts, NOW) == ["stored"] * 4
+        assert await store.mark_running(starts) == ["stored"] * 4
 
     async def test_finish_stores_how_it_ended(self, store: Store) -> None:
         run = await claimed(store, await add_job(store))
-        await store.mark_running([(run, NOW + 1)], NOW + 1)
+        await store.mark_running([(run, NOW + 1)])
         [answer] = await store.finish(
             [
                 end(
@@ -124,7 +122,7 @@ class LedgerContract:
 
     async def test_the_next_attempt_of_a_run_has_a_new_token(self, store: Store) -> None:
         run = await claimed(store, await add_job(store))
-        await store.mark_running([(run, NOW + 1)], NOW)
+        await store.mark_running([(run, NOW + 1)])
         given = end(
             run,
             state="timed_out",
@@ -223,7 +221,7 @@ class LedgerContract:
             await claimed(store, b),
             await claimed(store, c, "n2"),
         )
-        await store.mark_running([(run, NOW)], NOW)
+        await store.mark_running([(run, NOW)])
         for it in (other, run, foreign):
             assert (await store.request_cancel(it.key, NOW)).cancel_requested
         assert await store.cancel_flags("n1") == [run.key, other.key]
@@ -238,7 +236,7 @@ class LedgerContract:
     async def test_still_claimed_tells_which_claims_stand(self, store: Store) -> None:
         jobs = await add_jobs(store, new_job("a"), new_job("b"), new_job("c"))
         runs: list[Run] = [await claimed(store, job) for job in jobs]
-        await store.mark_running([(runs[0], NOW)], NOW)
+        await store.mark_running([(runs[0], NOW)])
         await store.finish([end(runs[1])], NOW)
         asked = [(runs[2].key, runs[2].token), *((run.key, run.token) for run in runs[:2])]
         assert await store.still_claimed(asked) == [runs[2].key, runs[0].key]

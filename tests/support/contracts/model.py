@@ -319,7 +319,7 @@ class Model(RuleBasedStateMachine):
     def mark_running(self, which: int, stale: bool) -> None:
         run = self.a_run(which, stale=stale)
         if run is not None:
-            self.both("mark_running", [(run, self.now)], self.now)
+            self.both("mark_running", [(run, self.now)])
 
     def finish_one(
         self, *, which: int, stale: bool, state: Any, again: int | None, failures: Any, twice: bool

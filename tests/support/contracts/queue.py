@@ -476,12 +476,12 @@ class QueueContract:
 
     async def test_hand_back_undoes_a_start_that_was_only_stored(self, store):
         run = await claimed(store, await add_job(store))
-        assert await store.mark_running([(run, NOW)], NOW, begins=True) == ["stored"]
+        assert await store.mark_running([(run, NOW)], begins=True) == ["stored"]
 
         locked_keys = await store.hand_back([run], NOW)
 
         assert locked_keys == []
-        assert await store.mark_running([(run, NOW)], NOW, begins=True) == ["stale"]
+        assert await store.mark_running([(run, NOW)], begins=True) == ["stale"]
         queued = await store.get_run(run.key)
         assert queued.state == "queued"
         assert queued.node == ""

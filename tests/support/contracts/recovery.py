@@ -25,7 +25,7 @@ class RecoveryContract:
         await store.leave("left", NOW)
         names = ("alive", "over", "left", "unknown")
         runs = [await claimed(store, job, name) for job, name in zip(jobs, names, strict=False)]
-        await store.mark_running([(runs[1], NOW)], NOW)
+        await store.mark_running([(runs[1], NOW)])
         found = await store.orphans(NOW + 1, 10)
         assert [run.node for run in found] == ["left", "unknown"]
         found = await store.orphans(NOW + 2, 10)
@@ -37,7 +37,7 @@ class RecoveryContract:
     async def test_a_run_is_handed_over_under_the_next_attempt(self, store: Store) -> None:
         [job] = await add_jobs(store, new_job())
         run = await claimed(store, job)
-        await store.mark_running([(run, NOW + 1)], NOW)
+        await store.mark_running([(run, NOW + 1)])
         run = await store.get_run(run.key)
         verdict = Verdict(run=run, state="queued", reason="node n1 is gone")
         assert await store.recover([verdict], NOW + 5) == 1
@@ -69,7 +69,7 @@ class RecoveryContract:
         """A run of an ``at_most_once`` job is taken over only if it had not begun."""
         [job] = await add_jobs(store, new_job())
         run = await claimed(store, job)
-        await store.mark_running([(run, NOW + 1)], NOW)
+        await store.mark_running([(run, NOW + 1)])
         assert await store.recover([Verdict(run=run, state="queued", reason="gone")], NOW + 5) == 0
         assert (await store.get_run(run.key)).state == "running"
 

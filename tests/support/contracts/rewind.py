@@ -211,7 +211,7 @@ class RewindContract:
 
     async def test_a_run_that_is_still_running_gets_no_end(self, store):
         run = await claimed(store, await add_job(store, cursor=AHEAD), now_us=AHEAD)
-        await store.mark_running([(run, AHEAD)], AHEAD)
+        await store.mark_running([(run, AHEAD)])
 
         await correct_times(store)
 

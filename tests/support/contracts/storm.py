@@ -190,7 +190,7 @@ class Chaos:
     async def start(self) -> None:
         """Mark claims as running."""
         runs = [run for run in self.held[-6:] if run.due_us <= self.now()]
-        answers = await self.store.mark_running([(run, self.now()) for run in runs], self.now())
+        answers = await self.store.mark_running([(run, self.now()) for run in runs])
         for run, answer in zip(runs, answers, strict=True):
             if answer == "stored":
                 self.acknowledged.append(("started", run.key, run.attempt, run.token))

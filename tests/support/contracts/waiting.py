@@ -316,7 +316,7 @@ class WaitingContract:
         waiting, started, of_disabled_job = runs
         *_, disabled_job = jobs
         await store.set_waited_for([replace(waiting, waited_for="rate")])
-        await store.mark_running([(started, NOW)], NOW)
+        await store.mark_running([(started, NOW)])
         await store.change_job(replace(disabled_job, enabled=False), disabled_job.version, NOW)
 
         verdicts = [Verdict(run, "queued", "node_died", has_only_waited=True) for run in runs]

@@ -96,7 +96,7 @@ async def ledger(store: SqliteStore, plain: Job, held: Job, limited: Job) -> Non
     )
     first = making.decision(limited, claims=(making.claim(NOW), making.claim(NOW + SEC)))
     [answer] = await store.decide("n2", [first], NOW)
-    await store.mark_running([(answer.runs[0], NOW + 1)], NOW)
+    await store.mark_running([(answer.runs[0], NOW + 1)])
     await store.recover([Verdict(run=answer.runs[1], state="lost", reason="node gone")], NOW)
     await store.enqueue(making.new_run(plain, "m1"), NOW)
     future = later_key(NOW + 100_000 * DAY, plain.id, Rights.EXEC, "ab")  # ahead on any date

@@ -150,7 +150,7 @@ class FakeStore:
         ]
 
     async def mark_running(
-        self, runs: Sequence[tuple[Run, int]], now_us: int, *, begins: bool = False
+        self, runs: Sequence[tuple[Run, int]], *, begins: bool = False
     ) -> list[WriteOutcome]:
         await self._maybe()
         return ["busy" if run.key.job_id in self.locked else "stored" for run, _ in runs]

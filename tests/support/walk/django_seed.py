@@ -102,7 +102,7 @@ def _tasks(site, client):
 
 async def _start_queued(store, now_us):
     runs = await store.take_queued("n1", now_us, 10)
-    await store.mark_running([(run, now_us) for run in runs], now_us)
+    await store.mark_running([(run, now_us) for run in runs])
 
 
 def _stopped_jobs(site, client):

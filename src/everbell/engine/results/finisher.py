@@ -221,7 +221,7 @@ class Finisher(Service):
         batch = [begin for begin in pending if begin.checks_holds == checks_holds][:BATCH_MAX]
         if batch:
             runs = [(begin.run, begin.at_us) for begin in batch]
-            answers = await self._store.mark_running(runs, self.clock.now_us(), begins=checks_holds)
+            answers = await self._store.mark_running(runs, begins=checks_holds)
             for begin, answer in zip(batch, answers, strict=True):
                 if not begin.answer.done():
                     begin.answer.set_result(answer)

@@ -87,7 +87,7 @@ class Reporter(Service):
                 starts.append((attempt.run, attempt.started_us))
         if not starts:
             return
-        answers = await self._store.mark_running(starts, now_us)
+        answers = await self._store.mark_running(starts)
 
         # "stale" means that the database no longer has this claim, and we normally stop the
         # attempt. But deleting a job lists its active runs as *lingering*: work that goes on

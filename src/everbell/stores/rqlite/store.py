@@ -170,11 +170,7 @@ class RqliteStore(SqlStore):
         return not self._full_scan.unfinished
 
     async def mark_running(
-        self,
-        runs: Sequence[tuple[Run, int]],
-        now_us: int,  # noqa: ARG002
-        *,
-        begins: bool = False,
+        self, runs: Sequence[tuple[Run, int]], *, begins: bool = False
     ) -> list[WriteOutcome]:
         """See RunStore."""
         with translated(self._client.where):

@@ -9,7 +9,7 @@ async def start(world, job):
     world.clock.us += 1_000_000
     run_id = (await world.local.post(f"/jobs/{job['id']}/runs")).data["id"]
     [run] = await world.store.take_queued("node-1", world.clock.us, 10)
-    await world.store.mark_running([(run, world.clock.us)], world.clock.us)
+    await world.store.mark_running([(run, world.clock.us)])
     return run_id
 
 

@@ -22,7 +22,7 @@ async def run_printing(world, job, *chunks):
     world.clock.us += SEC
     made = (await world.local.post(f"/jobs/{job['id']}/runs")).data
     [run] = await world.store.take_queued("node-1", world.clock.us, 10)
-    await world.store.mark_running([(run, world.clock.us)], world.clock.us)
+    await world.store.mark_running([(run, world.clock.us)])
     offset = 0
     for data in chunks:
         chunk = OutputChunk(RunKey.parse(made["id"]), 1, offset, "stderr", world.clock.us, data)

@@ -26,7 +26,7 @@ async def running(world, output):
     job = await world.job()
     await world.local.post(f"/jobs/{job['id']}/runs")
     [run] = await world.store.take_queued("node-1", world.clock.us, 1)
-    await world.store.mark_running([(run, world.clock.us)], world.clock.us)
+    await world.store.mark_running([(run, world.clock.us)])
     await world.store.append_output([OutputChunk(run.key, 1, 0, "out", world.clock.us, output)])
     return await world.store.get_run(run.key)
 

@@ -117,11 +117,11 @@ async def test_a_claim_that_is_taken_over_just_before_its_start_is_stored_does_n
     job = await small.job("a", delivery="at_most_once")
     mark_running = small.store.mark_running
 
-    async def take_over_first_attempt_then_mark(runs, now_us, *, begins):
+    async def take_over_first_attempt_then_mark(runs, *, begins):
         first = [run for run, _ in runs if run.attempt == 1]
         verdicts = [Verdict(run=run, state="queued", reason="node_died") for run in first]
-        await small.store.recover(verdicts, now_us)
-        return await mark_running(runs, now_us, begins=begins)
+        await small.store.recover(verdicts, small.clock.now_us())
+        return await mark_running(runs, begins=begins)
 
     small.store.mark_running = take_over_first_attempt_then_mark
 
@@ -162,8 +162,8 @@ async def job_stopped_after_stored_start(small, stop, respond):
     job = await small.job("a", schedule="@every 20s", delivery="at_most_once")
     mark_running, responses = small.store.mark_running, []
 
-    async def mark_then_stop(runs, now_us, *, begins):
-        response = await mark_running(runs, now_us, begins=begins)
+    async def mark_then_stop(runs, *, begins):
+        response = await mark_running(runs, begins=begins)
         responses.append(response)
         if len(responses) == 1:
             await stop(small, job)
@@ -271,8 +271,8 @@ async def test_a_node_that_stops_while_it_stores_a_start_does_not_cancel_the_run
     job = await small.job("a", delivery="at_most_once")
     mark_running, delays_s = small.store.mark_running, [3]
 
-    async def respond_late_once(runs, now_us, *, begins):
-        response = await mark_running(runs, now_us, begins=begins)
+    async def respond_late_once(runs, *, begins):
+        response = await mark_running(runs, begins=begins)
         await passes(delays_s.pop() if delays_s else 0)
         return response
 

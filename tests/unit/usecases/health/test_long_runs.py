@@ -52,7 +52,7 @@ async def succeed(store, job, *, at_us, took_s):
 
 async def start_run(store, job, *, at_us):
     run = await making.claimed(store, job, now_us=at_us)
-    await store.mark_running([(run, at_us)], at_us)
+    await store.mark_running([(run, at_us)])
     return run
 
 

@@ -23,11 +23,7 @@ CANCEL_WAIT = "100ms"
 
 
 async def mark_running(
-    session: Session,
-    runs: Sequence[tuple[Run, int]],
-    now_us: int,  # noqa: ARG001
-    *,
-    begins: bool = False,
+    session: Session, runs: Sequence[tuple[Run, int]], *, begins: bool = False
 ) -> list[WriteOutcome]:
     """Store that runs have started, each with its time; answer stored, stale or busy for each.
 

@@ -92,11 +92,7 @@ STALE = Finished(outcome="stale")
 
 
 def mark_running(
-    sql: apsw.Cursor,
-    runs: Sequence[tuple[Run, int]],
-    now_us: int,  # noqa: ARG001
-    *,
-    begins: bool = False,
+    sql: apsw.Cursor, runs: Sequence[tuple[Run, int]], *, begins: bool = False
 ) -> list[WriteOutcome]:
     """Mark runs as running, each from the given time, and return "stored" or "stale" for each.
 

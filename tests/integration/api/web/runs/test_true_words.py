@@ -69,7 +69,7 @@ async def test_failed_work_shows_the_line_with_the_error(world, admin):
 
 async def test_an_attempt_whose_node_died_is_put_in_words(world, admin):
     run = await claim_next_slot(world)
-    await world.store.mark_running([(run, world.clock.us)], world.clock.us)
+    await world.store.mark_running([(run, world.clock.us)])
     world.clock.us += MINUTE_US
     stored = await world.store.get_run(run.key)
     await world.store.recover([Verdict(stored, "queued", "node_died")], world.clock.us)
