@@ -80,7 +80,7 @@ class _Keeper:
         # Late means clearly more than the usual interval, and a good part of the lease.
         late_s = max(1.25 * self._settings.heartbeat, 0.4 * self._settings.lease)
         while not self._is_closed and not self._loop.is_closed():
-            early_s = late_s - self._engine.heartbeat.lease_age_s()
+            early_s = late_s - self._engine.heartbeat.lease.age_s()
             if early_s > 0:
                 self._sleep(early_s)
                 continue
@@ -139,7 +139,7 @@ class _Keeper:
         heartbeat = self._engine.heartbeat
         if (sent := heartbeat.last_sent) is not None:
             # Repeat the last heartbeat, with both of its times advanced by the time since then.
-            passed_us = round(heartbeat.sent_age_s() * US)
+            passed_us = round(heartbeat.lease.since_request_s() * US)
             heartbeat_us = sent.heartbeat_us + passed_us
             lease_until_us = sent.lease_until_us + passed_us
             await store.extend_lease(sent.id, heartbeat_us, lease_until_us, REASON)
@@ -151,7 +151,7 @@ class _Keeper:
 
         # While the last heartbeat still gives a usable lease, the loop could wake up and start
         # these runs at any moment. Later, it first needs the reply to a new heartbeat.
-        if not heartbeat.needs_new_heartbeat():
+        if not heartbeat.lease.is_request_too_old():
             return False
         sent = heartbeat.last_sent
         if sent is None:
@@ -163,11 +163,11 @@ class _Keeper:
 
         # The loop may have continued since the first check, so check again. If it still hasn't sent
         # a heartbeat, the callback comes before the reply, and none of the runs can start here.
-        if not (self._is_blocked() and heartbeat.needs_new_heartbeat()):
+        if not (self._is_blocked() and heartbeat.lease.is_request_too_old()):
             return False
 
         # `hand_back` returns the runs that were locked. If there are any, the caller tries again.
-        now_us = sent.heartbeat_us + round(heartbeat.sent_age_s() * US)
+        now_us = sent.heartbeat_us + round(heartbeat.lease.since_request_s() * US)
         return not runs or not await store.hand_back(runs, now_us)
 
     def _culprit(self) -> str:

@@ -110,7 +110,7 @@ def _reading(engine: NodeEngine, app: Starlette) -> Reading:
         timed=inflight.count("waiting"),
         ending=inflight.count("ending"),
         workers=engine.settings.engine.max_workers,
-        lease_age_s=engine.heartbeat.lease_age_s(),
+        lease_age_s=engine.heartbeat.lease.age_s(),
         lease_s=engine.settings.node.lease,
         healthy={service.name: states[service.name] == "ok" for service in engine.services()},
         throttled=bool(engine.heartbeat.throttled),

@@ -207,8 +207,8 @@ class Node(_Process):
     async def beat_after(self, hop_s):
         """Send a heartbeat as if all those that a hop has passed had been sent."""
         heartbeat = self.engine.heartbeat
-        heartbeat._lease._ages_from_s += hop_s
-        heartbeat._lease._ages_from_us += round(hop_s * US)
+        heartbeat.lease._ages_from_s += hop_s
+        heartbeat.lease._ages_from_us += round(hop_s * US)
         token = OWNER.set(self)
         await heartbeat.step()
         OWNER.reset(token)

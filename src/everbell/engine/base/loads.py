@@ -14,6 +14,7 @@ reads the loads and reports them to the database.
 import heapq
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 
 from everbell.domain.cluster.placement import SHARDS, shard_of, weight
 from everbell.domain.cluster.resources import NO_USES, Uses
@@ -39,31 +40,20 @@ MIN_SUM_CHANGE = 0.05
 """That second condition is dropped once all changes add up to this fraction of the total."""
 
 
+@dataclass(slots=True, eq=False)
 class _Job:
     """A job in the tally. Its means are moving averages; see ``SMOOTHING``."""
 
-    __slots__ = (
-        "decided_at_s",
-        "hourly_cpu_s",
-        "hourly_mib_s",
-        "mean_cpu_s",
-        "mean_duration_s",
-        "mean_mib_s",
-        "period_s",
-        "weight",
-    )
-
-    def __init__(self, period_s: float) -> None:
-        self.period_s = period_s
-        self.decided_at_s = 0.0
-        # What one run takes; None = no run has shown it yet.
-        self.mean_duration_s: float | None = None
-        self.mean_cpu_s: float | None = None
-        self.mean_mib_s: float | None = None
-        # What the job has added to the sums of its shard.
-        self.weight = 0.0
-        self.hourly_cpu_s = 0.0
-        self.hourly_mib_s = 0.0
+    period_s: float
+    decided_at_s: float = 0.0
+    # What one run takes; None = no run has shown it yet.
+    mean_duration_s: float | None = None
+    mean_cpu_s: float | None = None
+    mean_mib_s: float | None = None
+    # What the job has added to the sums of its shard.
+    weight: float = 0.0
+    hourly_cpu_s: float = 0.0
+    hourly_mib_s: float = 0.0
 
 
 class _Resource:

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from everbell.domain.amounts import count
 from everbell.domain.cluster.node import Node
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, place
 from everbell.domain.cluster.resources import Uses
@@ -192,6 +193,5 @@ def _log_moves(old_owners: Sequence[str], new_owners: Sequence[str]) -> None:
         moved = sum(old != new for old, new in zip(old_owners, new_owners, strict=True))
     else:
         moved = len(new_owners)
-    node_count = len(set(new_owners))
-    noun = "node" if node_count == 1 else "nodes"
-    log.info("rebalanced shards across %d %s: %d of %d moved", node_count, noun, moved, SHARDS)
+    nodes = count(len(set(new_owners)), "node")
+    log.info("rebalanced shards across %s: %d of %d moved", nodes, moved, SHARDS)

@@ -80,6 +80,9 @@ class Lease:
         return self._request_ages_from_s > self._requested_s
 
     def is_request_too_old(self) -> bool:
-        """Return whether the requested lease has no more than ``margin_s`` left."""
+        """Return whether the last heartbeat is so old that even its success gives no usable lease.
+
+        That happens if the database was slow to reply, or the event loop was blocked.
+        """
         age_s = self._clock.monotonic() - self._request_ages_from_s
         return age_s >= self._length_s - self.margin_s

@@ -45,31 +45,6 @@ SEARCHES = 2
 """The second search finds a quarantine that another node stored during the first."""
 
 
-class _SearchBudget:
-    """How many more times this node searches for quarantined jobs.
-
-    A search also reads all parked jobs, so the node only searches after a sign that a job may be
-    quarantined. Each of these signs renews the budget:
-
-    - The node has started, or has a new id after being declared dead.
-    - The run loop has found a due job that this node can't plan.
-    - A search has failed, or has found a quarantined job that this node still can't plan.
-    """
-
-    def __init__(self) -> None:
-        self._left = SEARCHES
-
-    def renew(self) -> None:
-        self._left = SEARCHES
-
-    def take(self) -> bool:
-        """Use up one search; return False if none is left."""
-        if not self._left:
-            return False
-        self._left -= 1
-        return True
-
-
 class _Unplanned(NamedTuple):
     """A due job that this node can't plan. ``entry.problem`` says why."""
 
@@ -112,7 +87,16 @@ class Quarantine(Service):
         self._noted_versions: dict[int, int] = {}
         """By job id, the version for which this node, as ``_node_id``, has stored its note."""
         self._node_id = ""
-        self._searches = _SearchBudget()
+        self._searches_left = SEARCHES
+        """How many more times this node searches for quarantined jobs.
+
+        A search also reads all parked jobs, so the node only searches after a sign that a job may
+        be quarantined. Each of these signs renews the number:
+
+        - The node has started, or has a new id after being declared dead.
+        - The run loop has found a due job that this node can't plan.
+        - A search has failed, or has found a quarantined job that this node still can't plan.
+        """
         self._retry_at_s = -math.inf
 
     def leave_to_others(self, due: DueJob, entry: Entry) -> None:
@@ -139,11 +123,11 @@ class Quarantine(Service):
         """Start over after the node has started or was declared dead: notes belong to one id."""
         self._node_id = self._events.node_id
         self._noted_versions = {}
-        self._searches.renew()
+        self._searches_left = SEARCHES
 
     async def _handle_unplanned(self) -> None:
         """Note the jobs that this node can't plan, and quarantine those that no node can plan."""
-        self._searches.renew()
+        self._searches_left = SEARCHES
         unplanned = list(self._unplanned.values())
         self._unplanned = {}
         await self._store_notes(unplanned)
@@ -157,11 +141,12 @@ class Quarantine(Service):
         # ones.
         self._catalog.forget([*self._catalog.unusable, *self._catalog.unsupported])
         # A quarantined job never comes due, so only a search finds it.
-        if self._is_scheduler and self._searches.take():
+        if self._is_scheduler and self._searches_left:
+            self._searches_left -= 1
             try:
                 await self._end_quarantines()
             except StoreError:
-                self._searches.renew()
+                self._searches_left = SEARCHES
                 raise
         self._retry_at_s = self.clock.monotonic() + max(RETRY_S, self.period_s)
 
@@ -224,7 +209,7 @@ class Quarantine(Service):
                 continue  # it is only parked
             now_us = self.clock.now_us()
             if not _can_plan(job, now_us):
-                self._searches.renew()
+                self._searches_left = SEARCHES
                 continue
             with contextlib.suppress(StoreConflict, NotFoundError):  # another node was faster
                 await self._store.change_job(replace(job, quarantined=""), job.version, now_us)

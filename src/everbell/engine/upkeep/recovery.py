@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 
 from everbell.core.batching import together
 from everbell.domain.agents.agents import is_session_id
+from everbell.domain.amounts import count
 from everbell.domain.attempts.retries import Defaults, has_only_waited, is_retry_ahead, recover
 from everbell.domain.cluster.node import LIVING, Node
 from everbell.domain.database.stored import is_readable
@@ -135,7 +136,7 @@ class Recovery(Service):
         # 1. Declare nodes dead.
         lease_check_time_us = self._heartbeat.lease_check_time_us()
         if dead := await self._store.declare_dead(lease_check_time_us):
-            log.warning("lost %s: %s", _count(len(dead), "node"), ", ".join(dead))
+            log.warning("lost %s: %s", count(len(dead), "node"), ", ".join(dead))
             self._check_orphans_at_s = -math.inf
             self._on_death()
         if self.clock.monotonic() < self._check_orphans_at_s:
@@ -183,10 +184,10 @@ class Recovery(Service):
         remaining = self._not_left_to_others(remaining, jobs, forgotten)
         if remaining or verdicts:
             verdicts += await self._verdicts(remaining, jobs, forgotten, now_us)
-            count = await self._store.recover(verdicts, now_us)
+            recovered = await self._store.recover(verdicts, now_us)
             del self._forgotten[: len(forgotten)]
-            log.warning("recovered %s from dead nodes", _count(count, "run"))
-            if count and self._observer is not None:  # 0 = another node was faster
+            log.warning("recovered %s from dead nodes", count(recovered, "run"))
+            if recovered and self._observer is not None:  # 0 = another node was faster
                 self._observer.lost(
                     [verdict.run for verdict in verdicts if verdict.state == "lost"]
                 )
@@ -295,7 +296,3 @@ def _reached_us(run: Run) -> int:
     If the run is running, a correction of the clock may have moved ``claimed_us`` back.
     """
     return run.due_us if run.state == "running" else min(run.claimed_us or 0, run.due_us)
-
-
-def _count(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
