@@ -25,6 +25,7 @@ from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import ConflictError
 from everbell.domain.hint_codes import see_run, with_hint
 from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.edited_job import readable_schedule
 from everbell.domain.jobs.run_values import has_periods
 from everbell.domain.jobs.slot_versions import schedule_of
 from everbell.domain.messages import At, Message, Text
@@ -32,7 +33,7 @@ from everbell.domain.questions import Doubt
 from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.runs.states import FINAL, UNFINISHED
-from everbell.domain.work.slots import UndoneSlot
+from everbell.domain.work.slots import UndoneSlot, is_undone
 from everbell.ports.cluster import ClusterStore
 from everbell.ports.store import RunFilter, RunStore, Store
 from everbell.usecases.context import Services
@@ -91,6 +92,8 @@ async def check_retry(services: Services, job: Job, run: Run, work: RunKey) -> N
     if sent is not None:
         text = f"this period overlaps that of run {sent.id}, so part of it is sent twice"
         services.confirm("retry", what, [Doubt(subject, text)])
+    elif warning := await open_across(store, job, versions, slot_us):
+        services.confirm("retry", what, [Doubt(subject, warning)])
 
 
 async def refuse_covered(
@@ -160,9 +163,10 @@ async def _read_cover(
     store: Store, job: Job, versions: Sequence[JobVersion], skipped_us: int
 ) -> Cover | None:
     """Return the next slot after a skipped one, if its period begins before the skipped slot."""
-    # If no later slot has a row yet, the next one is that at the job's cursor.
     planned = await _next_planned_row(store, job, skipped_us)
-    slot_us = job.next_slot_us if planned is None else planned.key.slot_us
+    # A backfill can give a row to a slot beyond those that no node has decided yet.
+    slots_us = (planned and planned.key.slot_us, _next_undecided_us(job, skipped_us))
+    slot_us = min(filter(None, slots_us), default=None)
     if slot_us is None:
         return None  # the job has no further slot
 
@@ -171,8 +175,19 @@ async def _read_cover(
         return None  # its start is unknown, for example because its schedule is no longer stored
     if period.start_us >= skipped_us:
         return None  # the two periods don't overlap
-    is_catch_up = planned is not None and planned.trigger == "catch_up"
+    is_catch_up = planned is not None and (planned.key.slot_us, planned.trigger) == (
+        slot_us,
+        "catch_up",
+    )
     return Cover(slot_us, period.start_us, period.is_extended, is_catch_up)
+
+
+def _next_undecided_us(job: Job, after_us: int) -> int | None:
+    """Return the first slot after a time that no node has decided, as during a hold."""
+    schedule = readable_schedule(job)
+    if schedule is None or job.next_slot_us is None:
+        return None
+    return job.next_slot_us if job.next_slot_us > after_us else schedule.next_us(after_us)
 
 
 async def _ran_without_extension(store: ClusterStore, run: Run) -> bool:
@@ -215,18 +230,45 @@ async def sent_across(
     store: Store, job: Job, versions: Sequence[JobVersion], at_us: int
 ) -> Run | None:
     """Return a successful or unfinished run after a time whose period begins before it."""
+    return next(filter(is_sent, await _runs_across(store, job, versions, at_us)), None)
+
+
+async def open_across(store: Store, job: Job, versions: Sequence[JobVersion], at_us: int) -> Text:
+    """Return a warning if a later slot, which isn't sent yet, begins before a time; "" = none does.
+
+    ``failed retry`` or the release of a hold sends such a period without checking it again.
+    """
+    runs = await _runs_across(store, job, versions, at_us)
+    slot_us = next((run.key.slot_us for run in runs if is_undone(run)), None)
+    if slot_us is None and (undecided_us := _next_undecided_us(job, at_us)):
+        period = await read_planned_period(store, job, versions, undecided_us)
+        if period is not None and (period.start_us or at_us) < at_us:
+            slot_us = undecided_us
+    if slot_us is None:
+        return ""
+    return Message(
+        t"the slot of {At(slot_us)} isn't done, and its period overlaps this one, so the receiver"
+        t" can get that time twice"
+    )
+
+
+async def _runs_across(
+    store: Store, job: Job, versions: Sequence[JobVersion], at_us: int
+) -> list[Run]:
+    """Return the runs of slots after a time whose periods begin before it."""
     # Of each schedule, only the next slot reaches back.
     schedules = filter(None, (schedule_of(job, version) for version in versions))
     next_slots = set(filter(None, (schedule.next_us(at_us) for schedule in schedules)))
     # So may the slot that covers those which an edit skipped.
     if planned := await _next_planned_row(store, job, at_us):
         next_slots.add(planned.key.slot_us)
-    for run in await store.runs_at_slots([RunKey(slot_us, job.id) for slot_us in next_slots]):
-        if not (is_of_slot(run.key) and is_sent(run)):
-            continue
-        if await period_start_us(store, job, versions, run, run.key.slot_us) < at_us:
-            return run
-    return None
+    runs = await store.runs_at_slots([RunKey(slot_us, job.id) for slot_us in next_slots])
+    return [
+        run
+        for run in runs
+        if is_of_slot(run.key)
+        if await period_start_us(store, job, versions, run, run.key.slot_us) < at_us
+    ]
 
 
 async def period_start_us(

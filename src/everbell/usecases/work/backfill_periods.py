@@ -32,6 +32,7 @@ from everbell.ports.store import DefinitionStore
 from everbell.usecases.context import Services
 from everbell.usecases.ledger.period_overlaps import (
     is_sent,
+    open_across,
     period_start_us,
     sent_across,
     sent_inside,
@@ -93,6 +94,8 @@ async def check_periods(
         sent = sent or await sent_across(store, job, versions, span.end_us)
         if sent is not None:
             raise await _overlap_error(store, job, sent, slots_us[0])
+        if warning := await open_across(store, job, versions, span.end_us):
+            services.warn(warning)
 
     services.warn("the schedule has changed, so these runs take the periods of the current one")
     backfilled = set(slots_us)

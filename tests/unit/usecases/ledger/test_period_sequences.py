@@ -152,7 +152,8 @@ def repeated_seconds(periods):
     return [second for second, count in deliveries.items() if count > 1]
 
 
-@pytest.mark.parametrize("seed", range(20 * EFFORT))
+# The added seeds backfill held slots, or send a part of a later slot that is failed or held.
+@pytest.mark.parametrize("seed", sorted({*range(20 * EFFORT), 48, 61, 73, 100}))
 @on_small_cluster()
 async def test_no_second_arrives_twice_without_a_warning(small, seed):
     chance = random.Random(seed)
