@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, answer
 from everbell.domain.agents.agents import Agent, check_protocol
-from everbell.domain.errors import AuthenticationError, ForbiddenError, LimitError, ValidationError
+from everbell.domain.errors import ForbiddenError, LimitError, ValidationError
 from everbell.ports.agents import (
     MAX_PIECES,
     MAX_SYNC_BYTES,
@@ -52,13 +52,8 @@ async def _identify(call: Call, check: Callable[[Services, str, str], Awaitable[
     if (desk := call.services.agent_desk) is None:
         raise NotReady("this process runs no node, so it can't serve agents")
     services = agents.own_services(call.services, desk)
-    address = address_of(call.request)
-    async with state.refusals.throttle(address, now_s):
-        try:
-            agent = await check(services, key, secret)
-        except AuthenticationError:
-            state.refusals.failed(address, now_s)
-            raise
+    async with state.refusals.login(address_of(call.request), now_s):
+        agent = await check(services, key, secret)
     # Count the request against the agent's limits until the response is sent.
     call.held.enter_context(state.limits.agent_request(agent.id, now_s))
     return _Caller(agent, services, desk.dispatch)

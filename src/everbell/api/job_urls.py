@@ -19,11 +19,6 @@ class JobEndpoint(Endpoint):
 async def find_job(call: Call, purpose: job_urls.Purpose) -> Job:
     """Return the job of the token. Wrong tokens are limited like failed logins."""
     refusals = call.request.app.state.refusals
-    address = address_of(call.request)
     now_s = call.services.clock.monotonic()
-    async with refusals.throttle(address, now_s):
-        try:
-            return await job_urls.find_job(call.services, call.key, purpose)
-        except NotFoundError:
-            refusals.failed(address, now_s)
-            raise
+    async with refusals.login(address_of(call.request), now_s, NotFoundError):
+        return await job_urls.find_job(call.services, call.key, purpose)

@@ -35,14 +35,8 @@ async def identify(services: Services, request: Request) -> Actor:
         return replace(LOCAL, name=user) if user else LOCAL
     key, secret = given_credential(request)
     refusals: Refusals = request.app.state.refusals
-    address = address_of(request)
-    now_s = services.clock.monotonic()
-    async with refusals.throttle(address, now_s):
-        try:
-            return await authenticate(services, key, secret)
-        except AuthenticationError:
-            refusals.failed(address, now_s)
-            raise
+    async with refusals.login(address_of(request), services.clock.monotonic()):
+        return await authenticate(services, key, secret)
 
 
 def address_of(request: Request) -> str:

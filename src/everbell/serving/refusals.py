@@ -6,7 +6,8 @@ Each node of a cluster counts separately.
 import asyncio
 import logging
 from collections import OrderedDict
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 
 from everbell.domain.errors import AuthenticationError, EverbellError, ForbiddenError
 from everbell.serving.limits import MAX_BUCKETS, RateLimited
@@ -33,6 +34,18 @@ class Refusals:
     def throttle(self, address: str, now_s: float) -> AbstractAsyncContextManager[None]:
         """Return a context to hold while a login is checked."""
         return self._checking if self._wait_s(address, now_s) else nullcontext()
+
+    @asynccontextmanager
+    async def login(
+        self, address: str, now_s: float, wrong: type[EverbellError] = AuthenticationError
+    ) -> AsyncIterator[None]:
+        """Throttle a login in the block, and count the error ``wrong``. Raises RateLimited."""
+        async with self.throttle(address, now_s):
+            try:
+                yield
+            except wrong:
+                self.failed(address, now_s)
+                raise
 
     def failed(self, address: str, now_s: float) -> None:
         """Count a failed login. Raises RateLimited if there were too many before."""
