@@ -67,7 +67,7 @@ class Paging:
         return rest[self.page.offset :][: self.page.limit], len(rest)
 
     async def answer(
-        self, shown: list[Any], count: int, keys: Sequence[SortKey], **extra: Any
+        self, shown: list[Any], count: int, keys: Sequence[SortKey], notes: Sequence[str] = ()
     ) -> Response:
         """Return the response with the items ``shown``. The next page follows the last of ``keys``.
 
@@ -86,7 +86,7 @@ class Paging:
             # A page of large jobs can end early. `offset + limit` must still be where the next page
             # begins.
             page = replace(page, limit=len(shown), next=cursor)
-        return answer(shown, page=page, **extra)
+        return answer(shown, page=page, notes=notes)
 
     async def answer_part[T](
         self, items: Sequence[T], key: Callable[[T], SortKey], show: Callable[[T], Any]

@@ -25,7 +25,7 @@ async def run_many(call: Call) -> Response:
     outcomes = await batches.perform(
         call.services, call.actor, "run", body.jobs, reason=body.reason
     )
-    return answer([_shown(outcome, {}) for outcome in outcomes], **call.notes)
+    return answer([_shown(outcome, {}) for outcome in outcomes], notes=call.warnings)
 
 
 @Endpoint("POST /batch/changes", "jobs_change_many", "write", body=ChangeManyIn, answer=_RESULTS)
@@ -49,7 +49,7 @@ async def change_many(call: Call) -> Response:
     added = batches.new_holds(outcomes)
     call.warnings.extend(await hold_warnings.of_new_holds(call.services, call.actor, added))
     shown_holds = dict(zip(added, await hold_views.holds(call.services, added), strict=True))
-    return answer([_shown(outcome, shown_holds) for outcome in outcomes], **call.notes)
+    return answer([_shown(outcome, shown_holds) for outcome in outcomes], notes=call.warnings)
 
 
 @Endpoint(

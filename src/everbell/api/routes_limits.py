@@ -18,7 +18,7 @@ from everbell.api.paging import PAGED, Paging
 from everbell.domain.fields import MAX_SHARED_LIMIT
 from everbell.domain.projects.project import Limit
 from everbell.ports.job_filter import WHOLE
-from everbell.shapes.forms import In, Out
+from everbell.shapes.forms import In, Out, show
 from everbell.usecases.context import Services
 from everbell.usecases.projects import limits
 from everbell.usecases.projects.projects import by_ids
@@ -43,16 +43,9 @@ class LimitOut(Out, frozen=True, kw_only=True):
 
 async def _shown(services: Services, stored_limits: list[Limit]) -> list[LimitOut]:
     projects = await by_ids(services, {limit.project_id for limit in stored_limits})
+    names = {project.id: project.name for project in projects.values()}
     return [
-        LimitOut(
-            name=limit.name,
-            project_id=limit.project_id,
-            project=projects[limit.project_id].name if limit.project_id in projects else "",
-            most=limit.most,
-            active=limit.active,
-            jobs=limit.jobs,
-        )
-        for limit in stored_limits
+        show(LimitOut, limit, project=names.get(limit.project_id, "")) for limit in stored_limits
     ]
 
 

@@ -13,13 +13,12 @@ from typing import Any, NamedTuple
 from starlette.responses import Response
 
 from everbell.api.call import REPLAYED, Call, Endpoint, created_in, encode, etag, raw_answer
+from everbell.api.routes_jobs import readable
 from everbell.compat import distributed_scheduler
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.jobs.notes import note_fields
 from everbell.domain.messages import Text
 from everbell.serving.bodies import decode, read_jobs
-from everbell.shapes.earlier_readers import for_reader
 from everbell.shapes.job import to_draft
 from everbell.shapes.job_draft import Draft
 from everbell.shapes.job_forms import JobIn, JobOut
@@ -101,11 +100,11 @@ async def _create(call: Call, body: _Body, plan: idempotency.Plan) -> bytes:
 
     # Build most of the response now, so that little is left to do while the transaction is open.
     views = [job_views.unstored_job(job, accepted.projects[job.project_id]) for job in unstored]
-    sent = _readable(call, views, unstored)
+    sent = readable(call, views, unstored)
     kept = sent
     # The stored response may outlive a password in the job.
     if plan.key and (masked_views := [job_views.masked_job(view) for view in views]) != views:
-        kept = _readable(call, masked_views, unstored)
+        kept = readable(call, masked_views, unstored)
 
     def completed(shown: Sequence[dict[str, Any]], created: Sequence[Job]) -> bytes:
         pairs = zip(shown, created, strict=True)
@@ -129,26 +128,16 @@ async def _earlier_response(call: Call, body: _Body, plan: idempotency.Plan) -> 
     except NotFoundError:
         return None
     shown = await job_views.jobs(call.services, call.actor, created)
-    return _encoded(call, body, _readable(call, shown, created), body.notes)
-
-
-def _readable(call: Call, views: Sequence[JobOut], new_jobs: Sequence[Job]) -> list[dict[str, Any]]:
-    caller_format = call.format
-    return [
-        for_reader(view, job.definition, caller_format)
-        for view, job in zip(views, new_jobs, strict=True)
-    ]
+    return _encoded(call, body, readable(call, shown, created), body.notes)
 
 
 def _encoded(
     call: Call, body: _Body, sent: Sequence[dict[str, Any]], notes: Sequence[Text]
 ) -> bytes:
-    extra = note_fields(notes)
     if body.is_array:
-        return encode(sent, **extra)
-    if _is_foreign(call):
-        extra |= distributed_scheduler.created_fields(sent[0]["id"])
-    return encode(sent[0], **extra)
+        return encode(sent, notes=notes)
+    extra = distributed_scheduler.created_fields(sent[0]["id"]) if _is_foreign(call) else {}
+    return encode(sent[0], notes=notes, **extra)
 
 
 def _response(call: Call, body: _Body, encoded: bytes, *, is_replay: bool) -> Response:

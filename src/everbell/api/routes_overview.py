@@ -9,7 +9,7 @@ from typing import get_args
 from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 
-from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
+from everbell.api.call import JOB, NAMED, PROJECT, TIME, Call, Endpoint, Param, answer
 from everbell.api.paging import PAGED, Paging
 from everbell.api.routes_jobs import FILTERS, job_filter, project_ids
 from everbell.domain.errors import EverbellError
@@ -53,7 +53,6 @@ DEFAULT_STEPS = 100
 MAX_ROWS = 50
 MAX_STEP_S = 1_000_000_000
 MAX_EVENTS = 1_000_000_000
-_TIME = {"type": "string", "format": "date-time"}
 _STEP = Param(
     "step",
     f"Seconds in a step; at most {MAX_STEPS} steps fit in the range (default: {DEFAULT_STEPS}).",
@@ -120,8 +119,8 @@ async def get_totals(call: Call) -> Response:
     "read",
     query=(
         PROJECT,
-        Param("from", "Start of the period, ISO 8601 (default: a week before to).", _TIME),
-        Param("to", "End of the period, ISO 8601 (default: now).", _TIME),
+        Param("from", "Start of the period, ISO 8601 (default: a week before to).", TIME),
+        Param("to", "End of the period, ISO 8601 (default: now).", TIME),
         Param("order", "The highest first (default: cpu).", {"enum": list(ORDERS)}),
         Param(
             "top",
@@ -153,8 +152,8 @@ async def get_report(call: Call) -> Response:
     query=(
         Param("jobs", f"Up to {MAX_ROWS} ids, separated by commas (default: all jobs).", NAMED),
         PROJECT,
-        Param("from", "First slot, ISO 8601 (default: a day before to).", _TIME),
-        Param("to", "Last slot, ISO 8601 (default: now).", _TIME),
+        Param("from", "First slot, ISO 8601 (default: a day before to).", TIME),
+        Param("to", "Last slot, ISO 8601 (default: now).", TIME),
         _STEP,
         *PAGED,
     ),
@@ -222,8 +221,8 @@ def _row(job: Job, slots: list[timeline.Stretch]) -> LedgerRowOut:
     "slots",
     "read",
     query=(
-        Param("from", "Count slots after this time, ISO 8601 (default: now).", _TIME),
-        Param("to", "Last slot, ISO 8601 (default: a day after from).", _TIME),
+        Param("from", "Count slots after this time, ISO 8601 (default: now).", TIME),
+        Param("to", "Last slot, ISO 8601 (default: a day after from).", TIME),
         _STEP,
     ),
     answer=OutlookOut,
@@ -254,10 +253,10 @@ async def get_slots(call: Call) -> Response:
     "next_runs",
     "read",
     query=(
-        Param("job", "Id or uuid of a job; its name together with project.", NAMED),
+        JOB,
         PROJECT,
-        Param("from", "Start of the period, ISO 8601 (default: now).", _TIME),
-        Param("to", "End of the period, ISO 8601 (default: a day after from).", _TIME),
+        Param("from", "Start of the period, ISO 8601 (default: now).", TIME),
+        Param("to", "End of the period, ISO 8601 (default: a day after from).", TIME),
         Param(
             "n",
             f"How many (default: {NEXT_RUNS.default}). Without job, a job with more than"
@@ -274,11 +273,10 @@ async def get_next_runs(call: Call) -> Response:
     """List the slots and future runs of a period, for one job or for all."""
     services = call.services
     actor = call.actor
-    key = call.typed("job")
     request = next_runs.Request(
         from_us=call.instant("from"),
         to_us=call.instant("to"),
-        job=None if key is None else await jobs.get(services, actor, key, call.typed("project")),
+        job=await call.queried_job(),
         project_ids=await project_ids(call),
         limit=call.integer("n", NEXT_RUNS.default, 1, NEXT_RUNS.maximum),
         with_retries=bool(call.flag("retries")),

@@ -76,14 +76,14 @@ async def change_person(call: Call) -> Response:
     """Give a person another role, which ends their sessions."""
     body = await call.body(PersonPatch)
     person = await people.set_role(call.services, call.actor, call.key, body.role)
-    return answer(_shown(person), **call.notes)
+    return answer(_shown(person), notes=call.warnings)
 
 
 @Endpoint("POST /people/{id}/reset", "people_reset", "admin", key=_KEY, answer=PersonOut)
 async def reset_person(call: Call) -> Response:
     """End a person's password and sessions, and return a new link."""
     invitation = await people.reset(call.services, call.actor, call.key)
-    return answer(_with_link(call, invitation), **call.notes)
+    return answer(_with_link(call, invitation), notes=call.warnings)
 
 
 @Endpoint(

@@ -4,10 +4,8 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.api.call import PROJECT, Call, Endpoint, answer
-from everbell.domain.job import Job
 from everbell.shapes.records import RunOut
 from everbell.shapes.run_keys import CancelKeyIn, CancelledKeysOut, CancelPrefixIn
-from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import keyed_runs, run_views
 
 
@@ -23,9 +21,9 @@ from everbell.usecases.runs import keyed_runs, run_views
 async def cancel_key(call: Call) -> Response:
     """Cancel the run that was requested with a key, and dismiss its failure."""
     body = await call.body(CancelKeyIn)
-    job = await _find_job(call)
+    job = await call.find_job()
     run = await keyed_runs.cancel(call.services, call.actor, job, body.key)
-    return answer(replace(run_views.run(run, job), key=body.key), **call.notes)
+    return answer(replace(run_views.run(run, job), key=body.key), notes=call.warnings)
 
 
 @Endpoint(
@@ -39,10 +37,6 @@ async def cancel_key(call: Call) -> Response:
 async def cancel_prefix(call: Call) -> Response:
     """Cancel the runs whose key begins with a prefix, and dismiss their failures."""
     body = await call.body(CancelPrefixIn)
-    job = await _find_job(call)
+    job = await call.find_job()
     done = await keyed_runs.cancel_prefix(call.services, call.actor, job, body.prefix, body.after)
     return answer(CancelledKeysOut(**done._asdict()))
-
-
-async def _find_job(call: Call) -> Job:
-    return await jobs.find(call.services, call.actor, call.key, call.typed("project"))

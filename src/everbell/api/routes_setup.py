@@ -7,7 +7,6 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
 from everbell.usecases.alerts import deliveries
 from everbell.usecases.importing import crontabs
-from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import run_views
 from everbell.usecases.server import settings
 
@@ -59,7 +58,7 @@ async def list_alerts(call: Call) -> Response:
     """
     services = call.services
     actor = call.actor
-    job = await jobs.get(services, actor, call.key, call.typed("project"))
+    job = await call.read_job()
     is_alert = kind_of(job.definition.action).sends_messages
     alerts = [job] if is_alert else await deliveries.covering(services, actor, job)
     shown = []

@@ -10,7 +10,6 @@ from everbell.shapes.overview import RestoreIn, VersionOut
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import iso
 from everbell.usecases.history import earlier_actions, versions
-from everbell.usecases.jobs import jobs
 
 _ACTIONS = Param("actions", "Add changes of the action, and authors.", {"type": "boolean"})
 _CURSOR = Param(
@@ -30,7 +29,7 @@ _CURSOR = Param(
 )
 async def list_versions(call: Call) -> Response:
     """List the latest versions of a job, newest first."""
-    job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
+    job = await call.read_job()
     actions = bool(call.flag("actions"))
     limit = call.limit()
     before = call.integer("cursor", 0, 1, 1 << 53)
@@ -68,7 +67,7 @@ async def restore_version(call: Call) -> Response:
     """Give a job the name, schedule and policies of an earlier version, or its action too."""
     services = call.services
     actor = call.actor
-    job = await jobs.find(services, actor, call.key, call.typed("project"))
+    job = await call.find_job()
     body = await call.body(RestoreIn)
     expected = if_match(call.request)
     restored = await versions.restore(
@@ -80,6 +79,6 @@ async def restore_version(call: Call) -> Response:
 @Endpoint("DELETE /jobs/{id}/earlier-actions", "jobs_erase_actions", "write", query=(PROJECT,))
 async def erase_actions(call: Call) -> Response:
     """Erase the earlier actions, checks and data of a job."""
-    job = await jobs.find(call.services, call.actor, call.key, call.typed("project"))
+    job = await call.find_job()
     await earlier_actions.erase(call.services, call.actor, job)
     return no_content()

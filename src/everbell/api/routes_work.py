@@ -13,11 +13,20 @@ Each request handles one page, and the caller repeats it with the returned curso
 from msgspec import UNSET
 from starlette.responses import Response
 
-from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
-from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.api.call import (
+    JOB,
+    LIMIT,
+    PROJECT,
+    TIME,
+    Call,
+    Endpoint,
+    Param,
+    answer,
+    reading_time,
+)
 from everbell.domain.work.slots import SCHEDULED, UndoneSlot, includes_slots
 from everbell.shapes.records import PageOut
-from everbell.shapes.times import TIME_HINT, iso
+from everbell.shapes.times import iso
 from everbell.shapes.work import (
     EarlierSlotsOut,
     FailedChangeOut,
@@ -33,12 +42,11 @@ from everbell.usecases.runs import input_previews, run_views
 from everbell.usecases.work import undone_work
 from everbell.usecases.work.selection import CURSOR, Cursor, Handled, WorkSelection
 
-_TIME = {"type": "string", "format": "date-time"}
 _QUERY = (
-    Param("job", "Id or uuid of a job; its name together with project.", NAMED),
+    JOB,
     PROJECT,
-    Param("from", "Earliest time of the first failure, ISO 8601.", _TIME),
-    Param("to", "Latest time of the first failure, ISO 8601.", _TIME),
+    Param("from", "Earliest time of the first failure, ISO 8601.", TIME),
+    Param("to", "Latest time of the first failure, ISO 8601.", TIME),
 )
 _INCLUDE = Param(
     "include",
@@ -186,15 +194,10 @@ def _body_selection(
     call: Call, body: FailedScanIn, ids: tuple[str, ...] | None
 ) -> tuple[WorkSelection, Cursor]:
     """Return the work that a body selects, and its cursor. Raises ValidationError."""
-
-    def instant(pointer: str, text: str | None) -> int | None:
-        try:
-            return None if text is None else call.time(text, past=True)
-        except ValueError as error:
-            raise ValidationError.of(FieldProblem(pointer, str(error), hint=TIME_HINT)) from None
-
-    from_us = instant("/from", body.from_)
-    to_us = instant("/to", body.to)
+    with reading_time("/from"):
+        from_us = None if body.from_ is None else call.time(body.from_, past=True)
+    with reading_time("/to"):
+        to_us = None if body.to is None else call.time(body.to, past=True)
     cursor = Cursor.parse(body.cursor, call.services.clock.now_us())
     return WorkSelection(body.project, body.job, from_us, to_us, ids), cursor
 
@@ -245,5 +248,5 @@ def _answer(
             scheduled=slots if includes_slots(include) else UNSET,
             earlier=earlier or UNSET,
         ),
-        **call.notes,
+        notes=call.warnings,
     )

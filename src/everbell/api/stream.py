@@ -3,17 +3,18 @@
 import codecs
 from collections.abc import AsyncGenerator, AsyncIterator
 
+from msgspec.structs import replace
+
 from everbell.api.call import Call
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import Job
-from everbell.domain.record import Record
 from everbell.domain.run import Run
 from everbell.domain.runs.states import FINAL
 from everbell.ports.store import OutputChunk
 from everbell.serving.events import event
 from everbell.usecases.context import Services
 from everbell.usecases.rights.credentials import check_still_valid
-from everbell.usecases.runs import run_views, runs
+from everbell.usecases.runs import output_lines, run_views, runs
 from everbell.usecases.runs.held_back import note_on_output
 
 POLL_S = 0.25
@@ -29,14 +30,9 @@ LOOK_BACK_BYTES = 65_536
 
 async def plain(services: Services, run: Run, attempt: int, offset: int) -> AsyncIterator[bytes]:
     """Yield an attempt's output from a byte offset on."""
-    while True:
-        chunks = await runs.output(services, run, attempt, offset)
-        pieces = _pieces_from(chunks, offset)
-        if not pieces:
-            return
-        for piece in pieces:
+    async for chunk in output_lines.chunks(services, run, attempt, offset):
+        if piece := _from_offset(chunk, offset):
             yield piece.data
-            offset = piece.offset + len(piece.data)
 
 
 async def follow(
@@ -129,26 +125,18 @@ async def _events(
     services: Services, run: Run, attempt: int, offset: int, decoders: _Decoders
 ) -> AsyncIterator[tuple[bytes, int]]:
     chunks = await runs.output(services, run, attempt, offset)
-    for piece in _pieces_from(chunks, offset):
+    for chunk in chunks:
+        if (piece := _from_offset(chunk, offset)) is None:
+            continue
         end = piece.offset + len(piece.data)
         text = decoders.decode(piece.stream, piece.data)
         shown = {"attempt": attempt, "offset": piece.offset, "stream": piece.stream, "text": text}
         yield event("output", shown, f"{attempt}-{end}"), end
 
 
-class _Piece(Record, frozen=True):
-    """A stored chunk of output, or its end. ``offset`` is that of the first byte of ``data``."""
-
-    offset: int
-    stream: str
-    data: bytes
-
-
-def _pieces_from(chunks: list[OutputChunk], offset: int) -> list[_Piece]:
-    """Remove the bytes before the offset."""
-    pieces = []
-    for chunk in chunks:
-        skip = max(0, offset - chunk.offset)
-        if skip < len(chunk.data):
-            pieces.append(_Piece(chunk.offset + skip, chunk.stream, chunk.data[skip:]))
-    return pieces
+def _from_offset(chunk: OutputChunk, offset: int) -> OutputChunk | None:
+    """Return a chunk without its bytes before the offset; None = no byte is left."""
+    skip = max(0, offset - chunk.offset)
+    if skip >= len(chunk.data):
+        return None
+    return replace(chunk, offset=chunk.offset + skip, data=chunk.data[skip:])
