@@ -1,7 +1,8 @@
 """Reads request bodies: limited in size, JSON, and without duplicate keys."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Any
 
 import msgspec
@@ -30,7 +31,18 @@ async def read_body(request: Request, limit: int, timeout_s: float) -> bytes:
     Raises LimitError as soon as it is longer than ``limit`` bytes, SlowBody if it isn't
     complete after ``timeout_s``, and IncompleteBody if it ends before its announced length.
     """
-    return await _with_timeout(_whole(request, limit), timeout_s)
+    declared = whole_number(request.headers.get("content-length", ""))
+    if declared is not None and declared > limit:
+        raise _too_large(limit)
+    parts: list[bytes] = []
+    size = 0
+    async with _timeout(timeout_s):
+        async for part in _parts(request):
+            size += len(part)
+            if size > limit:
+                raise _too_large(limit)
+            parts.append(part)
+    return b"".join(parts)
 
 
 async def read_end(request: Request, size: int, limit: int, timeout_s: float) -> bytes:
@@ -41,14 +53,11 @@ async def read_end(request: Request, size: int, limit: int, timeout_s: float) ->
     """
     header = request.headers.get
     text = BodyText(header("content-type", ""), header("content-encoding", ""), limit)
-
-    async def read_tail() -> bytes:
-        tail = b""
+    tail = b""
+    async with _timeout(timeout_s):
         async for part in _parts(request):
             tail = (tail + text.feed(part))[-size:]
-        return (tail + text.finish())[-size:]
-
-    return await _with_timeout(read_tail(), timeout_s)
+    return (tail + text.finish())[-size:]
 
 
 async def _parts(request: Request) -> AsyncIterator[bytes]:
@@ -76,29 +85,16 @@ async def _parts(request: Request) -> AsyncIterator[bytes]:
         )
 
 
-async def _with_timeout(body: Awaitable[bytes], timeout_s: float) -> bytes:
+@asynccontextmanager
+async def _timeout(timeout_s: float) -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(timeout_s):
-            return await body
+            yield
     except TimeoutError:
         raise SlowBody(
             f"the body was still incomplete after {timeout_s:g} s",
             hint="send it faster, or in smaller requests (setting api.body_timeout)",
         ) from None
-
-
-async def _whole(request: Request, limit: int) -> bytes:
-    declared = whole_number(request.headers.get("content-length", ""))
-    if declared is not None and declared > limit:
-        raise _too_large(limit)
-    parts: list[bytes] = []
-    size = 0
-    async for part in _parts(request):
-        size += len(part)
-        if size > limit:
-            raise _too_large(limit)
-        parts.append(part)
-    return b"".join(parts)
 
 
 def decode(body: bytes, content_type: str | None) -> Any:

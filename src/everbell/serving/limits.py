@@ -4,7 +4,6 @@ Each node of a cluster counts separately.
 """
 
 import asyncio
-import math
 import resource
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
@@ -199,8 +198,3 @@ class RateLimiter:
     def may_note_refusal(self, job_id: int, now_s: float) -> bool:
         """Count a refusal of a start URL; return False if there are too many to record each."""
         return not self._pings.take(f"refusal {job_id}", now_s)
-
-
-def retry_after(error: RateLimited) -> str:
-    """Return the header's value: whole seconds, at least 1."""
-    return str(max(1, math.ceil(error.retry_after_s)))

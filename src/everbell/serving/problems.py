@@ -1,6 +1,7 @@
 """Converts errors to HTTP responses."""
 
 import logging
+import math
 
 import msgspec
 from starlette.responses import Response
@@ -17,7 +18,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.messages import Message
 from everbell.domain.questions import Question
-from everbell.serving.limits import RateLimited, retry_after
+from everbell.serving.limits import RateLimited
 from everbell.shapes.message_parts import encode_with_parts
 from everbell.shapes.records import Problem, ProblemField
 
@@ -196,7 +197,7 @@ def _headers(error: EverbellError) -> dict[str, str]:
     if error.status == 503:
         headers["retry-after"] = str(RETRY_AFTER_S)
     if isinstance(error, RateLimited):
-        headers["retry-after"] = retry_after(error)
+        headers["retry-after"] = str(max(1, math.ceil(error.retry_after_s)))
     if isinstance(error, MethodError):
         headers["allow"] = ", ".join(error.suggestions)
     return headers
