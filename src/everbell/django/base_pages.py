@@ -42,6 +42,7 @@ from everbell.domain.errors import (
     NotFoundError,
 )
 from everbell.domain.run import RunKey
+from everbell.usecases.sent_forms import already_sent
 
 View = Callable[..., HttpResponse]
 
@@ -125,10 +126,7 @@ class BasePages(admin.ModelAdmin):
             return self._ask(request, first.confirmation)
         if first.location:
             return HttpResponseRedirect(first.location)
-        raise ConflictError(
-            "this form was already sent, so nothing was done this time",
-            hint="check whether the change was made; to make it again, open the form again",
-        )
+        raise already_sent()
 
     def _ask(self, request: HttpRequest, asked: Confirmation) -> HttpResponse:
         job_ids = _job_ids_in_address(request)
@@ -198,10 +196,8 @@ class BasePages(admin.ModelAdmin):
         status = 503
         if isinstance(error, DatabaseMissing):
             hint = "Create it with ``manage.py migrate``."
-        if isinstance(error, ApiError) and error.status < 500:
-            title = "This is not possible"
-            status = error.status
-        if isinstance(error, NotFoundError | ConflictError | LimitError):
+        refusals = ApiError | NotFoundError | ConflictError | LimitError
+        if isinstance(error, refusals) and error.status < 500:
             title = "This is not possible"
             status = error.status
         response = self._page(request, "problem", title, error=error, hint=hint)
